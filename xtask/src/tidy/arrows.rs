@@ -21,7 +21,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // It applies the entries of transactions over several groups.
     ("mvcc", &["base", "txn", "fuzz"]),
     ("placement", &["base"]),
-    ("node", &["base", "kernel", "mvcc", "txn", "fuzz"]),
+    ("node", &["base", "kernel", "mvcc", "placement", "txn", "fuzz"]),
     ("jobs", &["base", "mvcc"]),
     ("explore", &["base", "kernel", "node", "txn"]),
     ("storage", &["base", "kernel", "mvcc", "fuzz"]),
