@@ -49,6 +49,7 @@ pub mod member;
 pub mod outcome;
 mod outcome_codec;
 pub mod range;
+mod read_plan;
 pub mod reject;
 pub mod reserve;
 pub mod restore;

@@ -17,8 +17,9 @@
 //! | `reconfigure`, `level` | changes of members; the level that all of them understand |
 //! | `snapshot`, `retention` | replicas that are far behind |
 //!
-//! Two parts stand beside [`Node`], because they need only what was applied and not how it was agreed: [`watch::Hub`],
-//! which serves watches, and [`recipe`], the queue behind locks and elections.
+//! Three parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
+//! [`watch::Hub`], which serves watches, [`recipe`], the queue behind locks and elections, and [`routing`], which finds
+//! the partitions of a request.
 
 mod awake;
 pub mod clock;
@@ -37,6 +38,7 @@ mod reads;
 pub mod recipe;
 mod reconfigure;
 mod retention;
+pub mod routing;
 mod snapshot;
 mod transactions;
 pub mod watch;
@@ -45,7 +47,7 @@ mod writes;
 
 pub use effect::{CommittedCommand, Effect, Response, Uncertainty};
 pub use event::{Event, LeaseAsk, Request, SnapshotId, Ticket};
-pub use lease::LeaseTimes;
+pub use lease::{LeaseTimes, lease_ttl_min_s};
 pub use node::{GroupStart, Node, NodeConfig};
 pub use reconfigure::Reconfiguration;
 pub use transactions::{

@@ -1,11 +1,12 @@
-//! Which partitions a request is about.
+//! Which partitions a simulated client's request is about, by the routing that the server uses.
 //!
 //! Invariant: what is not about keys belongs to the first group, and so does everything in a cluster with one
 //! partition.
 
-use base::GroupId;
-use mvcc::{Command, Need, Span};
-use placement::{PartitionMap, Reach};
+use base::{GroupId, Revision};
+use mvcc::{AddedRules, Command, Span};
+use node::routing::{self, Route, Routing};
+use placement::Reach;
 
 use crate::config::Config;
 use crate::history::Asked;
@@ -13,34 +14,33 @@ use crate::machine::FIRST;
 
 /// See the module.
 pub(crate) struct Routes {
-    map: PartitionMap,
+    routing: Routing,
     groups: u64,
 }
 
 impl Routes {
     pub(crate) fn new(config: &Config) -> Self {
-        Self { map: config.map(), groups: config.groups().count() as u64 }
+        let routing = Routing::new(&config.map(), &AddedRules::default()).expect("no rule was added");
+        Self { routing, groups: config.groups().count() as u64 }
     }
 
     /// The groups that hold the clients' keys.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = GroupId> + use<> {
-        self.map.count().partitions().map(|partition| partition.group())
+        self.routing.map().count().partitions().map(|partition| partition.group())
     }
 
     /// The group that this is about; none if the keys may lie in several.
     pub(crate) fn group_of(&self, asked: &Asked) -> Option<GroupId> {
-        let needs = match asked {
-            Asked::Write(command) => command.needs(),
-            Asked::Read(read) => read.needs(),
-            Asked::ReadTxn(txn) => txn.needs(),
-            Asked::KeepAlive(_) | Asked::Lock { .. } | Asked::Unlock { .. } => Vec::new(),
-        };
-        let mut groups = needs.iter().filter_map(|need| match need {
-            Need::Keys(_, span) => Some(self.reached(span)),
-            _ => None,
-        });
-        let first = groups.next().unwrap_or(Some(FIRST))?;
-        groups.all(|group| group == Some(first)).then_some(first)
+        match asked {
+            Asked::Write(command) => match routing::of_command(&self.routing, command) {
+                Route::Group(group) => Some(group),
+                Route::EveryPartition => Some(FIRST),
+                Route::Together => None,
+            },
+            Asked::Read(read) => only(self.routing.reach(&read.key, &read.range_end, read.revision)),
+            Asked::ReadTxn(txn) => only(routing::of_txn(&self.routing, txn)),
+            Asked::KeepAlive(_) | Asked::Lock { .. } | Asked::Unlock { .. } => Some(FIRST),
+        }
     }
 
     /// The groups whose state a read needs.
@@ -50,26 +50,13 @@ impl Routes {
 
     /// The groups that may hold some of these keys.
     pub(crate) fn groups_in(&self, span: &Span) -> Vec<GroupId> {
-        self.reached(span).map_or_else(|| self.partitions().collect(), |group| vec![group])
+        only(self.routing.reach_of(span, Revision(0))).map_or_else(|| self.partitions().collect(), |group| vec![group])
     }
 
     /// Those that do a command together, and the first one, which stands for all.
     pub(crate) fn groups_together(&self, command: &Command) -> Vec<GroupId> {
         let parts = mvcc::across::split(command, &|span, _| self.groups_in(span));
         [FIRST].into_iter().chain(parts.into_keys()).collect()
-    }
-
-    /// The one partition in which these keys lie.
-    fn reached(&self, span: &Span) -> Option<GroupId> {
-        let reach = match span {
-            Span::Key(key) => self.map.partitions_of(key, &[]),
-            Span::Range(from, to) => self.map.partitions_of(from, to),
-            Span::From(from) => self.map.partitions_of(from, &[0]),
-        };
-        match reach {
-            Reach::One(partition) => Some(partition.group()),
-            Reach::All => None,
-        }
     }
 
     /// A node may be behind with one partition and not with another, so it promises that its answers do not go back for
@@ -83,12 +70,20 @@ impl Routes {
     }
 }
 
+/// The group of the one partition that is reached.
+fn only(reach: Reach) -> Option<GroupId> {
+    match reach {
+        Reach::One(partition) => Some(partition.group()),
+        Reach::All => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
     use std::time::Duration;
 
-    use mvcc::{Put, RangeRequest, Txn};
+    use mvcc::{Need, Put, RangeRequest, Txn};
 
     use super::*;
     use crate::config::Profile;

@@ -356,6 +356,13 @@ fn is_long(ttl_s: i64) -> bool {
     seconds(ttl_s) > LEASE_CHECKPOINT_INTERVAL
 }
 
+/// The shortest time to live that a lease can have, as in etcd: a shorter one could run out while the cluster elects a
+/// leader.
+#[must_use]
+pub fn lease_ttl_min_s(election_timeout: Duration) -> i64 {
+    i64::try_from((election_timeout * 3 / 2).as_micros().div_ceil(1_000_000)).unwrap_or(i64::MAX)
+}
+
 #[cfg(test)]
 #[path = "clock_tests.rs"]
 mod tests;

@@ -331,3 +331,10 @@ fn a_clock_beyond_its_bound_is_caught_ending_leases_early() {
     assert!(run(&actions, [0, 0]).is_ok());
     assert!(run(&actions, [100_000, 0]).is_err(), "a clock that is 10 % fast");
 }
+
+#[test]
+fn the_least_time_to_live_is_etcds() {
+    assert_eq!(lease_ttl_min_s(Duration::from_millis(1000)), 2);
+    assert_eq!(lease_ttl_min_s(Duration::from_millis(100)), 1);
+    assert_eq!(lease_ttl_min_s(Duration::from_secs(2)), 3);
+}

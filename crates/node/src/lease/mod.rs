@@ -12,6 +12,6 @@ mod handlers;
 mod rounds;
 mod spread;
 
-pub use clock::LeaseTimes;
+pub use clock::{LeaseTimes, lease_ttl_min_s};
 pub(crate) use rounds::{Ask, Leases};
 pub(crate) use spread::Spread;

@@ -10,7 +10,6 @@ pub(crate) mod other_member;
 mod partition_rules;
 mod partitions;
 mod permission;
-pub(crate) mod route;
 mod sight;
 mod sign_in;
 mod transact;
@@ -18,9 +17,8 @@ mod transact;
 pub(crate) use accesses::{AccessKind, KeyAccess, of_command as accesses_of};
 pub(crate) use admission::Admission;
 pub(crate) use insight::{Insight, LastStored};
-pub(crate) use lease_ids::{LeaseIds, ttl_min_s};
+pub(crate) use lease_ids::LeaseIds;
 pub(crate) use permission::Who;
-pub(crate) use route::Route;
 pub(crate) use sight::Sight;
 
 use std::sync::Arc;
@@ -30,9 +28,10 @@ use base::limits::{ANSWER_BYTES_MAX, ANSWERS_BYTES_MAX};
 use base::{GroupId, LeaseId, Level, Revision, limits};
 use bytes::Bytes;
 use mvcc::{
-    Command, Identity, Limits, Need, Op, OpResult, Outcome, OutcomeResult, RangeRequest, RangeResponse, RangeStream,
-    ReadError, Reject, Right, StateHash, Txn, View,
+    Command, Identity, Limits, Need, Op, OpResult, Outcome, OutcomeResult, RangeRequest, RangeResponse, ReadError,
+    Reject, Right, StateHash, Txn, View,
 };
+use node::routing::{self, Route, Routing};
 use node::{LeaseAsk, LeaseTimes, Reconfiguration, Request, Response, Uncertainty};
 use placement::Reach;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -58,7 +57,6 @@ use crate::shared::lane::{Answer, Lane};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::shared::readiness::Readiness;
-use crate::shared::routing::Routing;
 use crate::shared::stores::Stores;
 use crate::watch::{LocalHub, Publisher};
 
@@ -211,7 +209,7 @@ impl Gateway {
         command: &Command,
         routing: &Routing,
     ) -> Result<(Revision, OutcomeResult), Status> {
-        let route = route::of_command(routing, command);
+        let route = routing::of_command(routing, command);
         // Users are rows of group 0: no other one could judge them.
         let payload = match who.filter(|_| route == Route::Group(GROUP)) {
             Some(who) => command.encode_by(Some(who)),
@@ -371,7 +369,7 @@ impl Gateway {
     }
 
     async fn read_range(&self, sight: Sight, request: RangeRequest) -> Result<Ranged, Status> {
-        if is_cheap(&request) {
+        if request.is_cheap() {
             let read = |view: &dyn View| mvcc::range_within(view, &request, INLINE_READ_BYTES);
             let (response, rest) = sight.look(&self.context.stores, read).map_err(|e| read_error(&e))?;
             if rest.is_none() {
@@ -441,11 +439,11 @@ impl Gateway {
     async fn read_valid_txn(&self, txn: Txn) -> Result<(Revision, mvcc::TxnResult), Status> {
         accesses::of_txn(&txn, &mut |access| self.count(access));
         // etcd answers a transaction without operations from possibly stale state; ours reads fresh state.
-        let reach = |routing: &Routing| route::of_txn(routing, &txn);
-        let sight = self.sight_of(reach, is_serializable(&txn), latest_asked_for(&txn)).await?;
+        let reach = |routing: &Routing| routing::of_txn(routing, &txn);
+        let sight = self.sight_of(reach, txn.is_serializable(), txn.latest_asked_for()).await?;
         let verdict = self.allow(|| txn.needs()).await?;
         let mut outcome = None;
-        if reads_are_cheap(&txn) {
+        if txn.reads_are_cheap() {
             let read = |view: &dyn View| mvcc::read_txn(view, &txn, INLINE_READ_BYTES);
             let found = sight.look(&self.context.stores, read).map_err(|fault| errors::fault(&fault))?;
             outcome = (found.result != OutcomeResult::AnswerTooLarge).then_some(found);
@@ -481,39 +479,6 @@ pub(crate) async fn place_of(places: &Arc<Semaphore>, units: u32) -> Result<Owne
         Ok(Err(_)) => Err(errors::stopped()),
         Err(_) => Err(errors::overloaded()),
     }
-}
-
-/// Whether the read ends soon, because it can stop at [`INLINE_READ_BYTES`]. Counting, filtering and sorting visit the
-/// whole range, and so does a read with a limit, since its answer has the count of the range.
-fn is_cheap(request: &RangeRequest) -> bool {
-    request.range_end.is_empty() || (request.limit <= 0 && !request.count_only && RangeStream::supports(request))
-}
-
-/// Whether a read-only transaction ends soon, see [`is_cheap`]; compares over ranges may read everything.
-fn reads_are_cheap(txn: &Txn) -> bool {
-    txn.compares.iter().all(|compare| compare.range_end.is_empty())
-        && txn.success.iter().chain(&txn.failure).all(|op| match op {
-            Op::Range(range) => is_cheap(range),
-            Op::Txn(inner) => reads_are_cheap(inner),
-            Op::Put(_) | Op::DeleteRange(_) | Op::Empty => true,
-        })
-}
-
-/// The highest revision that a read-only transaction asks for; 0 if it asks for none.
-fn latest_asked_for(txn: &Txn) -> Revision {
-    let ops = txn.success.iter().chain(&txn.failure);
-    let asked = ops.filter_map(|op| match op {
-        Op::Range(range) => Some(range.revision),
-        Op::Txn(inner) => Some(latest_asked_for(inner)),
-        Op::Put(_) | Op::DeleteRange(_) | Op::Empty => None,
-    });
-    asked.max().unwrap_or_default()
-}
-
-/// Whether every operation of a read-only transaction accepts stale state, and there is one.
-fn is_serializable(txn: &Txn) -> bool {
-    let mut ops = txn.success.iter().chain(&txn.failure).peekable();
-    ops.peek().is_some() && ops.all(|op| matches!(op, Op::Range(range) if range.serializable))
 }
 
 pub(crate) fn read_error(error: &ReadError) -> Status {

@@ -11,13 +11,13 @@ use std::time::Duration;
 use base::Revision;
 use bytes::Bytes;
 use mvcc::{AddedRules, Command, RangeRequest, Reject, RuleStep};
+use node::routing::Routing;
 use placement::{Reach, Rule};
 use tonic::Status;
 
 use super::{Gateway, Sight, read_error};
 use crate::errors;
 use crate::shared::GROUP;
-use crate::shared::routing::Routing;
 
 /// How long a request waits before it looks again whether a rule is decided.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -11,15 +11,15 @@ use std::collections::BTreeSet;
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, CompactResult, Need, OutcomeResult, Reject};
+use node::routing::{Route, Routing};
 use node::{LeaseAsk, Response, Uncertainty};
 use placement::Reach;
 use tonic::Status;
 
-use super::{Gateway, Route};
+use super::Gateway;
 use crate::errors;
 use crate::shared::GROUP;
 use crate::shared::lane::Answer;
-use crate::shared::routing::Routing;
 
 /// How often a write is proposed because the partition did not know its lease. A lease that keeps its id is known after
 /// the first time.

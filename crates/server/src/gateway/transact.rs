@@ -14,6 +14,7 @@ use std::sync::Arc;
 use base::{GroupId, LeaseId, Revision};
 use mvcc::across::{Evaluation, Part, answer, split};
 use mvcc::{Command, Need, OutcomeResult, Reject, Span};
+use node::routing::Routing;
 use node::{Request, Response, Transact, TxnPart, TxnQuery, TxnView};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -24,7 +25,6 @@ use crate::errors;
 use crate::metrics::refusals::Reason;
 use crate::shared::GROUP;
 use crate::shared::lane::Answer;
-use crate::shared::routing::Routing;
 
 /// Names the commit protocol of one request.
 const COMMIT: &str = "sinew-commit";

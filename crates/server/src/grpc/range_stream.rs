@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use api::etcdserverpb as pb;
 use mvcc::{Chunk, RangeRequest, RangeStream, SortOrder, SortTarget, View};
+use node::routing::Routing;
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
 
 use crate::gateway::{AccessKind, Gateway, KeyAccess, Sight, read_error};
 use crate::grpc;
 use crate::grpc::convert;
-use crate::shared::routing::Routing;
 
 /// Pairs in the first chunk, so that the client has something soon.
 const FIRST_CHUNK_KEYS: usize = 10;

@@ -17,7 +17,6 @@ pub(crate) mod peer_url;
 pub(crate) mod port;
 pub(crate) mod quota;
 pub(crate) mod readiness;
-pub(crate) mod routing;
 mod sliding;
 pub(crate) mod stores;
 

@@ -13,11 +13,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 use base::{Fault, GroupId, Revision};
 use mvcc::engine::View;
 use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Space, State};
+use node::routing::Routing;
 use placement::{PartitionId, PartitionMap, Partitioning, Reach};
 use storage::LsmEngine;
 
 use crate::shared::GROUP;
-use crate::shared::routing::Routing;
 
 /// The store of group 0, and the others at one revision: what [`mvcc::Saved`] makes one store of.
 pub(crate) type Parts = (Box<dyn View>, Joined);

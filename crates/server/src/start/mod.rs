@@ -27,7 +27,7 @@ use crate::client_port::connection_limit;
 use crate::client_port::listener::with_ports;
 use crate::clock::random;
 use crate::config::Config;
-use crate::gateway::{Admission, Context, Gateway, LastStored, LeaseIds, Who, ttl_min_s};
+use crate::gateway::{Admission, Context, Gateway, LastStored, LeaseIds, Who};
 use crate::host::maintenance::Upkeep;
 use crate::metrics::Metrics;
 use crate::peer::call::QUESTIONS_MAX;
@@ -138,7 +138,7 @@ impl Server {
             admission: Admission::default(),
             access: Access::new(&config.access),
             lease_ids: LeaseIds::new(random()),
-            lease_ttl_min_s: ttl_min_s(config.election_timeout),
+            lease_ttl_min_s: node::lease_ttl_min_s(config.election_timeout),
             election_timeout: config.election_timeout,
             key_waits: Arc::default(),
             large_reads: Context::large_reads(),

@@ -6,14 +6,14 @@ use base::{GroupId, Revision};
 use mvcc::{Command, Op, Span, Txn};
 use placement::Reach;
 
-use crate::shared::GROUP;
-use crate::shared::routing::Routing;
+use super::table::Routing;
+use crate::clock::CLOCK_GROUP;
 
 const LATEST: Revision = Revision(0);
 
 /// Where a command is to be decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Route {
+pub enum Route {
     /// In this group.
     Group(GroupId),
     /// In each partition.
@@ -23,9 +23,9 @@ pub(crate) enum Route {
 }
 
 /// Where a command is decided.
-pub(crate) fn of_command(routing: &Routing, command: &Command) -> Route {
+pub fn of_command(routing: &Routing, command: &Command) -> Route {
     if !routing.map().has_several() {
-        return Route::Group(GROUP);
+        return Route::Group(CLOCK_GROUP);
     }
     let reach = match command {
         Command::Put(put) => routing.reach(&put.key, b"", LATEST),
@@ -44,7 +44,7 @@ pub(crate) fn of_command(routing: &Routing, command: &Command) -> Route {
         | Command::Member(_)
         | Command::Level(_)
         | Command::Rule(_)
-        | Command::Auth(_) => return Route::Group(GROUP),
+        | Command::Auth(_) => return Route::Group(CLOCK_GROUP),
     };
     match reach {
         Reach::One(partition) => Route::Group(partition.group()),
@@ -54,7 +54,7 @@ pub(crate) fn of_command(routing: &Routing, command: &Command) -> Route {
 
 /// The partitions that a transaction concerns, whichever branch runs. One without any key concerns that of the empty
 /// key.
-pub(crate) fn of_txn(routing: &Routing, txn: &Txn) -> Reach {
+pub fn of_txn(routing: &Routing, txn: &Txn) -> Reach {
     let mut reached = Vec::new();
     add_reaches(routing, txn, &mut reached);
     let first = reached.first().copied().unwrap_or_else(|| routing.map().partitions_of(b"", b""));
@@ -113,10 +113,10 @@ mod tests {
             (Command::Txn(Txn { compares: vec![compare], ..txn(vec![put("a/1")], vec![]) }), Route::Together),
             (Command::DeleteRange(all), Route::Together),
             (Command::Compact(Compact::default()), Route::EveryPartition),
-            (Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl_s: 1 }), Route::Group(GROUP)),
+            (Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl_s: 1 }), Route::Group(CLOCK_GROUP)),
         ] {
             assert_eq!(of_command(&routing(&map), &command), expected, "{command:?}");
-            assert_eq!(of_command(&routing(&PartitionMap::default()), &command), Route::Group(GROUP));
+            assert_eq!(of_command(&routing(&PartitionMap::default()), &command), Route::Group(CLOCK_GROUP));
         }
     }
 }

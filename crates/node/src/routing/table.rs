@@ -10,9 +10,9 @@ use mvcc::rules::meets;
 use mvcc::{AddedRules, RuleFate, Span};
 use placement::{PartitionMap, Reach, Rule};
 
-/// See the head of this file.
+/// Maps keys to partitions.
 #[derive(Clone, Debug)]
-pub(crate) struct Routing {
+pub struct Routing {
     map: PartitionMap,
     known: u32,
     /// Prefixes with a rule that was added, and since when it is in force.
@@ -24,7 +24,7 @@ impl Routing {
     ///
     /// # Errors
     /// An added rule is none, or contradicts the others.
-    pub(crate) fn new(founded: &PartitionMap, added: &AddedRules) -> Result<Self, Fault> {
+    pub fn new(founded: &PartitionMap, added: &AddedRules) -> Result<Self, Fault> {
         let (mut rules, mut since) = (Vec::new(), Vec::new());
         for added in added.all() {
             if let RuleFate::InForce(revision) = added.fate {
@@ -38,18 +38,19 @@ impl Routing {
         Ok(Self { map, known: added.count() - undecided, since })
     }
 
-    pub(crate) const fn map(&self) -> &PartitionMap {
+    /// The partitions and all rules in force.
+    pub const fn map(&self) -> &PartitionMap {
         &self.map
     }
 
     /// How many added rules are decided.
-    pub(crate) const fn known(&self) -> u32 {
+    pub const fn known(&self) -> u32 {
         self.known
     }
 
     /// The partitions that may hold keys from `key` on and below `range_end`, as etcd names ranges, in the state at
     /// `revision`; 0 is the latest.
-    pub(crate) fn reach(&self, key: &[u8], range_end: &[u8], revision: Revision) -> Reach {
+    pub fn reach(&self, key: &[u8], range_end: &[u8], revision: Revision) -> Reach {
         // The usual case needs no copy of the keys.
         if revision.0 <= 0 || self.since.iter().all(|(_, since)| revision >= *since) {
             return self.map.partitions_of(key, range_end);
@@ -58,7 +59,7 @@ impl Routing {
     }
 
     /// The same for a span.
-    pub(crate) fn reach_of(&self, span: &Span, revision: Revision) -> Reach {
+    pub fn reach_of(&self, span: &Span, revision: Revision) -> Reach {
         let is_older = |since: Revision| revision.0 > 0 && revision < since;
         if self.since.iter().any(|(prefix, since)| is_older(*since) && meets(prefix, span)) {
             return Reach::All;

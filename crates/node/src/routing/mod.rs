@@ -1,0 +1,10 @@
+//! Which partitions a request goes to. Both hosts ask here before they hand a request to the node.
+//!
+//! - `table`: where keys lie, by the rules in force.
+//! - `route`: where a command is decided.
+
+mod route;
+mod table;
+
+pub use route::{Route, of_command, of_txn};
+pub use table::Routing;
