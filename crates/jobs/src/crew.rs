@@ -92,7 +92,7 @@ pub enum Answer {
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum CrewStep {
     Claim(Idle, Holder),
     SetAside(Idle),
     Report(u32),
@@ -101,7 +101,7 @@ enum Step {
 
 #[derive(Debug, Clone)]
 struct Sending {
-    step: Step,
+    step: CrewStep,
     /// It may be what others were refused for.
     alone: bool,
     /// It is a claim like others beside it, see [`Batch::add_alike`].
@@ -270,7 +270,7 @@ impl Crew {
         if let Session::Open(id) = &self.session
             && *id != session
         {
-            self.push(Step::Adopt(index, id.clone()));
+            self.push(CrewStep::Adopt(index, id.clone()));
         }
     }
 
@@ -279,7 +279,7 @@ impl Crew {
         let Some(held) = self.held.get_mut(&index).filter(|held| held.run.token == token) else { return };
         if held.end.is_none() {
             held.end = Some(end);
-            self.push(Step::Report(index));
+            self.push(CrewStep::Report(index));
         }
     }
 
@@ -288,7 +288,7 @@ impl Crew {
         self.session = Session::Open(id.to_owned());
         let strange = self.held.values().filter(|held| held.end.is_none() && held.run.holder.session != id);
         let strange: Vec<_> = strange.map(|held| held.run.index).collect();
-        strange.into_iter().for_each(|index| self.push(Step::Adopt(index, id.to_owned())));
+        strange.into_iter().for_each(|index| self.push(CrewStep::Adopt(index, id.to_owned())));
     }
 
     /// Whether this is its session.
@@ -363,7 +363,7 @@ impl Crew {
         next
     }
 
-    fn push(&mut self, step: Step) {
+    fn push(&mut self, step: CrewStep) {
         self.steps.push_back(Sending { step, alone: false, alike: false });
     }
 
@@ -440,7 +440,7 @@ impl Crew {
             self.taken.add(held.run.holder.past.key.as_ref(), held.run.holder.slots);
         }
         for sending in self.steps.iter().chain(self.sent.values().flatten()) {
-            if let Step::Claim(idle, holder) = &sending.step {
+            if let CrewStep::Claim(idle, holder) = &sending.step {
                 self.taken.add(idle.past.key.as_ref(), holder.slots);
             }
         }
@@ -508,7 +508,7 @@ impl Crew {
         while going.len() < PARTS_MAX
             && let Some(step) = self.next_claim(now_ms)
         {
-            let Step::Claim(idle, holder) = &step else {
+            let CrewStep::Claim(idle, holder) = &step else {
                 self.push(step);
                 continue;
             };
@@ -531,7 +531,7 @@ impl Crew {
     }
 
     /// The next task to try, with its slots.
-    fn next_claim(&mut self, now_ms: u64) -> Option<Step> {
+    fn next_claim(&mut self, now_ms: u64) -> Option<CrewStep> {
         let Session::Open(session) = &self.session else { return None };
         while self.free() > 0 {
             let idle = self.queue.pop_front()?;
@@ -543,7 +543,7 @@ impl Crew {
                     self.claiming.insert(idle.index);
                     self.fresh.insert(idle.index);
                     let holder = Holder { session: session.clone(), since_ms: now_ms, slots, past: idle.past.clone() };
-                    return Some(Step::Claim(idle, holder));
+                    return Some(CrewStep::Claim(idle, holder));
                 }
                 Free::JobIsFull => {
                     self.queue.push_front(idle);
@@ -551,7 +551,7 @@ impl Crew {
                     return None;
                 }
                 Free::KeyIsFull if matches!(idle.state, State::Blocked { .. }) => {}
-                Free::KeyIsFull => return Some(Step::SetAside(idle)),
+                Free::KeyIsFull => return Some(CrewStep::SetAside(idle)),
             }
         }
         None
@@ -560,13 +560,13 @@ impl Crew {
     /// The transaction of a step; none if there is nothing left to do.
     fn part(&mut self, sending: &Sending, now_ms: u64) -> Option<Txn> {
         match &sending.step {
-            Step::Claim(idle, holder) => Some(task::claim_again(&self.place, idle, holder)),
-            Step::SetAside(idle) => Some(task::set_aside(&self.place, idle, idle.past.key.as_ref()?)),
-            Step::Adopt(index, session) => {
+            CrewStep::Claim(idle, holder) => Some(task::claim_again(&self.place, idle, holder)),
+            CrewStep::SetAside(idle) => Some(task::set_aside(&self.place, idle, idle.past.key.as_ref()?)),
+            CrewStep::Adopt(index, session) => {
                 let held = self.held.get(index).filter(|held| held.end.is_none())?;
                 Some(task::adopt(&self.place, &held.run, session))
             }
-            Step::Report(index) => {
+            CrewStep::Report(index) => {
                 let held = self.held.get(index)?;
                 let (run, past) = (&held.run, &held.run.holder.past);
                 Some(match held.end.as_ref()? {
@@ -617,24 +617,24 @@ impl Crew {
         }
     }
 
-    fn refused(&mut self, step: Step, reason: String) {
+    fn refused(&mut self, step: CrewStep, reason: String) {
         match step {
-            Step::Claim(idle, holder) => {
+            CrewStep::Claim(idle, holder) => {
                 self.claiming.remove(&idle.index);
                 self.taken.give(idle.past.key.as_ref(), holder.slots);
                 self.over = Some(format!("task {:08x} cannot be claimed: {reason}", idle.index));
             }
-            Step::Report(index) => {
+            CrewStep::Report(index) => {
                 let Some(held) = self.held.get_mut(&index) else { return };
                 if matches!(held.end, Some(End::Done(..))) {
                     held.end = Some(End::Failed(format!("the result was refused: {reason}"), false));
-                    self.push(Step::Report(index));
+                    self.push(CrewStep::Report(index));
                 } else {
                     self.drop_run(index);
                     self.effects.push(Effect::Complain(format!("task {index:08x} cannot be given back: {reason}")));
                 }
             }
-            Step::SetAside(_) | Step::Adopt(..) => self.effects.push(Effect::Complain(reason)),
+            CrewStep::SetAside(_) | CrewStep::Adopt(..) => self.effects.push(Effect::Complain(reason)),
         }
     }
 
@@ -648,10 +648,10 @@ impl Crew {
 
     fn settle(&mut self, sending: Sending, revision: Revision, result: &TxnResult) {
         match sending.step {
-            Step::SetAside(_) => {}
-            Step::Claim(idle, holder) => self.settle_claim(&idle, &holder, revision, result),
-            Step::Report(index) => self.settle_report(index, result),
-            Step::Adopt(index, session) => {
+            CrewStep::SetAside(_) => {}
+            CrewStep::Claim(idle, holder) => self.settle_claim(&idle, &holder, revision, result),
+            CrewStep::Report(index) => self.settle_report(index, result),
+            CrewStep::Adopt(index, session) => {
                 let Some(held) = self.held.get_mut(&index).filter(|held| held.end.is_none()) else { return };
                 match task::adopted(&held.run, result) {
                     Some(true) => held.run.holder.session = session,
@@ -688,7 +688,7 @@ impl Crew {
         if let Session::Open(id) = &self.session
             && *id != holder.session
         {
-            self.push(Step::Adopt(index, id.clone()));
+            self.push(CrewStep::Adopt(index, id.clone()));
         }
     }
 
@@ -708,7 +708,7 @@ impl Crew {
             Outcome::ConditionFailed => {
                 let error = "a condition of its changes did not hold: what it is about was changed meanwhile";
                 held.end = Some(End::Failed(error.to_owned(), false));
-                self.push(Step::Report(index));
+                self.push(CrewStep::Report(index));
             }
             Outcome::Done(next) => {
                 self.drop_run(index);

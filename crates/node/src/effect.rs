@@ -112,7 +112,7 @@ pub enum Effect {
     SnapshotWrite {
         /// The group.
         group: GroupId,
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
         /// Number of the chunk, from 0.
         sequence: u64,
@@ -123,7 +123,7 @@ pub enum Effect {
     SnapshotInstall {
         /// The group.
         group: GroupId,
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
         /// What it contains.
         mark: Mark,

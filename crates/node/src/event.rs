@@ -180,14 +180,14 @@ pub enum Event {
     },
     /// Answer to [`crate::Effect::SnapshotOpen`]: a consistent view is pinned.
     SnapshotOpened {
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
         /// What the view contains.
         mark: Mark,
     },
     /// Answer to [`crate::Effect::SnapshotRead`].
     SnapshotChunk {
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
         /// Encoded rows.
         chunk: Bytes,
@@ -196,20 +196,20 @@ pub enum Event {
     },
     /// Answer to [`crate::Effect::SnapshotWrite`].
     SnapshotWritten {
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
         /// Number of the chunk, from 0.
         sequence: u64,
     },
     /// Answer to [`crate::Effect::SnapshotInstall`]: the engine now serves the snapshot's state, durably.
     SnapshotInstalled {
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
     },
     /// The host gave up on a snapshot, outgoing or incoming, for example because of a damaged chunk. The node starts
     /// over.
     SnapshotFailed {
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
     },
 }

@@ -9,10 +9,10 @@ use kernel::{Committed, Replica};
 use crate::effect::{CommittedCommand, Effect, ReplyTo, Response, Uncertainty};
 use crate::event::Ticket;
 use crate::lease::Leases;
+use crate::log_retention::Retention;
 use crate::pace::Pace;
 use crate::proposals::Proposals;
 use crate::reads::Reads;
-use crate::retention::Retention;
 use crate::snapshot::{Incoming, Outgoing};
 use crate::wire::{ForwardAnswer, PeerMessage};
 

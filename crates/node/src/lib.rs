@@ -15,7 +15,7 @@
 //! | `awake`, `quiet` | hundreds of groups: which ones a turn looks at; one heartbeat for all that are idle |
 //! | `following` | partitions have the members of group 0, and its leader |
 //! | `reconfigure`, `level` | changes of members; the level that all of them understand |
-//! | `snapshot`, `retention` | replicas that are far behind |
+//! | `snapshot`, `log_retention` | replicas that are far behind |
 //!
 //! Three parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
 //! [`watch::Hub`], which serves watches, [`recipe`], the queue behind locks and elections, and [`routing`], which finds
@@ -30,6 +30,7 @@ mod forward;
 mod group;
 mod lease;
 mod level;
+mod log_retention;
 mod node;
 mod pace;
 mod proposals;
@@ -37,7 +38,6 @@ mod quiet;
 mod reads;
 pub mod recipe;
 mod reconfigure;
-mod retention;
 pub mod routing;
 mod snapshot;
 mod transactions;

@@ -12,7 +12,7 @@
 //! | [`peer`] | connections with the other members |
 //! | [`watch`] | takes changes from the state machine to the watch streams of clients |
 //! | [`shared`] | state that several threads read |
-//! | [`access`] | who asks, and what he may: tokens, passwords, a rule for each call, the audit log |
+//! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
 //! | [`metrics`] | counters, and their text for Prometheus |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no circle). What each

@@ -4,7 +4,7 @@
 //! - `site`: a partition on this node: locks, and what is known about its transactions.
 //! - `coordinators`: transactions that this node brings to their end, for its clients or in place of somebody else.
 //! - `handlers`: how a node drives both.
-//! - `upkeep`: ends transactions that nobody looks after, and forgets those that are over.
+//! - `recovery`: ends transactions that nobody looks after, and forgets those that are over.
 //! - `view`, `counts`: tell operators about them.
 //!
 //! ```text
@@ -17,8 +17,8 @@
 mod coordinators;
 mod counts;
 mod handlers;
+mod recovery;
 mod site;
-mod upkeep;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

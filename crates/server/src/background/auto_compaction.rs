@@ -79,7 +79,7 @@ impl AutoCompactor {
 /// Compacts by the policy until `stop` changes.
 pub(crate) async fn run(gateway: Gateway, policy: AutoCompaction, mut stop: watch::Receiver<bool>) {
     let context = Arc::clone(&gateway.context);
-    let me = context.directory.me().id;
+    let me = context.member_list.me().id;
     let mut compactor = AutoCompactor::new(policy, clock::now());
     loop {
         // A fault of the engine is reported elsewhere, and stops the node.

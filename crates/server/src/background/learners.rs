@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tracing::{debug, info};
 
 use crate::gateway::Gateway;
-use crate::shared::directory::Member;
+use crate::shared::member_list::Member;
 use crate::shared::node_status::learns;
 
 /// How often the leader looks for learners that may vote.
@@ -18,7 +18,7 @@ const LOOK: Duration = Duration::from_millis(250);
 /// Promotes learners that were added as future voters, while this member leads, until `stop` changes.
 pub(crate) async fn promote_learners(gateway: Gateway, mut stop: watch::Receiver<bool>) {
     let context = Arc::clone(&gateway.context);
-    let me = context.directory.me().id;
+    let me = context.member_list.me().id;
     loop {
         tokio::select! {
             () = tokio::time::sleep(LOOK) => {}
@@ -28,7 +28,7 @@ pub(crate) async fn promote_learners(gateway: Gateway, mut stop: watch::Receiver
         if context.node_status.look(idle) {
             continue;
         }
-        for Member { id, .. } in context.directory.members().into_iter().filter(|member| member.promotes) {
+        for Member { id, .. } in context.member_list.members().into_iter().filter(|member| member.promotes) {
             if context.node_status.look(|status| learns(status, id)) {
                 match gateway.reconfigure(Reconfiguration::Promote(id)).await {
                     Ok(()) => info!(id = %format_args!("{:x}", id.0), "the new member has the data and votes"),

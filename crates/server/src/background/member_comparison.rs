@@ -56,7 +56,7 @@ enum Verdict {
 
 /// What follows from a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Step {
+enum ComparisonStep {
     Nothing,
     /// Compare again soon: a member that was not compared may tell who is right.
     Wait,
@@ -75,28 +75,28 @@ struct Doubt {
 
 impl Doubt {
     /// What follows from what was `said` at `now`, in a cluster of so many `members`.
-    fn step(&mut self, now: Instant, said: &BTreeMap<NodeId, Said>, members: usize) -> Step {
+    fn step(&mut self, now: Instant, said: &BTreeMap<NodeId, Said>, members: usize) -> ComparisonStep {
         match judge(said, Some(members)) {
             // Those who differ may be among the members that were not compared this time.
-            Verdict::Same if said.len() < members => Step::Nothing,
+            Verdict::Same if said.len() < members => ComparisonStep::Nothing,
             Verdict::Same => {
                 *self = Self::default();
-                Step::Nothing
+                ComparisonStep::Nothing
             }
             Verdict::Wrong(wrong) => {
                 *self = Self::default();
-                Step::Blame(wrong)
+                ComparisonStep::Blame(wrong)
             }
             Verdict::Open { may_change } => {
                 self.waits = may_change;
                 let since = *self.since.get_or_insert(now);
                 if may_change && now.duration_since(since) < DOUBT_MAX {
-                    return Step::Wait;
+                    return ComparisonStep::Wait;
                 }
                 // Whoever did not come by now has no voice.
                 match judge(said, None) {
-                    Verdict::Wrong(wrong) => Step::Blame(wrong),
-                    Verdict::Same | Verdict::Open { .. } => Step::BlameNobody,
+                    Verdict::Wrong(wrong) => ComparisonStep::Blame(wrong),
+                    Verdict::Same | Verdict::Open { .. } => ComparisonStep::BlameNobody,
                 }
             }
         }
@@ -110,7 +110,7 @@ impl Doubt {
 
 /// Compares every `interval`, while this member leads, until `stop` changes.
 pub(crate) async fn run(gateway: Gateway, interval: Duration, mut stop: watch::Receiver<bool>) {
-    let me = gateway.context.directory.me().id;
+    let me = gateway.context.member_list.me().id;
     let mut doubt = Doubt::default();
     loop {
         tokio::select! {
@@ -124,7 +124,7 @@ pub(crate) async fn run(gateway: Gateway, interval: Duration, mut stop: watch::R
         match ask(&gateway, me).await {
             Ok((revision, said)) => {
                 let was_known = doubt.since.is_some();
-                let step = doubt.step(Instant::now(), &said, gateway.context.directory.members().len());
+                let step = doubt.step(Instant::now(), &said, gateway.context.member_list.members().len());
                 act(&gateway, step, was_known, &Seen { revision, said }).await;
             }
             Err(status) => debug!(%status, "members could not be compared"),
@@ -140,8 +140,8 @@ async fn ask(gateway: &Gateway, me: NodeId) -> Result<(Revision, BTreeMap<NodeId
     // Read after the revision was seen, so a member that has applied as much must have reached the revision.
     let reached_at = applied(gateway)?;
     let mut said = BTreeMap::from([(me, Said::Hash { hash: own.hash, compacted: own.compacted })]);
-    let directory = Arc::clone(&gateway.context.directory);
-    for member in directory.members().into_iter().filter(|member| member.id != me) {
+    let member_list = Arc::clone(&gateway.context.member_list);
+    for member in member_list.members().into_iter().filter(|member| member.id != me) {
         match tokio::time::timeout(ASK_TIMEOUT, ask_one(gateway, member.id, revision, reached_at)).await {
             Ok(Ok(answer)) => drop(said.insert(member.id, answer)),
             // The member lags or is down, which is reported elsewhere.
@@ -187,17 +187,17 @@ struct Seen {
 }
 
 /// Raises the alarms that follow from a comparison.
-async fn act(gateway: &Gateway, step: Step, was_known: bool, Seen { revision, said }: &Seen) {
+async fn act(gateway: &Gateway, step: ComparisonStep, was_known: bool, Seen { revision, said }: &Seen) {
     let up = gateway.context.quota.alarms();
     let is_up = |member| up.contains(&Alarm { member, kind: AlarmKind::Corrupt });
     match step {
-        Step::Nothing => {}
-        Step::Wait if was_known => {}
-        Step::Wait => warn!(
+        ComparisonStep::Nothing => {}
+        ComparisonStep::Wait if was_known => {}
+        ComparisonStep::Wait => warn!(
             %revision, ?said,
             "members do not hold the same data; the others are waited for, to see which of them are wrong"
         ),
-        Step::Blame(wrong) => {
+        ComparisonStep::Blame(wrong) => {
             let mut all_up = true;
             for member in wrong.into_iter().filter(|member| !is_up(*member)) {
                 error!(
@@ -213,8 +213,8 @@ async fn act(gateway: &Gateway, step: Step, was_known: bool, Seen { revision, sa
             }
         }
         // An alarm that names somebody says more.
-        Step::BlameNobody if up.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {}
-        Step::BlameNobody => {
+        ComparisonStep::BlameNobody if up.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {}
+        ComparisonStep::BlameNobody => {
             error!(
                 %revision, ?said,
                 "members do not hold the same data, and no majority of them agrees, so it is unknown which are wrong; \
@@ -286,18 +286,18 @@ mod tests {
         said.collect()
     }
 
-    fn blame(members: &[u64]) -> Step {
-        Step::Blame(members.iter().copied().map(NodeId).collect())
+    fn blame(members: &[u64]) -> ComparisonStep {
+        ComparisonStep::Blame(members.iter().copied().map(NodeId).collect())
     }
 
     /// What follows from a single comparison in a cluster of so many members.
-    fn step(members: usize, answers: &[Answer]) -> Step {
+    fn step(members: usize, answers: &[Answer]) -> ComparisonStep {
         Doubt::default().step(Instant::now(), &said(answers), members)
     }
 
     #[test]
     fn whoever_differs_from_the_majority_is_blamed() {
-        assert_eq!(step(3, &[(1, 7, 1), (2, 7, 1), (3, 7, 1)]), Step::Nothing);
+        assert_eq!(step(3, &[(1, 7, 1), (2, 7, 1), (3, 7, 1)]), ComparisonStep::Nothing);
         assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]), blame(&[2]));
         assert_eq!(step(3, &[(1, 8, 1), (2, 7, 1), (3, 7, 1)]), blame(&[1]), "also who asks");
         assert_eq!(step(5, &[(1, 8, 1), (2, 7, 1), (3, 7, 1), (4, 7, 1)]), blame(&[1]), "whatever 5 holds");
@@ -312,20 +312,20 @@ mod tests {
 
     #[test]
     fn what_cannot_be_compared_is_not_blamed() {
-        assert_eq!(step(3, &[(1, 7, 1)]), Step::Nothing);
-        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 5), (3, 7, 1)]), Step::Nothing, "its floor is another");
+        assert_eq!(step(3, &[(1, 7, 1)]), ComparisonStep::Nothing);
+        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 5), (3, 7, 1)]), ComparisonStep::Nothing, "its floor is another");
     }
 
     #[test]
     fn nobody_is_blamed_while_nobody_knows_who_is_right() {
-        assert_eq!(step(2, &[(1, 7, 1), (2, 8, 1)]), Step::BlameNobody);
-        assert_eq!(step(2, &[(1, 7, 1), (2, 0, 0)]), Step::BlameNobody);
-        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 9, 1)]), Step::BlameNobody);
-        assert_eq!(step(4, &[(1, 7, 1), (2, 8, 1), (3, 7, 1), (4, 8, 1)]), Step::BlameNobody);
-        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1)]), Step::Wait, "3 knows");
-        assert_eq!(step(3, &[(1, 7, 1), (2, 0, 0)]), Step::Wait, "3 knows");
-        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 7, 5)]), Step::Wait, "its floor will be the same");
-        assert_eq!(step(5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]), Step::Wait, "4 and 5 may agree with 2");
+        assert_eq!(step(2, &[(1, 7, 1), (2, 8, 1)]), ComparisonStep::BlameNobody);
+        assert_eq!(step(2, &[(1, 7, 1), (2, 0, 0)]), ComparisonStep::BlameNobody);
+        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 9, 1)]), ComparisonStep::BlameNobody);
+        assert_eq!(step(4, &[(1, 7, 1), (2, 8, 1), (3, 7, 1), (4, 8, 1)]), ComparisonStep::BlameNobody);
+        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1)]), ComparisonStep::Wait, "3 knows");
+        assert_eq!(step(3, &[(1, 7, 1), (2, 0, 0)]), ComparisonStep::Wait, "3 knows");
+        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 7, 5)]), ComparisonStep::Wait, "its floor will be the same");
+        assert_eq!(step(5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]), ComparisonStep::Wait, "4 and 5 may agree with 2");
     }
 
     #[test]
@@ -336,14 +336,14 @@ mod tests {
             (step, doubt.pause(Duration::from_secs(3600)).as_secs())
         };
         let (apart, alone) = (&[(1, 7, 1), (2, 8, 1)][..], &[(1, 7, 1)][..]);
-        assert_eq!(step(0, 3, apart), (Step::Wait, 10));
-        assert_eq!(step(30, 3, alone), (Step::Nothing, 10), "it is not forgotten that 2 differs");
-        assert_eq!(step(59, 3, apart), (Step::Wait, 10));
-        assert_eq!(step(60, 3, apart), (Step::BlameNobody, 10));
+        assert_eq!(step(0, 3, apart), (ComparisonStep::Wait, 10));
+        assert_eq!(step(30, 3, alone), (ComparisonStep::Nothing, 10), "it is not forgotten that 2 differs");
+        assert_eq!(step(59, 3, apart), (ComparisonStep::Wait, 10));
+        assert_eq!(step(60, 3, apart), (ComparisonStep::BlameNobody, 10));
         assert_eq!(step(90, 3, &[(1, 7, 1), (2, 8, 1), (3, 8, 1)]), (blame(&[1]), 3600), "3 came after all");
-        assert_eq!(step(95, 2, apart), (Step::BlameNobody, 3600), "there is nobody to wait for");
-        assert_eq!(step(99, 2, &[(1, 7, 1), (2, 7, 1)]), (Step::Nothing, 3600));
-        assert_eq!(step(100, 5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]).0, Step::Wait);
+        assert_eq!(step(95, 2, apart), (ComparisonStep::BlameNobody, 3600), "there is nobody to wait for");
+        assert_eq!(step(99, 2, &[(1, 7, 1), (2, 7, 1)]), (ComparisonStep::Nothing, 3600));
+        assert_eq!(step(100, 5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]).0, ComparisonStep::Wait);
         assert_eq!(step(160, 5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]).0, blame(&[2]), "as far as anybody can tell");
     }
 }

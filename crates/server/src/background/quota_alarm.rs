@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(500);
 
 /// What a look at the figures leads to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum AlarmAction {
     Nothing,
     /// Warn that space gets tight, and try to make room.
     Warn,
@@ -60,33 +60,33 @@ impl Memory {
 }
 
 /// What the disk and the quota lead to together. `taken` is what is stored; `None` if that is not known yet.
-fn step(disk: Room, taken: Option<u64>, quota: Option<u64>, is_up: bool, warned: bool) -> Step {
+fn step(disk: Room, taken: Option<u64>, quota: Option<u64>, is_up: bool, warned: bool) -> AlarmAction {
     match (disk, quota, taken) {
-        (Room::Low | Room::Short, ..) if is_up => Step::Nothing,
-        (Room::Low | Room::Short, ..) => Step::Raise,
-        (Room::Ample, None, _) if is_up => Step::Clear,
-        (Room::Ample, None, _) | (Room::Ample, _, None) => Step::Nothing,
+        (Room::Low | Room::Short, ..) if is_up => AlarmAction::Nothing,
+        (Room::Low | Room::Short, ..) => AlarmAction::Raise,
+        (Room::Ample, None, _) if is_up => AlarmAction::Clear,
+        (Room::Ample, None, _) | (Room::Ample, _, None) => AlarmAction::Nothing,
         (Room::Ample, Some(quota), Some(taken)) => step_of_quota(taken, quota, is_up, warned),
     }
 }
 
-fn step_of_quota(taken: u64, quota: u64, is_up: bool, warned: bool) -> Step {
+fn step_of_quota(taken: u64, quota: u64, is_up: bool, warned: bool) -> AlarmAction {
     // Not `taken * 10`: quotas are arbitrary numbers.
     let percent = |percent: u64| quota / 100 * percent + quota % 100 * percent / 100;
     if is_up {
-        return if taken <= percent(90) { Step::Clear } else { Step::Nothing };
+        return if taken <= percent(90) { AlarmAction::Clear } else { AlarmAction::Nothing };
     }
     if taken >= quota {
-        return Step::Raise;
+        return AlarmAction::Raise;
     }
-    if taken > percent(80) && !warned { Step::Warn } else { Step::Nothing }
+    if taken > percent(80) && !warned { AlarmAction::Warn } else { AlarmAction::Nothing }
 }
 
 /// Raises and clears the alarm of this member until `stop` changes.
 pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
     let (storage, upkeep) = (Arc::clone(&gateway.context.quota), Arc::clone(&gateway.context.upkeep));
     let quota = storage.quota_bytes;
-    let mine = Alarm { member: gateway.context.directory.me().id, kind: AlarmKind::NoSpace };
+    let mine = Alarm { member: gateway.context.member_list.me().id, kind: AlarmKind::NoSpace };
     let mut memory = Memory::default();
     loop {
         let called = tokio::select! {
@@ -102,8 +102,8 @@ pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
         };
         let disk = gateway.context.disk.room();
         match step(disk, taken, quota, is_up, memory.warned) {
-            Step::Nothing => {}
-            Step::Warn => {
+            AlarmAction::Nothing => {}
+            AlarmAction::Warn => {
                 warn!(
                     taken,
                     quota, "space gets tight: compact history and delete keys, or raise --quota-backend-bytes"
@@ -111,8 +111,8 @@ pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
                 memory.warned = true;
                 upkeep.make_room();
             }
-            Step::Raise => change(&gateway, mine, true, disk).await,
-            Step::Clear => {
+            AlarmAction::Raise => change(&gateway, mine, true, disk).await,
+            AlarmAction::Clear => {
                 memory.warned = false;
                 change(&gateway, mine, false, disk).await;
             }
@@ -157,36 +157,40 @@ mod tests {
     #[test]
     fn the_alarm_goes_up_at_the_quota_and_down_only_when_there_is_room() {
         let table = [
-            (0, false, false, Step::Nothing),
-            (801, false, false, Step::Warn),
-            (801, false, true, Step::Nothing),
-            (999, false, true, Step::Nothing),
-            (1000, false, true, Step::Raise),
-            (1000, true, true, Step::Nothing),
-            (901, true, true, Step::Nothing),
-            (900, true, true, Step::Clear),
+            (0, false, false, AlarmAction::Nothing),
+            (801, false, false, AlarmAction::Warn),
+            (801, false, true, AlarmAction::Nothing),
+            (999, false, true, AlarmAction::Nothing),
+            (1000, false, true, AlarmAction::Raise),
+            (1000, true, true, AlarmAction::Nothing),
+            (901, true, true, AlarmAction::Nothing),
+            (900, true, true, AlarmAction::Clear),
         ];
         for (taken, is_up, warned, expected) in table {
             let found = step(Room::Ample, Some(taken), Some(1000), is_up, warned);
             assert_eq!(found, expected, "{taken} {is_up} {warned}");
         }
-        assert_eq!(step_of_quota(u64::MAX - 1, u64::MAX, false, false), Step::Warn);
+        assert_eq!(step_of_quota(u64::MAX - 1, u64::MAX, false, false), AlarmAction::Warn);
     }
 
     #[test]
     fn a_full_disk_raises_the_alarm_whatever_the_quota_says() {
         for quota in [None, Some(1000)] {
             for (disk, taken, is_up, expected) in [
-                (Room::Low, Some(0), false, Step::Raise),
-                (Room::Low, None, false, Step::Raise),
-                (Room::Short, Some(0), false, Step::Raise),
-                (Room::Short, Some(0), true, Step::Nothing),
-                (Room::Ample, Some(0), true, Step::Clear),
-                (Room::Ample, Some(0), false, Step::Nothing),
+                (Room::Low, Some(0), false, AlarmAction::Raise),
+                (Room::Low, None, false, AlarmAction::Raise),
+                (Room::Short, Some(0), false, AlarmAction::Raise),
+                (Room::Short, Some(0), true, AlarmAction::Nothing),
+                (Room::Ample, Some(0), true, AlarmAction::Clear),
+                (Room::Ample, Some(0), false, AlarmAction::Nothing),
             ] {
                 assert_eq!(step(disk, taken, quota, is_up, false), expected, "{disk:?} {taken:?} {quota:?} {is_up}");
             }
         }
-        assert_eq!(step(Room::Ample, None, Some(1000), true, false), Step::Nothing, "what is stored is not known yet");
+        assert_eq!(
+            step(Room::Ample, None, Some(1000), true, false),
+            AlarmAction::Nothing,
+            "what is stored is not known yet"
+        );
     }
 }

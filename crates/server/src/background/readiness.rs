@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::gateway::Gateway;
 use crate::shared::GROUP;
-use crate::shared::lane::Answer;
+use crate::shared::mailbox::Answer;
 use crate::shared::node_status::{learns, votes};
 use crate::shared::readiness::Readiness;
 
@@ -66,7 +66,7 @@ async fn has_caught_up(gateway: &Gateway) -> bool {
     let stores = &gateway.context.stores;
     let across = stores.has_several().then(|| Request::ReadAcross { groups: stores.groups(Reach::All) });
     for request in [Request::Read { group: GROUP }].into_iter().chain(across) {
-        match gateway.lane.ask(request).answer().await {
+        match gateway.mailbox.ask(request).answer().await {
             Some(Answer::Node(Response::ReadReady | Response::ReadReadyAt(_))) => {}
             _ => return false,
         }
@@ -77,9 +77,9 @@ async fn has_caught_up(gateway: &Gateway) -> bool {
 /// What the member is ready for, if its role is final; `None` if it is still to become a voter.
 fn place(gateway: &Gateway) -> Option<Readiness> {
     let context = &gateway.context;
-    let me = context.directory.me().id;
+    let me = context.member_list.me().id;
     let (votes, learns) = context.node_status.look(|status| (votes(status, me), learns(status, me)));
-    let is_promoted = || context.directory.member(me).is_some_and(|member| member.promotes);
+    let is_promoted = || context.member_list.member(me).is_some_and(|member| member.promotes);
     match (votes, learns) {
         (true, false) => Some(Readiness::Ready),
         (false, true) if !is_promoted() => Some(Readiness::ReadyToLearn),

@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Watches the log until `stop` changes.
 pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
     let context = &gateway.context;
-    let me = context.directory.me().id;
+    let me = context.member_list.me().id;
     let mut waited = false;
     loop {
         tokio::select! {

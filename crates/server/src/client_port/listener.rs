@@ -49,8 +49,8 @@ use crate::grpc::{
 };
 use crate::jobs::JobsService;
 use crate::metrics::calls::{Call, Calls};
+use crate::shared::call_timing;
 use crate::shared::clients::{Connection, ConnectionId};
-use crate::shared::course;
 use crate::shared::port::Port;
 use crate::shared::readiness::Readiness;
 
@@ -189,7 +189,7 @@ impl Services {
         async move {
             let Some((open, answering)) = answering else { return Ok(open_calls::refusal()) };
             let Some(mut watched) = watched else { return answering.await.map(|answer| open.hold(answer, None)) };
-            let Ok(answer) = course::follow(Arc::clone(&watched.course), answering).await;
+            let Ok(answer) = call_timing::follow(Arc::clone(&watched.timing), answering).await;
             watched.answered(&answer);
             Ok(open.hold(answer, Some(watched)))
         }

@@ -155,7 +155,7 @@ fn unhealthy(reason: &str) -> Response<Full<Bytes>> {
 
 fn metrics(gateway: &Gateway) -> Response<Full<Bytes>> {
     let context = &gateway.context;
-    let me = context.directory.me().id;
+    let me = context.member_list.me().id;
     let state = context.stores.state();
     let status = context.node_status.get();
     let leaders = context.node_status.leaders();
@@ -177,7 +177,7 @@ fn metrics(gateway: &Gateway) -> Response<Full<Bytes>> {
         compacted_revision: state.as_ref().map_or(0, |state| state.compacted.0),
         watch: context.publisher.counts(),
         client_connections: context.clients.count(),
-        members: context.directory.members().iter().map(|member| member.id).collect(),
+        members: context.member_list.members().iter().map(|member| member.id).collect(),
         alarms: context.quota.alarms(),
         certificates: context.certificates.kept(),
     };

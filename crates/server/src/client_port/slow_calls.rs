@@ -19,8 +19,8 @@ use crate::client_port::counted;
 use crate::gateway::{AccessKind, Context, KeyAccess, accesses_of};
 use crate::grpc::convert;
 use crate::metrics::calls::{self, Call};
+use crate::shared::call_timing::{CallTiming, Stage};
 use crate::shared::clients::Connection;
-use crate::shared::course::{Course, Stage};
 
 /// Keys named in a line, and how much of each.
 const KEYS_MAX: usize = 3;
@@ -30,7 +30,7 @@ const KEY_BYTES_MAX: usize = 128;
 pub(crate) struct Watched {
     context: Arc<Context>,
     connection: Arc<Connection>,
-    pub(crate) course: Arc<Course>,
+    pub(crate) timing: Arc<CallTiming>,
     method: (&'static str, &'static str),
     /// What the client is told; nothing until there is an answer.
     code: Option<Code>,
@@ -43,7 +43,7 @@ impl Watched {
         call.should_be_quick().then(|| Self {
             context: Arc::clone(context),
             connection: Arc::clone(connection),
-            course: Course::new(call.begun()),
+            timing: CallTiming::new(call.begun()),
             method: call.method(),
             code: None,
             answer_bytes: 0,
@@ -52,7 +52,7 @@ impl Watched {
 
     /// The answer is made.
     pub(crate) fn answered(&mut self, answer: &Response<AnswerBody>) {
-        self.course.passed(Stage::Reading);
+        self.timing.passed(Stage::Reading);
         self.code = Some(counted::code_of(answer.headers()).unwrap_or(Code::Ok));
         if let AnswerBody::Unary(body) = answer.body() {
             self.answer_bytes = body.message_bytes();
@@ -61,14 +61,14 @@ impl Watched {
 
     fn tell(&self, left_out: u64) {
         let (service, name) = self.method;
-        let ms = |stage| self.course.spent_ms(stage);
-        let request = self.course.request();
+        let ms = |stage| self.timing.spent_ms(stage);
+        let request = self.timing.request();
         warn!(
             method = %format_args!("{service}/{name}"),
             keys = request.map(|message| named_keys(name, message)).unwrap_or_default(),
             client = %self.connection.address,
             code = calls::word(self.code.unwrap_or(Code::Cancelled)),
-            took_ms = u64::try_from(self.course.begun.elapsed().as_millis()).unwrap_or(u64::MAX),
+            took_ms = u64::try_from(self.timing.begun.elapsed().as_millis()).unwrap_or(u64::MAX),
             receive_ms = ms(Stage::Receiving),
             queue_ms = ms(Stage::Queueing),
             log_ms = ms(Stage::Deciding),
@@ -85,10 +85,10 @@ impl Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        if self.course.begun.elapsed() < self.context.slow_request {
+        if self.timing.begun.elapsed() < self.context.slow_request {
             return;
         }
-        self.course.passed(if self.code.is_some() { Stage::Sending } else { Stage::Reading });
+        self.timing.passed(if self.code.is_some() { Stage::Sending } else { Stage::Reading });
         let metrics = &self.context.metrics;
         metrics.slow_calls.add(1);
         if let Some(left_out) = metrics.slow_call_lines.take(Instant::now()) {

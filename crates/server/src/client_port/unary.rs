@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use crate::client_port::gzip;
 use crate::gateway::AnswerPermit;
-use crate::shared::course::{self, Stage};
+use crate::shared::call_timing::{self, Stage};
 
 /// Before each message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -43,7 +43,7 @@ where
         Err(status) => return status.into_http(),
     };
     let packs = is_packed && gzip::is_accepted(&head.headers);
-    let message = match course::waits(Stage::Receiving, receive(body, bytes_max, is_packed)).await {
+    let message = match call_timing::waits(Stage::Receiving, receive(body, bytes_max, is_packed)).await {
         Ok(message) => message,
         Err(status) => return status.into_http(),
     };
@@ -81,7 +81,7 @@ where
     if is_packed {
         whole = gzip::unpack(&whole, bytes_max)?;
     }
-    course::received(&whole);
+    call_timing::received(&whole);
     M::decode(whole).map_err(|error| Status::internal(format!("the request's message cannot be read: {error}")))
 }
 

@@ -85,9 +85,9 @@ impl Gateway {
         };
         let candidates = [before, self.context.hot_prefixes.take_largest()].concat();
         let stores = &self.context.stores;
-        let sight = self.readable(Reach::All, true, Revision(0)).await?;
+        let read_view = self.readable(Reach::All, true, Revision(0)).await?;
         let parts = stores.groups(Reach::All).len();
-        let stored = self.read_apart(sight, move |view| look(view, parts, candidates)).await?;
+        let stored = self.read_apart(read_view, move |view| look(view, parts, candidates)).await?;
         let stored = Arc::new(stored.map_err(|fault| errors::fault(&fault))?);
         *last() = Some((Instant::now(), Arc::clone(&stored)));
         Ok(stored)

@@ -17,7 +17,7 @@ use tracing::info;
 use crate::clock::random;
 use crate::errors;
 use crate::gateway::Gateway;
-use crate::shared::directory::{Directory, Member};
+use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::{learns, votes};
 use crate::shared::peer_url::{self, Place};
 
@@ -65,9 +65,9 @@ fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
 }
 
 /// Refuses `https://` while a member runs that does not know it, and so could not reach the one that is meant.
-fn refuse_early_tls(directory: &Directory, urls: &[String]) -> Result<(), Status> {
+fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Status> {
     let needs_tls = urls.iter().any(|url| Place::of(url).is_some_and(|place| place.is_secure()));
-    if needs_tls && directory.level() < Level::QUESTIONS_AT_PEER_PORTS {
+    if needs_tls && member_list.level() < Level::QUESTIONS_AT_PEER_PORTS {
         return Err(precondition("https:// peer URLs need all members upgraded first"));
     }
     Ok(())
@@ -75,12 +75,12 @@ fn refuse_early_tls(directory: &Directory, urls: &[String]) -> Result<(), Status
 
 /// Refuses URLs if another member has the same address in another spelling. The state machine compares texts, so it
 /// decides about equal ones itself.
-fn refuse_taken(directory: &Directory, id: Option<NodeId>, urls: &[String]) -> Result<(), Status> {
+fn refuse_taken(member_list: &MemberList, id: Option<NodeId>, urls: &[String]) -> Result<(), Status> {
     let is_there = |member: &Member| {
         let is_text = member.peer_urls.iter().any(|url| urls.contains(url));
         Some(member.id) != id && !is_text && peer_url::overlap(&member.peer_urls, urls)
     };
-    match directory.members().iter().any(is_there) {
+    match member_list.members().iter().any(is_there) {
         true => Err(precondition("Peer URLs already exists")),
         false => Ok(()),
     }
@@ -91,7 +91,7 @@ fn is_in(status: &GroupStatus, id: NodeId) -> bool {
 }
 
 async fn write_down(gateway: &Gateway, step: MemberStep) -> Result<(), Status> {
-    let founders = gateway.context.directory.records();
+    let founders = gateway.context.member_list.records();
     gateway.propose(&Command::Member(MemberChange { founders, step })).await.map(drop)
 }
 
@@ -126,19 +126,19 @@ async fn settled(gateway: &Gateway, is: impl Fn(&GroupStatus) -> bool) -> Result
 /// Adds a member; it votes as soon as it has the data, unless it is to stay a learner.
 pub(crate) async fn add(gateway: &Gateway, urls: &[String], is_learner: bool) -> Result<NodeId, Status> {
     let peer_urls = checked(urls)?;
-    let directory = &gateway.context.directory;
-    refuse_early_tls(directory, &peer_urls)?;
-    refuse_taken(directory, None, &peer_urls)?;
+    let member_list = &gateway.context.member_list;
+    refuse_early_tls(member_list, &peer_urls)?;
+    refuse_taken(member_list, None, &peer_urls)?;
     let learners = gateway.context.node_status.look(|status| status.membership.learners.len());
     if learners >= LEARNERS_MAX {
-        let waits = directory.members().iter().any(|member| member.promotes);
+        let waits = member_list.members().iter().any(|member| member.promotes);
         return Err(match waits && !is_learner {
             // The member added before has not started yet, or is still catching up.
             true => not_enough_started(),
             false => precondition("too many learner members in cluster"),
         });
     }
-    let id = directory.new_id(&peer_urls, random());
+    let id = member_list.new_id(&peer_urls, random());
     let record = MemberRecord { id, peer_urls, promotes: !is_learner, ..MemberRecord::default() };
     write_down(gateway, MemberStep::Add(record)).await?;
     if let Err(response) = begin(gateway, Reconfiguration::AddLearner(id)).await {
@@ -193,8 +193,8 @@ pub(crate) async fn update(gateway: &Gateway, id: NodeId, urls: &[String]) -> Re
     // As in etcd, an unknown member is reported before invalid URLs.
     let exists = || gateway.context.node_status.look(|status| is_in(status, id));
     let peer_urls = checked(urls).map_err(|bad| if exists() { bad } else { not_found() })?;
-    refuse_early_tls(&gateway.context.directory, &peer_urls)?;
-    refuse_taken(&gateway.context.directory, Some(id), &peer_urls)?;
+    refuse_early_tls(&gateway.context.member_list, &peer_urls)?;
+    refuse_taken(&gateway.context.member_list, Some(id), &peer_urls)?;
     write_down(gateway, MemberStep::Update(id, peer_urls)).await
 }
 

@@ -10,7 +10,7 @@ pub(crate) mod other_member;
 mod partition_rules;
 mod partitions;
 mod permission;
-mod sight;
+mod read_view;
 mod sign_in;
 mod transact;
 
@@ -19,7 +19,7 @@ pub(crate) use admission::Admission;
 pub(crate) use insight::{Insight, LastStored};
 pub(crate) use lease_ids::LeaseIds;
 pub(crate) use permission::Who;
-pub(crate) use sight::Sight;
+pub(crate) use read_view::ReadView;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,14 +46,14 @@ use crate::host::maintenance::Upkeep;
 use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::GROUP;
+use crate::shared::call_timing::{self, Stage};
 use crate::shared::certificates::Certificates;
 use crate::shared::clients::Clients;
-use crate::shared::course::{self, Stage};
-use crate::shared::directory::Directory;
 use crate::shared::disk_space::DiskSpace;
 use crate::shared::hot_prefixes::{HotPrefixes, ThreadHeat};
 use crate::shared::key_waits::KeyWaits;
-use crate::shared::lane::{Answer, Lane};
+use crate::shared::mailbox::{Answer, Mailbox};
+use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::shared::readiness::Readiness;
@@ -73,7 +73,7 @@ const PLACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// What all client threads of a node share.
 pub(crate) struct Context {
     pub(crate) stores: Arc<Stores>,
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) member_list: Arc<MemberList>,
     pub(crate) node_status: Arc<NodeStatus>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) limits: Limits,
@@ -133,7 +133,7 @@ pub(crate) struct Ranged {
 /// One client thread's way to the node.
 #[derive(Clone)]
 pub(crate) struct Gateway {
-    pub(crate) lane: Arc<Lane>,
+    pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) hub: Arc<LocalHub>,
     pub(crate) heat: Arc<ThreadHeat>,
     pub(crate) context: Arc<Context>,
@@ -149,16 +149,16 @@ impl Gateway {
             return Err(errors::learner());
         }
         let _admitted = self.context.admission.admit(&request).ok_or_else(errors::overloaded)?;
-        let answer = course::waits(Stage::Deciding, self.lane.ask(request).answer()).await;
+        let answer = call_timing::waits(Stage::Deciding, self.mailbox.ask(request).answer()).await;
         if let Some(Answer::Applied(_, took)) = &answer {
-            course::applied(*took);
+            call_timing::applied(*took);
         }
         Ok(answer)
     }
 
     /// Counts what a request does to the keys it names.
     pub(crate) fn count(&self, access: KeyAccess<'_>) {
-        let now = course::about_now();
+        let now = call_timing::about_now();
         match access.kind {
             AccessKind::Read => self.heat.read(access.key, now),
             AccessKind::Write(value_bytes) => self.heat.written(access.key, value_bytes, now),
@@ -216,7 +216,7 @@ impl Gateway {
             None => command.encode_routed(routing.known()),
         };
         let is_large = payload.len() > limits::ENTRY_BYTES_FIRST;
-        let members_know = self.context.directory.level() >= Level::LARGE_ENTRIES;
+        let members_know = self.context.member_list.level() >= Level::LARGE_ENTRIES;
         if payload.len() > self.context.max_request_bytes || (is_large && !members_know) {
             return Err(self.refused(Reason::TooLarge, errors::too_large()));
         }
@@ -284,7 +284,7 @@ impl Gateway {
         if self.context.stores.has_several() {
             self.read_point().await?;
         }
-        let sight = self.latest(Reach::All).await?;
+        let read_view = self.latest(Reach::All).await?;
         let verdict = self.allow(|| vec![Need::User, Need::Attached(Right::Read, id)]).await?;
         let stores = Arc::clone(&self.context.stores);
         let read = move |view: &dyn View| {
@@ -294,7 +294,7 @@ impl Gateway {
             };
             Ok((mvcc::state(view)?.revision, keys))
         };
-        let (revision, keys) = self.read_apart(sight, read).await?.map_err(|fault| errors::fault(&fault))?;
+        let (revision, keys) = self.read_apart(read_view, read).await?.map_err(|fault| errors::fault(&fault))?;
         self.confirm(&verdict)?;
         match keys {
             Some(None) => Err(errors::answer_too_large()),
@@ -343,8 +343,9 @@ impl Gateway {
     /// Hashes the state at a revision; 0 or less is the latest. Reads everything.
     pub(crate) async fn hash(&self, revision: Revision) -> Result<StateHash, Status> {
         // One store answers without asking anybody, as in etcd.
-        let sight = if self.context.stores.has_several() { self.latest(Reach::All).await? } else { Sight::First };
-        self.read_apart(sight, move |view| mvcc::hash(view, revision)).await?.map_err(|error| read_error(&error))
+        let read_view =
+            if self.context.stores.has_several() { self.latest(Reach::All).await? } else { ReadView::First };
+        self.read_apart(read_view, move |view| mvcc::hash(view, revision)).await?.map_err(|error| read_error(&error))
     }
 
     /// Hands leadership to the given node, or to the most suitable one.
@@ -361,45 +362,45 @@ impl Gateway {
         request.validate().map_err(errors::rejected)?;
         self.count(KeyAccess { kind: AccessKind::Read, key: &request.key, range_end: &request.range_end });
         let reach = |routing: &Routing| routing.reach(&request.key, &request.range_end, request.revision);
-        let sight = self.sight_of(reach, request.serializable, request.revision).await?;
+        let read_view = self.read_view_of(reach, request.serializable, request.revision).await?;
         let verdict = self.allow(|| request.needs()).await?;
-        let ranged = self.read_range(sight, request).await?;
+        let ranged = self.read_range(read_view, request).await?;
         self.confirm(&verdict)?;
         Ok(ranged)
     }
 
-    async fn read_range(&self, sight: Sight, request: RangeRequest) -> Result<Ranged, Status> {
+    async fn read_range(&self, read_view: ReadView, request: RangeRequest) -> Result<Ranged, Status> {
         if request.is_cheap() {
             let read = |view: &dyn View| mvcc::range_within(view, &request, INLINE_READ_BYTES);
-            let (response, rest) = sight.look(&self.context.stores, read).map_err(|e| read_error(&e))?;
+            let (response, rest) = read_view.look(&self.context.stores, read).map_err(|e| read_error(&e))?;
             if rest.is_none() {
                 return Ok(Ranged { response, permit: None });
             }
         }
-        self.large_range(sight, request).await
+        self.large_range(read_view, request).await
     }
 
     /// Runs a read that may take long or return much on a blocking thread, a few at a time.
     pub(crate) async fn read_apart<T: Send + 'static>(
         &self,
-        sight: Sight,
+        read_view: ReadView,
         read: impl FnOnce(&dyn View) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let place = place_of(&self.context.large_reads, 1).await?;
         let stores = Arc::clone(&self.context.stores);
         let read = move || {
-            let found = sight.look(&stores, read);
+            let found = read_view.look(&stores, read);
             // The read holds its place until it ends, even if its client goes away: no other read may start beside it.
             drop(place);
             found
         };
-        course::waits(Stage::Reading, tokio::task::spawn_blocking(read)).await.map_err(|_| errors::stopped())
+        call_timing::waits(Stage::Reading, tokio::task::spawn_blocking(read)).await.map_err(|_| errors::stopped())
     }
 
-    async fn large_range(&self, sight: Sight, request: RangeRequest) -> Result<Ranged, Status> {
+    async fn large_range(&self, read_view: ReadView, request: RangeRequest) -> Result<Ranged, Status> {
         let metrics = Arc::clone(&self.context.metrics);
         let read = move |view: &dyn View| metrics.time_apply(|| mvcc::range_whole(view, &request, ANSWER_BYTES_MAX));
-        let response = self.read_apart(sight, read).await?;
+        let response = self.read_apart(read_view, read).await?;
         let response = response.map_err(|error| read_error(&error))?.ok_or_else(errors::answer_too_large)?;
         let bytes: usize = response.result.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let permit = self.permit(bytes).await?;
@@ -414,10 +415,10 @@ impl Gateway {
         }
     }
 
-    async fn large_txn(&self, sight: Sight, txn: Txn) -> Result<Outcome, Status> {
+    async fn large_txn(&self, read_view: ReadView, txn: Txn) -> Result<Outcome, Status> {
         let metrics = Arc::clone(&self.context.metrics);
         let read = move |view: &dyn View| metrics.time_apply(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
-        let outcome = self.read_apart(sight, read).await?;
+        let outcome = self.read_apart(read_view, read).await?;
         outcome.map_err(|fault| errors::fault(&fault))
     }
 
@@ -440,17 +441,17 @@ impl Gateway {
         accesses::of_txn(&txn, &mut |access| self.count(access));
         // etcd answers a transaction without operations from possibly stale state; ours reads fresh state.
         let reach = |routing: &Routing| routing::of_txn(routing, &txn);
-        let sight = self.sight_of(reach, txn.is_serializable(), txn.latest_asked_for()).await?;
+        let read_view = self.read_view_of(reach, txn.is_serializable(), txn.latest_asked_for()).await?;
         let verdict = self.allow(|| txn.needs()).await?;
         let mut outcome = None;
         if txn.reads_are_cheap() {
             let read = |view: &dyn View| mvcc::read_txn(view, &txn, INLINE_READ_BYTES);
-            let found = sight.look(&self.context.stores, read).map_err(|fault| errors::fault(&fault))?;
+            let found = read_view.look(&self.context.stores, read).map_err(|fault| errors::fault(&fault))?;
             outcome = (found.result != OutcomeResult::AnswerTooLarge).then_some(found);
         }
         let outcome = match outcome {
             Some(outcome) => outcome,
-            None => self.large_txn(sight, txn).await?,
+            None => self.large_txn(read_view, txn).await?,
         };
         self.confirm(&verdict)?;
         match outcome.result {
@@ -468,13 +469,13 @@ pub(crate) async fn seen_through<T: Send + 'static>(
 ) -> Result<T, Status> {
     // The task fails only when the node stops; then nobody knows how far it came.
     let cut = |_| Err(errors::refused(&Response::Unknown(Uncertainty::LeaderFailed)));
-    tokio::spawn(course::taken_along(work)).await.unwrap_or_else(cut)
+    tokio::spawn(call_timing::taken_along(work)).await.unwrap_or_else(cut)
 }
 
 /// Waits for a place, with a timeout: clients may take as long as they like to read answers that hold the others.
 pub(crate) async fn place_of(places: &Arc<Semaphore>, units: u32) -> Result<OwnedSemaphorePermit, Status> {
     let place = tokio::time::timeout(PLACE_TIMEOUT, Arc::clone(places).acquire_many_owned(units));
-    match course::waits(Stage::Queueing, place).await {
+    match call_timing::waits(Stage::Queueing, place).await {
         Ok(Ok(place)) => Ok(place),
         Ok(Err(_)) => Err(errors::stopped()),
         Err(_) => Err(errors::overloaded()),

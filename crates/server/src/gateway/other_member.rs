@@ -33,10 +33,10 @@ pub(crate) enum OtherMember {
 impl OtherMember {
     /// Connects. If this fails, nothing was asked; the error says where the member was looked for.
     pub(crate) async fn reach(context: &Context, id: NodeId) -> Result<Self, String> {
-        let urls = context.directory.client_urls(id);
+        let urls = context.member_list.client_urls(id);
         let mut failed = urls.join(",");
-        if context.directory.level() >= Level::QUESTIONS_AT_PEER_PORTS {
-            let (cluster, member) = (context.directory.cluster(), context.directory.member(id));
+        if context.member_list.level() >= Level::QUESTIONS_AT_PEER_PORTS {
+            let (cluster, member) = (context.member_list.cluster(), context.member_list.member(id));
             let peer_urls = member.ok_or("it is no member any more")?.peer_urls;
             match Line::open(&context.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
                 Ok(line) => return Ok(Self::AsMember(line)),

@@ -15,7 +15,7 @@ use node::routing::Routing;
 use placement::{Reach, Rule};
 use tonic::Status;
 
-use super::{Gateway, Sight, read_error};
+use super::{Gateway, ReadView, read_error};
 use crate::errors;
 use crate::shared::GROUP;
 
@@ -27,18 +27,18 @@ const LOOKS_MAX: u32 = 250;
 
 impl Gateway {
     /// What a read sees of the partitions that have its keys, see [`Gateway::readable`].
-    pub(crate) async fn sight_of(
+    pub(crate) async fn read_view_of(
         &self,
         reach_of: impl Fn(&Routing) -> Reach,
         serializable: bool,
         revision: Revision,
-    ) -> Result<Sight, Status> {
+    ) -> Result<ReadView, Status> {
         let stores = &self.context.stores;
         loop {
             let routing = stores.routing();
-            let sight = self.readable(reach_of(&routing), serializable, revision).await?;
+            let read_view = self.readable(reach_of(&routing), serializable, revision).await?;
             if stores.newest_rule() <= routing.known() {
-                return Ok(sight);
+                return Ok(read_view);
             }
             // The partitions know more than group 0 does here.
             let heard = self.read_point().await;
@@ -46,7 +46,7 @@ impl Gateway {
                 heard?;
             }
             if stores.routing().known() == routing.known() {
-                return Ok(sight);
+                return Ok(read_view);
             }
         }
     }
@@ -121,15 +121,15 @@ impl Gateway {
 
     /// The present revision, and how many keys begin with a prefix then.
     async fn keys_below(&self, prefix: &Bytes) -> Result<(Revision, i64), Status> {
-        let (sight, revision) = match self.latest(Reach::All).await? {
-            Sight::At(view, reach, revision) => (Sight::At(view, reach, revision), revision),
-            Sight::First => return Err(Status::failed_precondition("sinew: the cluster has one partition")),
+        let (read_view, revision) = match self.latest(Reach::All).await? {
+            ReadView::At(view, reach, revision) => (ReadView::At(view, reach, revision), revision),
+            ReadView::First => return Err(Status::failed_precondition("sinew: the cluster has one partition")),
         };
         // A single zero byte is the first key there can be.
         let key = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix.clone() };
         let range_end = mvcc::end_of_prefix(prefix);
         let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-        let counted = self.read_apart(sight, move |view| mvcc::range(view, &request)).await?;
+        let counted = self.read_apart(read_view, move |view| mvcc::range(view, &request)).await?;
         Ok((revision, counted.map_err(|error| read_error(&error))?.result.count))
     }
 }

@@ -1,4 +1,4 @@
-//! What a command takes where there are several partitions, beyond being decided in one of them.
+//! Commands that involve more than one group.
 //!
 //! - A compaction raises the floor of each.
 //! - A transaction may need several together (`transact`).
@@ -19,7 +19,7 @@ use tonic::Status;
 use super::Gateway;
 use crate::errors;
 use crate::shared::GROUP;
-use crate::shared::lane::Answer;
+use crate::shared::mailbox::Answer;
 
 /// How often a write is proposed because the partition did not know its lease. A lease that keeps its id is known after
 /// the first time.

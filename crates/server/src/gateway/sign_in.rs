@@ -62,7 +62,7 @@ impl Gateway {
     /// Changes users or roles, for whoever asks.
     pub(crate) async fn change_auth(&self, change: AuthChange) -> Result<base::Revision, Status> {
         let deadline = Instant::now() + LEVEL_TIMEOUT;
-        while self.context.directory.level() < Level::USERS {
+        while self.context.member_list.level() < Level::USERS {
             if Instant::now() > deadline {
                 return Err(errors::users_not_understood());
             }

@@ -24,7 +24,7 @@ use super::Gateway;
 use crate::errors;
 use crate::metrics::refusals::Reason;
 use crate::shared::GROUP;
-use crate::shared::lane::Answer;
+use crate::shared::mailbox::Answer;
 
 /// Names the commit protocol of one request.
 const COMMIT: &str = "sinew-commit";

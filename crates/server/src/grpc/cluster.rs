@@ -69,7 +69,7 @@ impl ClusterService {
     async fn reach_leader(&self) -> Result<Option<OtherMember>, Status> {
         let context = &self.gateway.context;
         let leader = context.node_status.look(|status| status.leader).ok_or_else(errors::no_leader)?;
-        if leader == context.directory.me().id {
+        if leader == context.member_list.me().id {
             return Ok(None);
         }
         OtherMember::reach(context, leader).await.map(Some).map_err(|reason| {
@@ -106,16 +106,16 @@ impl ClusterService {
         let context = &self.gateway.context;
         let status = context.node_status.get();
         let belongs = |id: NodeId| status.membership.nodes.values().any(|node| *node == id);
-        let shown = |member: crate::shared::directory::Member| pb::Member {
+        let shown = |member: crate::shared::member_list::Member| pb::Member {
             id: member.id.0,
             name: member.name,
             peer_urls: member.peer_urls,
-            client_urls: context.directory.client_urls(member.id),
+            client_urls: context.member_list.client_urls(member.id),
             is_learner: is_on_its_way(&status, member.id),
         };
         // A node that does not know the group yet shows the members that it was told about.
         let all = status.membership.nodes.is_empty();
-        context.directory.members().into_iter().filter(|member| all || belongs(member.id)).map(shown).collect()
+        context.member_list.members().into_iter().filter(|member| all || belongs(member.id)).map(shown).collect()
     }
 
     /// etcd leaves the revision of cluster answers at zero.
@@ -163,7 +163,7 @@ impl pb::cluster_server::Cluster for ClusterService {
             return self.pass_on(leader, REMOVE, request).await;
         }
         let id = NodeId(request.get_ref().id);
-        if id == self.gateway.context.directory.me().id {
+        if id == self.gateway.context.member_list.me().id {
             let leader = self.hand_over().await?;
             return self.pass_on(leader, REMOVE, request).await;
         }

@@ -23,7 +23,7 @@ impl pb::insight_server::Insight for InsightService {
             0 => ENTRIES,
             limit => ENTRIES_MAX.min(limit as usize),
         };
-        let member = self.gateway.context.directory.me().id.0;
+        let member = self.gateway.context.member_list.me().id.0;
         let found = self.gateway.insight(limit).await?;
         Ok(Response::new(top_response(member, found, limit)))
     }

@@ -15,7 +15,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::header;
 use crate::errors;
-use crate::gateway::{Gateway, Sight};
+use crate::gateway::{Gateway, ReadView};
 
 #[derive(Clone)]
 pub(crate) struct LeaseService {
@@ -158,7 +158,7 @@ impl pb::lease_server::Lease for LeaseService {
         // There may be millions: it is a large read like any other.
         let read = |view: &dyn View| Ok((mvcc::state(view)?.revision, mvcc::leases(view)?));
         let (revision, leases) =
-            gateway.read_apart(Sight::First, read).await?.map_err(|fault: Fault| errors::fault(&fault))?;
+            gateway.read_apart(ReadView::First, read).await?.map_err(|fault: Fault| errors::fault(&fault))?;
         gateway.confirm(&verdict)?;
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: header(&self.gateway.context, revision),

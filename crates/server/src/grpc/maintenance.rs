@@ -113,7 +113,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let me = self.gateway.context.directory.me().id;
+        let me = self.gateway.context.member_list.me().id;
         if self.gateway.context.node_status.look(|status| status.leader) != Some(me) {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }

@@ -37,8 +37,8 @@ use crate::gateway::Context;
 /// The header of every answer.
 pub(crate) fn header(context: &Context, revision: Revision) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader {
-        cluster_id: context.directory.cluster().0,
-        member_id: context.directory.me().id.0,
+        cluster_id: context.member_list.cluster().0,
+        member_id: context.member_list.me().id.0,
         revision: revision.0,
         raft_term: context.node_status.look(|status| status.ballot.round),
     })

@@ -41,7 +41,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
             })
         };
         Ok(Response::new(pb::ListPartitionsResponse {
-            member_id: context.directory.me().id.0,
+            member_id: context.member_list.me().id.0,
             rules: stores.routing().map().rules().map(ToString::to_string).collect(),
             partitions: stores.groups(Reach::All).into_iter().map(partition).collect::<Result<_, Status>>()?,
             clock: leader(GROUP),
@@ -76,7 +76,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         let is_from_member = request.extensions().get::<FromMember>().is_some();
         let request = request.into_inner();
         let transactions = transactions::tell(&self.gateway, request, !is_from_member).await?;
-        let member_id = self.gateway.context.directory.me().id.0;
+        let member_id = self.gateway.context.member_list.me().id.0;
         Ok(Response::new(pb::ListTransactionsResponse { member_id, transactions }))
     }
 

@@ -8,7 +8,7 @@ use node::routing::Routing;
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
 
-use crate::gateway::{AccessKind, Gateway, KeyAccess, Sight, read_error};
+use crate::gateway::{AccessKind, Gateway, KeyAccess, ReadView, read_error};
 use crate::grpc;
 use crate::grpc::convert;
 
@@ -32,16 +32,16 @@ pub(crate) async fn start(
     }
     gateway.count(KeyAccess { kind: AccessKind::Read, key: &request.key, range_end: &request.range_end });
     let reach = |routing: &Routing| routing.reach(&request.key, &request.range_end, request.revision);
-    let sight = gateway.sight_of(reach, request.serializable, request.revision).await?;
+    let read_view = gateway.read_view_of(reach, request.serializable, request.revision).await?;
     let verdict = gateway.allow(|| request.needs()).await?;
     let open = |view: &dyn View| RangeStream::open(view, request);
-    let mut stream = sight.look(&gateway.context.stores, open).map_err(|e| read_error(&e))?;
-    let mut now = Some(sight.clone());
+    let mut stream = read_view.look(&gateway.context.stores, open).map_err(|e| read_error(&e))?;
+    let mut now = Some(read_view.clone());
     tokio::spawn(async move {
         let mut keys = FIRST_CHUNK_KEYS;
         loop {
             // The first chunk has the state that the stream began with; the next ones read history.
-            let seen = now.take().map_or_else(|| sight.again(&gateway.context.stores), Ok);
+            let seen = now.take().map_or_else(|| read_view.again(&gateway.context.stores), Ok);
             let read = match seen {
                 Ok(seen) => read(&gateway, seen, stream, keys).await,
                 Err(error) => Err(read_error(&error)),
@@ -69,7 +69,7 @@ pub(crate) async fn start(
 /// Reads one chunk on a blocking thread.
 async fn read(
     gateway: &Gateway,
-    sight: Sight,
+    read_view: ReadView,
     stream: RangeStream,
     keys: usize,
 ) -> Result<(RangeStream, Option<Chunk>), Status> {
@@ -78,7 +78,7 @@ async fn read(
         let mut stream = stream;
         stream.chunk(view, keys, bytes).map(|chunk| (stream, chunk))
     };
-    gateway.read_apart(sight, read).await?.map_err(|error| read_error(&error))
+    gateway.read_apart(read_view, read).await?.map_err(|error| read_error(&error))
 }
 
 /// Header, `more` and `count` stand in the last chunk only.

@@ -32,7 +32,7 @@ pub(super) async fn tell(
         pb::ListTransactionsRequest { revision, .. } if *revision != 0 => TxnQuery::CommittedAt(Revision(*revision)),
         _ => TxnQuery::Open,
     };
-    let me = gateway.context.directory.me().id;
+    let me = gateway.context.member_list.me().id;
     let views = gateway.transactions(query).await?;
     let mut known: Vec<_> = views.into_iter().map(|view| transaction(view, me)).collect();
     if asks_others && query != TxnQuery::Open {
@@ -58,7 +58,7 @@ pub(super) async fn tell(
 /// What other members know of a transaction.
 async fn ask_others(gateway: &Gateway, request: &pb::ListTransactionsRequest, me: NodeId) -> Vec<pb::Transaction> {
     let mut asking = JoinSet::new();
-    for member in gateway.context.directory.members() {
+    for member in gateway.context.member_list.members() {
         if member.id != me {
             let (gateway, request) = (gateway.clone(), request.clone());
             asking.spawn(tokio::time::timeout(ASK_TIMEOUT, async move {

@@ -18,9 +18,9 @@ use crate::host::applied_events::AppliedEvents;
 use crate::host::maintenance::Upkeep;
 use crate::metrics::Metrics;
 use crate::shared::GROUP;
-use crate::shared::directory::Directory;
 use crate::shared::key_waits::KeyWaits;
-use crate::shared::lane::{Answer, Outbox};
+use crate::shared::mailbox::{Answer, Outbox};
+use crate::shared::member_list::MemberList;
 use crate::shared::quota::StorageQuota;
 use crate::shared::stores::Stores;
 use crate::watch::Publisher;
@@ -73,7 +73,7 @@ pub(crate) struct Dependencies {
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) quota: Arc<StorageQuota>,
     pub(crate) auth: Arc<AuthState>,
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) member_list: Arc<MemberList>,
     pub(crate) applied: Arc<AppliedEvents>,
 }
 
@@ -132,9 +132,9 @@ impl Applier {
         let level = machine.level();
         if group == GROUP {
             self.dependencies.quota.alarmed(machine.alarms());
-            self.dependencies.directory.load(mvcc::members(&*store.view())?);
+            self.dependencies.member_list.load(mvcc::members(&*store.view())?);
             self.dependencies.data.raise_format(level)?;
-            self.dependencies.directory.reached(level);
+            self.dependencies.member_list.reached(level);
         }
         machines.insert(group, machine);
         self.dependencies.applied.push_and_wake([
@@ -175,7 +175,7 @@ impl Applier {
         let (members_changed, level) = (apply.members_changed(), apply.level());
         if level > level_before && group == GROUP {
             self.dependencies.data.raise_format(level)?;
-            self.dependencies.directory.reached(level);
+            self.dependencies.member_list.reached(level);
             info!(%level, "all members understand this cluster level: it holds from now on");
         }
         // Before anybody can see what was written under it.
@@ -197,7 +197,7 @@ impl Applier {
         }
         self.dependencies.upkeep.compacted(compacted);
         if members_changed {
-            self.dependencies.directory.load(mvcc::members(&*store.view())?);
+            self.dependencies.member_list.load(mvcc::members(&*store.view())?);
             // Flushed at once: after a restart the node needs these addresses to reach the others, before it can apply
             // the rest of the log.
             self.dependencies.upkeep.flush();

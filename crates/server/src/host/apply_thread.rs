@@ -11,7 +11,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
 use crate::host::applier::{Applier, ApplyJob, Decided};
-use crate::shared::lane::Outbox;
+use crate::shared::mailbox::Outbox;
 
 /// Commands executed in one engine batch at most: bounds the overlay and the time until the first answer.
 const BATCH_COMMANDS_MAX: usize = 2048;

@@ -19,7 +19,7 @@ const UPKEEP_EVERY: u64 = 64;
 const FULL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Decides when the segments need maintenance.
-struct Upkeep {
+struct SegmentSchedule {
     /// How many flushes past steps have made up for, and the time of the last step.
     kept_up: u64,
     stepped: Instant,
@@ -29,7 +29,7 @@ struct Upkeep {
     more: bool,
 }
 
-impl Upkeep {
+impl SegmentSchedule {
     /// Takes a step if one is due. Returns how long to wait before the next call; `None` if there is nothing left to
     /// do.
     fn look(&mut self, log: &Log) -> Result<Option<Duration>, Fault> {
@@ -57,7 +57,7 @@ pub(crate) fn run(
     node: &UnboundedSender<Vec<Event>>,
     space: &DiskSpace,
 ) -> Result<(), Fault> {
-    let mut upkeep = Upkeep { kept_up: 0, stepped: Instant::now(), seen: 0, more: false };
+    let mut upkeep = SegmentSchedule { kept_up: 0, stepped: Instant::now(), seen: 0, more: false };
     let mut wait = Some(IDLE);
     loop {
         let first = match wait {

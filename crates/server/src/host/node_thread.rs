@@ -19,9 +19,9 @@ use crate::host::log::{Batch, LogWriter};
 use crate::host::timer::Timer;
 use crate::metrics::Metrics;
 use crate::peer::inbox::Inbox;
-use crate::peer::pulse::Pulses;
+use crate::peer::link_meter::LinkMeter;
 use crate::peer::transport::Transport;
-use crate::shared::lane::{Answer, Outbox};
+use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::node_status::NodeStatus;
 
 /// How long a removed member keeps running, so that its last answers arrive.
@@ -46,7 +46,7 @@ pub(crate) struct NodeThread {
     pub(crate) outbox: Outbox,
     pub(crate) node_status: Arc<NodeStatus>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) pulses: Pulses,
+    pub(crate) link_meter: LinkMeter,
     pub(crate) stop: watch::Receiver<bool>,
     /// When this node learned that it had been removed from the cluster.
     pub(crate) removed: Option<Instant>,
@@ -124,7 +124,7 @@ impl NodeThread {
             match &event {
                 Event::Persisted(lsn) => self.log.written(*lsn.get()),
                 Event::Applied { group, index } => self.apply.applied(*group, *index),
-                _ => self.pulses.hears(now, &event),
+                _ => self.link_meter.hears(now, &event),
             }
             self.node.handle(now, event);
         }
@@ -166,7 +166,7 @@ impl NodeThread {
     }
 
     fn send(&mut self, now: Instant, to: NodeId, message: &PeerMessage) {
-        self.pulses.sends(now, to, message);
+        self.link_meter.sends(now, to, message);
         self.transport.send(to, message);
     }
 

@@ -32,7 +32,7 @@ const TASK_BYTES_MAX: usize = 1_000_000;
 
 /// Runs until `stop` changes.
 pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
-    let me = gateway.context.directory.me().id;
+    let me = gateway.context.member_list.me().id;
     let mut prng = Prng::new(unix_ms());
     let mut clocks = MemberClocks::default();
     // What is wrong is said once, not every round.

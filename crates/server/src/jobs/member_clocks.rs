@@ -34,8 +34,8 @@ impl MemberClocks {
     /// theirs.
     pub(super) async fn current(&mut self, gateway: &Gateway) -> Option<Clock> {
         let context = &gateway.context;
-        let me = context.directory.me().id;
-        let voters = || context.directory.members().into_iter().map(|member| member.id);
+        let me = context.member_list.me().id;
+        let voters = || context.member_list.members().into_iter().map(|member| member.id);
         let voters: Vec<NodeId> = context.node_status.look(|status| voters().filter(|id| votes(status, *id)).collect());
         // One member alone goes by its clock, also when somebody has just set that.
         if voters.len() > 1 && self.next.is_some_and(|next| clock::now() < next) {

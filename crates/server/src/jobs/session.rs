@@ -21,7 +21,7 @@ pub(super) async fn open(gateway: &Gateway, place: &Place) -> Result<String, Sta
     let (id, ttl_s) = (context.lease_ids.next(), TTL_S.max(context.lease_ttl_min_s));
     gateway.propose(&Command::LeaseGrant(LeaseGrant { id, ttl_s })).await?;
     let name = format!("{:x}", id.0);
-    let member = format!("{:x}", context.directory.me().id.0);
+    let member = format!("{:x}", context.member_list.me().id.0);
     let put = txn::put_leased(place.session(&name), member.into(), id);
     gateway.txn(txn::always(vec![put])).await?;
     Ok(name)

@@ -162,7 +162,7 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
             Ok(question) => question,
             Err(error) => return error.to_string(),
         };
-        let answer = if question.cluster == shared.directory.cluster() {
+        let answer = if question.cluster == shared.member_list.cluster() {
             answer(&shared.questions, question).await
         } else {
             Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))

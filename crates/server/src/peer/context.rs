@@ -15,8 +15,8 @@ use crate::peer::hello::Hello;
 use crate::peer::inbox::Inbox;
 use crate::peer::outgoing::Outgoing;
 use crate::shared::certificates::Certificates;
-use crate::shared::directory::{Directory, Member};
 use crate::shared::failure::Failure;
+use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::NodeStatus;
 
 /// What a greeting says of this node's data.
@@ -32,7 +32,7 @@ pub(crate) struct OwnData {
 
 /// What the rest of the node gives to its connections.
 pub(crate) struct Dependencies {
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) member_list: Arc<MemberList>,
     pub(crate) failure: Arc<Failure>,
     pub(crate) node_status: Arc<NodeStatus>,
     pub(crate) metrics: Arc<Metrics>,
@@ -50,7 +50,7 @@ pub(crate) struct Acquaintances {
 /// What the connection tasks share.
 pub(crate) struct Shared {
     pub(crate) me: Arc<Member>,
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) member_list: Arc<MemberList>,
     /// The incarnations of other members that are recorded on disk. Only blocking threads touch the file.
     pub(crate) noted: RefCell<BTreeMap<NodeId, u64>>,
     pub(crate) known: Arc<Mutex<KnownPeers>>,
@@ -75,13 +75,13 @@ pub(crate) struct Shared {
 /// The greeting for member `to`.
 pub(crate) fn hello(shared: &Shared, to: NodeId) -> Hello {
     Hello {
-        cluster: shared.directory.cluster(),
+        cluster: shared.member_list.cluster(),
         node: shared.me.id,
         to,
         protocol: shared.own.protocol,
         incarnation: shared.own.incarnation,
         name: shared.me.name.clone(),
-        client_urls: shared.directory.client_urls(shared.me.id),
+        client_urls: shared.member_list.client_urls(shared.me.id),
         partitioning: shared.own.partitioning.clone(),
     }
 }

@@ -19,7 +19,7 @@ use crate::config::{Config, InitialMember};
 use crate::peer::frame;
 use crate::peer::socket::NO_CERTIFICATES;
 use crate::shared::certificates::Certificates;
-use crate::shared::directory::Member;
+use crate::shared::member_list::Member;
 use crate::shared::peer_url::{self, Place};
 
 /// Every request begins with this: "SINEWJ" and the version of the format.

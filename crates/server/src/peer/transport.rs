@@ -31,7 +31,7 @@ use crate::peer::outgoing::Outgoing;
 use crate::peer::renewal::keep_renewing;
 use crate::peer::socket::{self, PEERS, read_frame, read_rest, set_keepalive};
 use crate::peer::vetting::{self, Refusal};
-use crate::shared::directory::Member;
+use crate::shared::member_list::Member;
 use crate::shared::port::Port;
 
 /// A dialled or accepted connection must introduce itself within this time.
@@ -58,10 +58,10 @@ impl Transport {
         listeners: Vec<(TcpListener, Arc<Port>)>,
         inbox: Rc<Inbox>,
     ) -> Self {
-        let Dependencies { directory, failure, node_status, metrics, certificates, questions } = dependencies;
+        let Dependencies { member_list, failure, node_status, metrics, certificates, questions } = dependencies;
         let shared = Rc::new(Shared {
-            me: directory.me(),
-            directory,
+            me: member_list.me(),
+            member_list,
             noted: RefCell::new(known.noted().clone()),
             known: Arc::new(Mutex::new(known)),
             introduction: RefCell::new(introduction::frames(&Said::Starts(starts.own().clone()))),
@@ -88,12 +88,12 @@ impl Transport {
 
     /// Starts connecting to new members, and stops with removed ones.
     pub(crate) fn follow_members(&mut self) {
-        let version = self.shared.directory.version();
+        let version = self.shared.member_list.version();
         if self.version.replace(version) == Some(version) {
             return;
         }
         let members: BTreeMap<_, _> =
-            self.shared.directory.members().into_iter().map(|member| (member.id, member)).collect();
+            self.shared.member_list.members().into_iter().map(|member| (member.id, member)).collect();
         let mut peers = self.shared.peers.borrow_mut();
         for (_, left) in peers.extract_if(.., |id, _| !members.contains_key(id)) {
             left.end();
@@ -133,7 +133,7 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
     let mut pause = REDIAL.0;
     let mut last_error = String::new();
     let link = shared.metrics.traffic.with(id);
-    while let Some(member) = shared.directory.member(id).filter(|_| !outgoing.is_gone()) {
+    while let Some(member) = shared.member_list.member(id).filter(|_| !outgoing.is_gone()) {
         match dial(&shared, &member).await {
             Ok(stream) => {
                 info!(peer = %member.name, id = %format_args!("{:x}", member.id.0), "connected to peer");
@@ -185,14 +185,14 @@ async fn dial_url(shared: &Shared, member: &Member, url: &str) -> Result<Socket,
             shared.failure.fail("peer", fault);
             Err(reason)
         }
-        Welcome::Accepted(hello) if hello.node != member.id || hello.cluster != shared.directory.cluster() => {
+        Welcome::Accepted(hello) if hello.node != member.id || hello.cluster != shared.member_list.cluster() => {
             Err(format!("{url} is member {} of cluster {}, expected {}", hello.node, hello.cluster, member.id))
         }
         Welcome::Accepted(hello) => {
             vetting::check_incarnation(shared, &hello)
                 .await
                 .map_err(|refusal| format!("{url}: {}", refusal.reason()))?;
-            shared.directory.heard_from(hello.node, hello.name, hello.client_urls);
+            shared.member_list.heard_from(hello.node, hello.name, hello.client_urls);
             Ok(stream)
         }
     }
@@ -332,7 +332,7 @@ async fn receive(shared: &Shared, stream: TcpStream, address: SocketAddr, port: 
         warn!(%address, peer = %hello.name, id = %format_args!("{:x}", hello.node.0), certificate, %reason, "peer refused");
         return reason;
     }
-    shared.directory.heard_from(hello.node, hello.name.clone(), hello.client_urls);
+    shared.member_list.heard_from(hello.node, hello.name.clone(), hello.client_urls);
     let (mut reader, mut writer) = tokio::io::split(stream);
     let answerable = Notify::new();
     let ended = tokio::select! {
@@ -352,13 +352,13 @@ async fn hear(
     answerable: Option<&Notify>,
 ) -> Ended {
     let mut hearing = Hearing::default();
-    let mut version = shared.directory.version();
+    let mut version = shared.member_list.version();
     let mut whole_by = None;
     let link = shared.metrics.traffic.with(id);
     loop {
-        if version != shared.directory.version() {
-            version = shared.directory.version();
-            if shared.directory.was_removed(id) {
+        if version != shared.member_list.version() {
+            version = shared.member_list.version();
+            if shared.member_list.was_removed(id) {
                 return String::from("it is no member any more").into();
             }
         }
@@ -373,7 +373,7 @@ async fn hear(
                     whole_by = None;
                     let heeded = match hearing.take(word) {
                         Ok(None) => Ok(()),
-                        Ok(Some(said)) => heed(shared, id, name, said).await,
+                        Ok(Some(said)) => on_introduction(shared, id, name, said).await,
                         Err(reason) => Err(String::from(reason).into()),
                     };
                     if let Err(ended) = heeded {
@@ -406,7 +406,7 @@ async fn hear(
 }
 
 /// Does what another host's words ask for, before anything else that it says is listened to.
-async fn heed(shared: &Shared, id: NodeId, name: &str, said: Said) -> Result<(), Ended> {
+async fn on_introduction(shared: &Shared, id: NodeId, name: &str, said: Said) -> Result<(), Ended> {
     match said {
         Said::Starts(latest) => {
             let Some(start) = vetting::compare_starts(shared, id, latest).await? else { return Ok(()) };

@@ -20,7 +20,7 @@ use crate::peer::frame;
 use crate::peer::hello::Hello;
 use crate::peer::join::{JoinAnswer, JoinRequest};
 use crate::peer::socket::{self, read_frame};
-use crate::shared::directory::Member;
+use crate::shared::member_list::Member;
 use crate::shared::node_status::votes;
 use crate::shared::peer_url;
 
@@ -45,13 +45,13 @@ impl Refusal {
 
 /// Decides whether the sender of a greeting may speak as the member that it says it is.
 pub(crate) async fn vet(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
-    if hello.cluster == shared.directory.cluster() && is_unknown(shared, hello.node) {
+    if hello.cluster == shared.member_list.cluster() && is_unknown(shared, hello.node) {
         ask_members_about(shared, hello.node).await;
     }
     if let Some(reason) = check_greeting(shared, hello) {
         return Err(Refusal::Unknown(reason));
     }
-    if shared.directory.was_removed(hello.node) {
+    if shared.member_list.was_removed(hello.node) {
         return Err(Refusal::MustStop(format!(
             "member {:x} ({}) was removed from the cluster; to take this machine in again: `sinew member add`, then \
              start it with an empty data directory and --initial-cluster-state existing",
@@ -62,7 +62,7 @@ pub(crate) async fn vet(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
 }
 
 fn is_unknown(shared: &Shared, id: NodeId) -> bool {
-    !shared.directory.contains(id) && !shared.directory.was_removed(id)
+    !shared.member_list.contains(id) && !shared.member_list.was_removed(id)
 }
 
 /// Asks the known members whether `node` is a member. An unknown node may have been added while this one was down. It
@@ -72,12 +72,12 @@ async fn ask_members_about(shared: &Shared, node: NodeId) {
     if shared.asking.replace(true) {
         return;
     }
-    for member in shared.directory.members().into_iter().filter(|member| member.id != shared.me.id) {
+    for member in shared.member_list.members().into_iter().filter(|member| member.id != shared.me.id) {
         let Some(url) = member.peer_urls.first() else { continue };
         match tokio::time::timeout(ASK_TIMEOUT, members_according_to(shared, url)).await {
             Ok(Ok(members)) if members.iter().any(|member| member.id == node) => {
                 info!(id = %format_args!("{:x}", node.0), by = %member.name, "a new member introduced");
-                shared.directory.meet(members);
+                shared.member_list.meet(members);
                 break;
             }
             Ok(Ok(_)) => {}
@@ -92,7 +92,7 @@ async fn ask_members_about(shared: &Shared, node: NodeId) {
 async fn members_according_to(shared: &Shared, url: &str) -> Result<Vec<Member>, String> {
     let mut stream = socket::dial(&shared.certificates, url).await?;
     // That member knows this node by the URLs in the log.
-    let me = shared.directory.member(shared.me.id).map_or_else(|| shared.me.peer_urls.clone(), |me| me.peer_urls);
+    let me = shared.member_list.member(shared.me.id).map_or_else(|| shared.me.peer_urls.clone(), |me| me.peer_urls);
     let (incarnation, peer_urls) = (shared.own.incarnation, me);
     let mut out = Vec::new();
     frame::put(&mut out, |out| JoinRequest { incarnation, peer_urls, level: Level::LATEST }.encode(out));
@@ -100,7 +100,7 @@ async fn members_according_to(shared: &Shared, url: &str) -> Result<Vec<Member>,
     let body = read_frame(&mut stream, &mut BytesMut::new()).await?;
     match JoinAnswer::decode(body).map_err(|error| error.to_string())? {
         JoinAnswer::Welcome { cluster, node, members, .. }
-            if (cluster, node) == (shared.directory.cluster(), shared.me.id) =>
+            if (cluster, node) == (shared.member_list.cluster(), shared.me.id) =>
         {
             Ok(members)
         }
@@ -111,7 +111,7 @@ async fn members_according_to(shared: &Shared, url: &str) -> Result<Vec<Member>,
 
 /// Why a greeting is refused, if it is.
 fn check_greeting(shared: &Shared, hello: &Hello) -> Option<String> {
-    let cluster = shared.directory.cluster();
+    let cluster = shared.member_list.cluster();
     if hello.cluster != cluster {
         return Some(format!(
             "cluster ID mismatch: this node belongs to cluster {:x}, the peer to {:x}; one of them runs on the data \
@@ -178,7 +178,7 @@ pub(crate) async fn answer_join(
 
 /// The member with one of these URLs; host names and IP addresses of one place are equal.
 async fn find_by_url(shared: &Shared, urls: &[String]) -> Option<Member> {
-    let members = shared.directory.members();
+    let members = shared.member_list.members();
     if let Some(member) = members.iter().find(|member| peer_url::overlap(&member.peer_urls, urls)) {
         return Some(member.clone());
     }
@@ -192,7 +192,7 @@ async fn find_by_url(shared: &Shared, urls: &[String]) -> Option<Member> {
 }
 
 fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> JoinAnswer {
-    let level = shared.directory.level();
+    let level = shared.member_list.level();
     if request.level < level {
         return JoinAnswer::Refused(format!(
             "the cluster is at level {level}, the version of Sinew that wants to join understands levels up to {}: start \
@@ -222,10 +222,10 @@ fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> Join
         ));
     }
     JoinAnswer::Welcome {
-        cluster: shared.directory.cluster(),
+        cluster: shared.member_list.cluster(),
         node: member.id,
         protocol: shared.own.protocol,
-        members: shared.directory.members(),
+        members: shared.member_list.members(),
         partitioning: shared.own.partitioning.clone(),
     }
 }

@@ -31,7 +31,7 @@ impl Leadership {
     }
 
     /// A leader was found, or the one that was known is lost.
-    pub(crate) fn heed(&self, is_known: bool) {
+    pub(crate) fn set_known(&self, is_known: bool) {
         self.0.send_replace(if is_known { Leader::Known } else { Leader::Lost });
     }
 
@@ -84,9 +84,9 @@ mod tests {
         assert!(!leadership.begins(SHORT).await, "nobody came");
         let mut begins = pin!(leadership.begins(LONG));
         assert!(!is_ready(&mut begins).await);
-        leadership.heed(true);
+        leadership.set_known(true);
         assert!(begins.await && leadership.is_known());
-        leadership.heed(false);
+        leadership.set_known(false);
         assert!(!leadership.begins(LONG).await && !leadership.is_known());
     }
 
@@ -95,10 +95,10 @@ mod tests {
         let leadership = Leadership::new(true);
         let (mut patient, mut hasty) = (pin!(leadership.is_missed(LONG)), pin!(leadership.is_missed(SHORT)));
         assert!(!is_ready(&mut patient).await && !is_ready(&mut hasty).await);
-        leadership.heed(false);
+        leadership.set_known(false);
         assert!(!is_ready(&mut patient).await);
         hasty.await;
-        leadership.heed(true);
+        leadership.set_known(true);
         assert!(!is_ready(&mut patient).await);
         drop(leadership);
         patient.await;

@@ -2,16 +2,16 @@
 
 use base::GroupId;
 
+pub(crate) mod call_timing;
 pub(crate) mod certificates;
 pub(crate) mod clients;
-pub(crate) mod course;
-pub(crate) mod directory;
 pub(crate) mod disk_space;
 pub(crate) mod failure;
 pub(crate) mod hot_prefixes;
 pub(crate) mod key_waits;
-pub(crate) mod lane;
 pub(crate) mod leadership;
+pub(crate) mod mailbox;
+pub(crate) mod member_list;
 pub(crate) mod node_status;
 pub(crate) mod peer_url;
 pub(crate) mod port;

@@ -36,7 +36,7 @@ impl NodeStatus {
         let is_led = status.leader.is_some();
         let before = std::mem::replace(&mut *self.lock(), status);
         if before.leader.is_some() != is_led {
-            self.leadership.heed(is_led);
+            self.leadership.set_known(is_led);
         }
     }
 

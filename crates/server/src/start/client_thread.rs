@@ -20,7 +20,7 @@ use crate::gateway::Gateway;
 use crate::grpc::member_calls;
 use crate::jobs::keeper;
 use crate::peer::call::Asked;
-use crate::shared::lane::AnswerBatch;
+use crate::shared::mailbox::AnswerBatch;
 
 /// What one client thread needs.
 pub(super) struct ClientThread {
@@ -47,9 +47,9 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
         .name(format!("sinew-client-{number}"))
         .spawn(move || {
             runtime.block_on(async move {
-                let lane = &thread.gateway.lane;
-                tokio::spawn(Arc::clone(lane).deliver(thread.batches));
-                tokio::spawn(Arc::clone(lane).hand_over(thread.node));
+                let mailbox = &thread.gateway.mailbox;
+                tokio::spawn(Arc::clone(mailbox).deliver(thread.batches));
+                tokio::spawn(Arc::clone(mailbox).hand_over(thread.node));
                 if number == 0 {
                     tokio::spawn(readiness::follow(thread.gateway.clone(), thread.stop.clone()));
                     tokio::spawn(quota_alarm::run(thread.gateway.clone(), thread.stop.clone()));

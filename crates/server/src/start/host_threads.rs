@@ -11,7 +11,7 @@ use storage::{DirWatch, KnownPeers, Starts};
 use tokio::sync::mpsc;
 
 use super::error::StartError;
-use super::recovery::Opened;
+use super::open_data::Opened;
 use super::sockets::{Bound, to_async};
 use crate::clock::{self, random};
 use crate::config::Config;
@@ -31,11 +31,11 @@ use crate::peer::call::Asked;
 use crate::peer::context::{Acquaintances, Dependencies, OwnData};
 use crate::peer::inbox::Inbox;
 use crate::peer::introduction;
-use crate::peer::pulse::Pulses;
+use crate::peer::link_meter::LinkMeter;
 use crate::peer::transport::Transport;
-use crate::shared::directory::Directory;
 use crate::shared::failure::Failure;
-use crate::shared::lane::{AnswerBatch, Outbox};
+use crate::shared::mailbox::{AnswerBatch, Outbox};
+use crate::shared::member_list::MemberList;
 use crate::shared::stores::Stores;
 
 /// A member that lags by less than this in one partition needs no snapshot of it.
@@ -72,25 +72,25 @@ impl HostThreads<'_> {
     pub(super) fn start(
         &self,
         config: &Config,
-        directory: &Arc<Directory>,
+        member_list: &Arc<MemberList>,
         opened: Opened,
         node_sender: mpsc::UnboundedSender<Vec<Event>>,
         events: mpsc::UnboundedReceiver<Vec<Event>>,
-        lanes: &[mpsc::UnboundedSender<AnswerBatch>],
+        mailboxes: &[mpsc::UnboundedSender<AnswerBatch>],
         peer_listeners: Vec<Bound>,
         questions: mpsc::Sender<Asked>,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
-        let Opened { stores, wal, groups, directory: data } = opened;
+        let Opened { stores, wal, groups, member_list: data } = opened;
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
             partitioning: stores.partitioning().agreement(),
         };
         let known = KnownPeers::open(data.disk())?;
-        let starts = Starts::begin(data.disk(), directory.me().id, introduction::start_id())?;
+        let starts = Starts::begin(data.disk(), member_list.me().id, introduction::start_id())?;
         let (met, data) = (Acquaintances { known, starts }, Arc::new(data));
         let known = known_to_node(&stores)?;
-        directory.reached(mvcc::level(&*stores.cluster())?);
+        member_list.reached(mvcc::level(&*stores.cluster())?);
         let clock_start = stores.has_several().then_some(stores.partitioning().start);
         let (log_jobs, log_receiver) = std_mpsc::channel();
         let (apply_jobs, mut apply_receiver) = mpsc::unbounded_channel();
@@ -119,11 +119,11 @@ impl HostThreads<'_> {
             publisher: Arc::clone(&self.context.publisher),
             quota: Arc::clone(&self.context.quota),
             auth: Arc::clone(&self.context.access.state),
-            directory: Arc::clone(directory),
+            member_list: Arc::clone(member_list),
             applied: Arc::clone(&applied),
         })?);
         let hand = ApplyHand::new(Arc::clone(&applier), apply_jobs.clone());
-        let apply = ApplyThread { applier, outbox: Outbox::new(lanes), stop: self.failure.watch() };
+        let apply = ApplyThread { applier, outbox: Outbox::new(mailboxes), stop: self.failure.watch() };
         threads.push(self.spawn("apply", move || apply.run(&mut apply_receiver))?);
 
         let io = IoThread::new(Arc::clone(stores.engine()), reader, node_sender.clone(), apply_jobs);
@@ -141,7 +141,7 @@ impl HostThreads<'_> {
         threads.push(self.spawn("maintenance", move || maintenance::run(&upkeep, &stores, &node_sender, &disks))?);
 
         let node_config = NodeConfig {
-            id: directory.me().id,
+            id: member_list.me().id,
             seed: random(),
             request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
@@ -154,11 +154,11 @@ impl HostThreads<'_> {
         }
         known.into_iter().for_each(|event| node.handle(clock::now(), event));
         let failure = Arc::clone(self.failure);
-        let (directory, metrics, stop) = (Arc::clone(directory), Arc::clone(self.metrics), self.failure.watch());
+        let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(self.metrics), self.failure.watch());
         let node_status = Arc::clone(&self.context.node_status);
         let certificates = Arc::clone(&self.context.certificates);
-        let pulses = Pulses::new(Arc::clone(self.metrics), config.heartbeat_interval);
-        let outbox = Outbox::new(lanes);
+        let link_meter = LinkMeter::new(Arc::clone(self.metrics), config.heartbeat_interval);
+        let outbox = Outbox::new(mailboxes);
         // Name look-ups and notes about members block; one that hangs must not keep the others waiting.
         let mut runtime = super::runtime("node", 8);
         threads.push(self.spawn("node", move || {
@@ -171,7 +171,7 @@ impl HostThreads<'_> {
                 let listeners = to_async(peer_listeners)?;
                 let inbox = Rc::<Inbox>::default();
                 let dependencies = Dependencies {
-                    directory,
+                    member_list,
                     failure,
                     node_status: Arc::clone(&node_status),
                     metrics: Arc::clone(&metrics),
@@ -192,7 +192,7 @@ impl HostThreads<'_> {
                     outbox,
                     node_status,
                     metrics,
-                    pulses,
+                    link_meter,
                     stop,
                     removed: None,
                     has_partitions: clock_start.is_some(),

@@ -18,13 +18,13 @@ use crate::clock::random;
 use crate::config::{ClusterState, Config, INITIAL_CLUSTER_TOKEN};
 use crate::peer::join;
 use crate::shared::certificates::Certificates;
-use crate::shared::directory::{Directory, Member, founders};
+use crate::shared::member_list::{Member, MemberList, founders};
 use crate::shared::peer_url;
 use crate::start::StartError;
 
 /// Which member this node is, and of which cluster.
 pub(crate) struct Calling {
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) member_list: Arc<MemberList>,
     /// The random number of the data directory, which may have yet to be made.
     pub(crate) incarnation: u64,
     /// The consensus protocol of the cluster it joins.
@@ -49,23 +49,23 @@ pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<C
         return remember(config, &identity);
     }
     let incarnation = random();
-    let (directory, token, protocol, partitioning) = match config.initial_cluster_state {
+    let (member_list, token, protocol, partitioning) = match config.initial_cluster_state {
         ClusterState::New => {
-            let directory = Directory::founding(config).map_err(StartError::Config)?;
+            let member_list = MemberList::founding(config).map_err(StartError::Config)?;
             let partitioning = config.partitioning.clone().unwrap_or_default();
-            (directory, Some(config.initial_cluster_token.clone()), None, partitioning)
+            (member_list, Some(config.initial_cluster_token.clone()), None, partitioning)
         }
         ClusterState::Existing => {
             let joined = join::ask(config, certificates, incarnation).map_err(StartError::Config)?;
             info!(id = %format_args!("{:x}", joined.node.0), "joining the cluster");
-            let directory = Directory::known(config, joined.cluster, joined.node, joined.members, false);
+            let member_list = MemberList::known(config, joined.cluster, joined.node, joined.members, false);
             let partitioning = understood(joined.partitioning.as_deref()).map_err(StartError::Config)?;
             refuse_other_partitions(config, &partitioning)?;
-            (directory, None, Protocol::from_id(joined.protocol), partitioning)
+            (member_list, None, Protocol::from_id(joined.protocol), partitioning)
         }
     };
-    let unwritten = Some(FirstMembers { token, members: directory.records() });
-    Ok(Calling { directory: Arc::new(directory), incarnation, protocol, partitioning, unwritten })
+    let unwritten = Some(FirstMembers { token, members: member_list.records() });
+    Ok(Calling { member_list: Arc::new(member_list), incarnation, protocol, partitioning, unwritten })
 }
 
 /// What members agree on, as another member or the data directory has it.
@@ -106,10 +106,10 @@ fn remember(config: &Config, identity: &Identity) -> Result<Calling, StartError>
             (listed.map(|(_, members)| members.into_iter().filter(is_met).collect()).unwrap_or_default(), false)
         }
     };
-    let directory = Arc::new(Directory::known(config, identity.cluster, identity.node, members, is_founder));
+    let member_list = Arc::new(MemberList::known(config, identity.cluster, identity.node, members, is_founder));
     let partitioning = understood(identity.partitioning.as_deref()).map_err(StartError::Config)?;
     refuse_other_partitions(config, &partitioning)?;
-    Ok(Calling { directory, incarnation: identity.incarnation, protocol: None, partitioning, unwritten })
+    Ok(Calling { member_list, incarnation: identity.incarnation, protocol: None, partitioning, unwritten })
 }
 
 /// The first members according to the flags, if the cluster of this directory was founded with exactly these.
@@ -145,26 +145,26 @@ pub(crate) fn find_others(
     calling: &Calling,
     recovered: &Recovered,
 ) -> Result<(), StartError> {
-    let (directory, membership) = (&calling.directory, &recovered.mark.membership);
-    let unknown: Vec<_> = membership.nodes.values().filter(|node| !directory.contains(**node)).collect();
+    let (member_list, membership) = (&calling.member_list, &recovered.mark.membership);
+    let unknown: Vec<_> = membership.nodes.values().filter(|node| !member_list.contains(**node)).collect();
     if !unknown.is_empty() {
         warn!(members = ?unknown, "the data does not say where these members listen: name them in --initial-cluster");
     }
-    let is_told = directory.is_founder() || directory.members().len() > 1;
+    let is_told = member_list.is_founder() || member_list.members().len() > 1;
     if is_told || recovered.last.0 > 0 || !membership.nodes.is_empty() {
         return Ok(());
     }
     let joined = join::ask(config, certificates, calling.incarnation).map_err(StartError::Config)?;
-    directory.meet(joined.members);
+    member_list.meet(joined.members);
     Ok(())
 }
 
 /// Compares the flags with what the data directory knows, and refuses those of another member: the directory may be a
 /// copy. Two nodes that act as one member would break every promise, and no other member can tell a copy from its
 /// original.
-pub(crate) fn compare(config: &Config, directory: &Directory, identity: &Identity) -> Result<(), StartError> {
+pub(crate) fn compare(config: &Config, member_list: &MemberList, identity: &Identity) -> Result<(), StartError> {
     let (me, told) = (identity.node, &config.initial_advertise_peer_urls);
-    let members = directory.members();
+    let members = member_list.members();
     let is_meant = |member: &&Member| {
         let is_called = member.name.is_empty() || member.name == config.name;
         member.id != me && is_called && peer_url::overlap(&member.peer_urls, told)

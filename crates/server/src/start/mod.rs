@@ -5,8 +5,8 @@ mod error;
 mod founder;
 mod host_threads;
 pub(crate) mod identity;
+mod open_data;
 pub(crate) mod recover;
-mod recovery;
 pub(crate) mod restore;
 pub(crate) mod saved_keys;
 mod sockets;
@@ -37,7 +37,7 @@ use crate::shared::clients::Clients;
 use crate::shared::disk_space::DiskSpace;
 use crate::shared::failure::Failure;
 use crate::shared::hot_prefixes::HotPrefixes;
-use crate::shared::lane::{AnswerBatch, Lane};
+use crate::shared::mailbox::{AnswerBatch, Mailbox};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::shared::readiness::Readiness;
@@ -68,7 +68,7 @@ pub struct Server {
 
 /// The server's own way to ask its node for something.
 struct Control {
-    lane: Arc<Lane>,
+    mailbox: Arc<Mailbox>,
     node: mpsc::UnboundedSender<Vec<Event>>,
     context: Arc<Context>,
 }
@@ -91,41 +91,41 @@ impl Server {
         let certificates = Arc::new(certificates.map_err(StartError::Config)?);
         let (client_tls, peer_tls) = (certificates.client.as_ref(), certificates.peer.as_ref());
         let calling = identify(&config, &certificates)?;
-        let directory = Arc::clone(&calling.directory);
+        let member_list = Arc::clone(&calling.member_list);
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
         let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         let client_addresses = local_addresses(&client_listeners);
         let client_urls = with_ports(&config.advertise_client_urls, &config.listen_client, &client_addresses);
-        directory.heard_from(directory.me().id, config.name.clone(), client_urls);
+        member_list.heard_from(member_list.me().id, config.name.clone(), client_urls);
         let mut http_listeners = listen(&config.listen_http, client_tls, "health and metrics")?;
         let http_addresses = local_addresses(&http_listeners);
-        let opened = recovery::open(&config, &certificates, &calling)?;
-        let status = recovery::initial_status(&opened);
+        let opened = open_data::open(&config, &certificates, &calling)?;
+        let status = open_data::initial_status(&opened);
         let consensus = opened.groups[0].config.protocol;
 
         let failure = Arc::new(Failure::new());
         let metrics = Arc::new(Metrics::default());
         let upkeep = Upkeep::new();
         let (node_sender, events) = mpsc::unbounded_channel();
-        let (lanes, deliveries): (Vec<_>, Vec<_>) = (0..client_threads(&config))
+        let (mailboxes, deliveries): (Vec<_>, Vec<_>) = (0..client_threads(&config))
             .map(|number| {
                 let (sender, batches) = mpsc::unbounded_channel::<AnswerBatch>();
-                ((Lane::new(number), sender), batches)
+                ((Mailbox::new(number), sender), batches)
             })
             .unzip();
-        let senders: Vec<_> = lanes.iter().map(|(_, sender)| sender.clone()).collect();
+        let senders: Vec<_> = mailboxes.iter().map(|(_, sender)| sender.clone()).collect();
         let (watches, streams) = (CountLimit::new(limits::WATCHES_MAX), CountLimit::new(limits::WATCH_STREAMS_MAX));
-        let new_hub = |lane: &Arc<Lane>| {
-            let partitions = Arc::new(HeldPartitions::new(Arc::clone(&opened.stores), Arc::clone(lane)));
+        let new_hub = |mailbox: &Arc<Mailbox>| {
+            let partitions = Arc::new(HeldPartitions::new(Arc::clone(&opened.stores), Arc::clone(mailbox)));
             let (watches, streams) = (Arc::clone(&watches), Arc::clone(&streams));
             LocalHub::new(partitions, config.watch_progress_interval, random(), watches, streams)
         };
-        let hubs: Vec<_> = lanes.iter().map(|(lane, _)| new_hub(lane)).collect();
+        let hubs: Vec<_> = mailboxes.iter().map(|(mailbox, _)| new_hub(mailbox)).collect();
         let disk = Arc::<DiskSpace>::default();
         let context = Arc::new(Context {
             stores: Arc::clone(&opened.stores),
-            directory: Arc::clone(&directory),
-            node_status: Arc::new(NodeStatus::new(directory.me().id, status)),
+            member_list: Arc::clone(&member_list),
+            node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
             metrics: Arc::clone(&metrics),
             limits: mvcc::Limits { txn_ops_max: config.max_txn_ops },
             max_request_bytes: config.max_request_bytes,
@@ -157,16 +157,24 @@ impl Server {
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let mut asked = Some(asked);
         let host = HostThreads { failure: &failure, metrics: &metrics, upkeep: &upkeep, context: &context };
-        let host_threads =
-            host.start(&config, &directory, opened, node_sender.clone(), events, &senders, peer_listeners, questions)?;
+        let host_threads = host.start(
+            &config,
+            &member_list,
+            opened,
+            node_sender.clone(),
+            events,
+            &senders,
+            peer_listeners,
+            questions,
+        )?;
         let (clients_stop, stop) = watch::channel(false);
         let connections = Arc::new(connection_limit::of_clients(config.descriptors_max));
         let mut client_threads = Vec::new();
-        for (number, (((lane, _), batches), hub)) in lanes.iter().zip(deliveries).zip(hubs).enumerate() {
-            let (lane, context) = (Arc::clone(lane), Arc::clone(&context));
+        for (number, (((mailbox, _), batches), hub)) in mailboxes.iter().zip(deliveries).zip(hubs).enumerate() {
+            let (mailbox, context) = (Arc::clone(mailbox), Arc::clone(&context));
             let heat = context.hot_prefixes.for_thread();
             let commit_protocol = config.commit_protocol;
-            let gateway = Gateway { lane, hub, heat, context, who: Who::Member, commit_protocol };
+            let gateway = Gateway { mailbox, hub, heat, context, who: Who::Member, commit_protocol };
             let listeners = clone_all(&client_listeners)?;
             // The first thread gets all of them.
             let http_listeners = std::mem::take(&mut http_listeners);
@@ -188,11 +196,12 @@ impl Server {
             )?);
         }
         info!(
-            name = %config.name, id = %format_args!("{:x}", directory.me().id.0),
-            cluster = %format_args!("{:x}", directory.cluster().0),
+            name = %config.name, id = %format_args!("{:x}", member_list.me().id.0),
+            cluster = %format_args!("{:x}", member_list.cluster().0),
             %consensus, clients = ?client_addresses, health_and_metrics = ?http_addresses, "serving"
         );
-        let control = Control { lane: Arc::clone(&lanes[0].0), node: node_sender, context: Arc::clone(&context) };
+        let control =
+            Control { mailbox: Arc::clone(&mailboxes[0].0), node: node_sender, context: Arc::clone(&context) };
         Ok(Self {
             client_addresses,
             readiness: context.readiness.subscribe(),
@@ -249,7 +258,7 @@ impl Server {
         let Control { context, .. } = &self.control;
         if context.stores.has_several() {
             // The partitions are better off where the clock is. That would come by itself, but this node is going.
-            let (me, leaders) = (context.directory.me().id, context.node_status.leaders());
+            let (me, leaders) = (context.member_list.me().id, context.node_status.leaders());
             let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GROUP));
             let led = leaders.iter().filter(|(group, leader)| *group != GROUP && *leader == Some(me));
             self.transfer(led.map(|(group, _)| *group), next.filter(|next| *next != me), until);
@@ -258,8 +267,8 @@ impl Server {
 
     /// Has groups led by another node, if there is one.
     fn transfer(&self, groups: impl IntoIterator<Item = GroupId>, to: Option<NodeId>, until: Instant) {
-        let Control { lane, node, .. } = &self.control;
-        let request = |group| (lane.open(), Request::TransferLeadership { group, to });
+        let Control { mailbox, node, .. } = &self.control;
+        let request = |group| (mailbox.open(), Request::TransferLeadership { group, to });
         let (open, events): (Vec<_>, Vec<_>) = groups
             .into_iter()
             .map(request)

@@ -14,10 +14,10 @@ use storage::disk::sync_name;
 use storage::{FirstMembers, SnapshotFile};
 
 use crate::config::Config;
-use crate::shared::directory::Directory;
+use crate::shared::member_list::MemberList;
 use crate::start::StartError;
 use crate::start::founder::Founder;
-use crate::start::recovery::initial_membership;
+use crate::start::open_data::initial_membership;
 
 /// What a snapshot holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -75,7 +75,7 @@ const PARTS: [&str; 5] = ["wal", "engine", "snapshot", "MEMBERS", "IDENTITY"];
 /// then.
 pub fn restore(config: &Config, file: &Path, bump: i64) -> Result<(NodeId, Revision), StartError> {
     let target = &config.data_dir;
-    let directory = Directory::founding(config).map_err(StartError::Config)?;
+    let member_list = MemberList::founding(config).map_err(StartError::Config)?;
     let making = if target.exists() {
         clear(target)?;
         target.join(MAKING)
@@ -85,7 +85,7 @@ pub fn restore(config: &Config, file: &Path, bump: i64) -> Result<(NodeId, Revis
         PathBuf::from(making)
     };
     remove(&making)?;
-    let revision = match fill(config, &directory, file, bump, &making) {
+    let revision = match fill(config, &member_list, file, bump, &making) {
         Ok(revision) => revision,
         Err(error) => {
             remove(&making)?;
@@ -98,7 +98,7 @@ pub fn restore(config: &Config, file: &Path, bump: i64) -> Result<(NodeId, Revis
         std::fs::rename(&making, target).map_err(|error| io("rename", &making, &error))?;
         sync_name(target)?;
     }
-    Ok((directory.me().id, revision))
+    Ok((member_list.me().id, revision))
 }
 
 /// Makes sure that an existing directory contains no data, and removes what an interrupted restore has left there. If
@@ -147,8 +147,14 @@ fn remove(left: &Path) -> Result<(), Fault> {
     removed.map_err(|error| io("remove", left, &error))
 }
 
-fn fill(config: &Config, directory: &Directory, file: &Path, bump: i64, making: &Path) -> Result<Revision, StartError> {
-    let me = directory.me();
+fn fill(
+    config: &Config,
+    member_list: &MemberList,
+    file: &Path,
+    bump: i64,
+    making: &Path,
+) -> Result<Revision, StartError> {
+    let me = member_list.me();
     let mut partitioning = config.partitioning.clone().unwrap_or_default();
     if partitioning.map.has_several() {
         // The identity says where their clock starts, and the file says that nearly at its end.
@@ -156,13 +162,13 @@ fn fill(config: &Config, directory: &Directory, file: &Path, bump: i64, making: 
     }
     let token = Some(config.initial_cluster_token.clone());
     let founder = Founder {
-        cluster: directory.cluster(),
+        cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),
         protocol: config.consensus.unwrap_or(Protocol::Raft),
         partitioning,
-        membership: initial_membership(directory),
-        first: FirstMembers { token, members: directory.records() },
+        membership: initial_membership(member_list),
+        first: FirstMembers { token, members: member_list.records() },
         wal_dir: config.wal_dir.clone(),
     };
     let found = founder.settle(making, bump, |each| read(file, each))?;

@@ -12,7 +12,7 @@ use placement::Reach;
 use tonic::Status;
 
 use crate::errors;
-use crate::shared::lane::{Answer, Lane};
+use crate::shared::mailbox::{Answer, Mailbox};
 use crate::shared::stores::Stores;
 
 /// A revision on its way, or why there is none now.
@@ -43,13 +43,13 @@ pub(super) fn state_of(partitions: &dyn Partitions, source: Source) -> Result<St
 pub(crate) struct HeldPartitions {
     stores: Arc<Stores>,
     groups: Vec<GroupId>,
-    lane: Arc<Lane>,
+    mailbox: Arc<Mailbox>,
 }
 
 impl HeldPartitions {
-    pub(crate) fn new(stores: Arc<Stores>, lane: Arc<Lane>) -> Self {
+    pub(crate) fn new(stores: Arc<Stores>, mailbox: Arc<Mailbox>) -> Self {
         let groups = stores.groups(Reach::All);
-        Self { stores, groups, lane }
+        Self { stores, groups, mailbox }
     }
 }
 
@@ -78,13 +78,18 @@ impl Partitions for HeldPartitions {
     }
 
     fn settle(&self, groups: Vec<GroupId>) -> Settling {
-        let (stores, lane) = (Arc::clone(&self.stores), Arc::clone(&self.lane));
+        let (stores, mailbox) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox));
         Box::pin(async move {
             if !stores.has_several() {
                 // What is here is everything that a watch waits for.
                 return stores.state().map(|state| state.revision).map_err(|fault| errors::fault(&fault));
             }
-            match lane.ask(Request::ReadAcross { groups: groups.clone() }).answer().await.ok_or_else(errors::stopped)? {
+            match mailbox
+                .ask(Request::ReadAcross { groups: groups.clone() })
+                .answer()
+                .await
+                .ok_or_else(errors::stopped)?
+            {
                 Answer::Node(Response::ReadReadyAt(revision)) => {
                     stores.completed(&groups, revision);
                     Ok(revision)

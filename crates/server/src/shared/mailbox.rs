@@ -1,6 +1,6 @@
 //! Matches answers with the requests that wait for them.
 //!
-//! A lane belongs to one client thread. The handlers on that thread open tickets. Their requests go to the node
+//! A mailbox belongs to one client thread. The handlers on that thread open tickets. Their requests go to the node
 //! together, once every handler that was ready has run; the node and apply threads return the answers in batches. So a
 //! thousand requests cost one wake-up of the node thread, and a thousand answers one of the client thread.
 
@@ -21,15 +21,15 @@ pub(crate) enum Answer {
     Applied(mvcc::Outcome, Duration),
 }
 
-/// The answers of one turn for one lane.
+/// The answers of one turn for one mailbox.
 pub(crate) type AnswerBatch = Vec<(Ticket, Answer)>;
 
-/// Bits of a ticket that number the request; the rest name the lane.
+/// Bits of a ticket that number the request; the rest name the mailbox.
 const SEQUENCE_BITS: u32 = 48;
 
 /// One client thread's open requests.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct Mailbox {
     number: u64,
     sequence: AtomicU64,
     waiting: Mutex<HashMap<Ticket, oneshot::Sender<Answer>>>,
@@ -38,7 +38,7 @@ pub(crate) struct Lane {
     any_asked: Notify,
 }
 
-impl Lane {
+impl Mailbox {
     pub(crate) fn new(number: usize) -> Arc<Self> {
         Arc::new(Self {
             number: number as u64,
@@ -55,7 +55,7 @@ impl Lane {
         let ticket = Ticket((self.number << SEQUENCE_BITS) | sequence);
         let (sender, answer) = oneshot::channel();
         self.lock().insert(ticket, sender);
-        OpenTicket { lane: Arc::clone(self), ticket, answer }
+        OpenTicket { mailbox: Arc::clone(self), ticket, answer }
     }
 
     /// Queues a request for the node; [`Self::hand_over`] sends it.
@@ -104,7 +104,7 @@ impl Lane {
 /// A request that waits for its answer.
 #[derive(Debug)]
 pub(crate) struct OpenTicket {
-    lane: Arc<Lane>,
+    mailbox: Arc<Mailbox>,
     pub(crate) ticket: Ticket,
     answer: oneshot::Receiver<Answer>,
 }
@@ -132,32 +132,32 @@ impl OpenTicket {
 
 impl Drop for OpenTicket {
     fn drop(&mut self) {
-        self.lane.lock().remove(&self.ticket);
+        self.mailbox.lock().remove(&self.ticket);
     }
 }
 
-/// Sorts answers by lane during a turn and hands each lane its batch at the end.
+/// Sorts answers by mailbox during a turn and hands each mailbox its batch at the end.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    lanes: Vec<(mpsc::UnboundedSender<AnswerBatch>, AnswerBatch)>,
+    mailboxes: Vec<(mpsc::UnboundedSender<AnswerBatch>, AnswerBatch)>,
 }
 
 impl Outbox {
-    pub(crate) fn new(lanes: &[mpsc::UnboundedSender<AnswerBatch>]) -> Self {
-        Self { lanes: lanes.iter().map(|lane| (lane.clone(), Vec::new())).collect() }
+    pub(crate) fn new(mailboxes: &[mpsc::UnboundedSender<AnswerBatch>]) -> Self {
+        Self { mailboxes: mailboxes.iter().map(|mailbox| (mailbox.clone(), Vec::new())).collect() }
     }
 
     pub(crate) fn push(&mut self, ticket: Ticket, answer: Answer) {
-        let lane = (ticket.0 >> SEQUENCE_BITS) as usize;
-        assert!(lane < self.lanes.len(), "ticket of an unknown lane {lane}");
-        self.lanes[lane].1.push((ticket, answer));
+        let mailbox = (ticket.0 >> SEQUENCE_BITS) as usize;
+        assert!(mailbox < self.mailboxes.len(), "ticket of an unknown mailbox {mailbox}");
+        self.mailboxes[mailbox].1.push((ticket, answer));
     }
 
     pub(crate) fn flush(&mut self) {
-        for (lane, batch) in &mut self.lanes {
+        for (mailbox, batch) in &mut self.mailboxes {
             if !batch.is_empty() {
-                // The lane is gone only while the process stops.
-                drop(lane.send(std::mem::take(batch)));
+                // The mailbox is gone only while the process stops.
+                drop(mailbox.send(std::mem::take(batch)));
             }
         }
     }
@@ -169,39 +169,39 @@ mod tests {
 
     #[tokio::test]
     async fn answers_reach_their_tickets_and_dropped_ones_are_forgotten() {
-        let lane = Lane::new(1);
+        let mailbox = Mailbox::new(1);
         let (sender, batches) = mpsc::unbounded_channel();
         let mut outbox = Outbox::new(&[mpsc::unbounded_channel().0, sender]);
-        let kept = lane.open();
-        let dropped = lane.open();
+        let kept = mailbox.open();
+        let dropped = mailbox.open();
         outbox.push(dropped.ticket, Answer::Node(Response::Done));
         outbox.push(kept.ticket, Answer::Node(Response::ReadReady));
         drop(dropped);
-        assert_eq!(lane.lock().len(), 1);
+        assert_eq!(mailbox.lock().len(), 1);
         outbox.flush();
         drop(outbox);
         let wait = tokio::spawn(kept.answer());
-        Arc::clone(&lane).deliver(batches).await;
+        Arc::clone(&mailbox).deliver(batches).await;
         assert!(matches!(wait.await.unwrap(), Some(Answer::Node(Response::ReadReady))));
-        assert_eq!(lane.lock().len(), 0);
+        assert_eq!(mailbox.lock().len(), 0);
     }
 
     #[tokio::test]
     async fn what_is_asked_at_a_time_is_handed_over_at_once() {
-        let lane = Lane::new(0);
+        let mailbox = Mailbox::new(0);
         let (sender, mut node) = mpsc::unbounded_channel();
-        tokio::spawn(Arc::clone(&lane).hand_over(sender));
+        tokio::spawn(Arc::clone(&mailbox).hand_over(sender));
         let request = || Request::Read { group: crate::shared::GROUP };
         let handlers: Vec<_> = (0..5)
             .map(|_| {
-                let lane = Arc::clone(&lane);
-                tokio::spawn(async move { lane.ask(request()).answer().await })
+                let mailbox = Arc::clone(&mailbox);
+                tokio::spawn(async move { mailbox.ask(request()).answer().await })
             })
             .collect();
         assert_eq!(node.recv().await.expect("asked").len(), 5);
         drop(node);
         // The node is gone: neither new requests nor those that waited get an answer.
-        assert!(lane.ask(request()).answer().await.is_none());
+        assert!(mailbox.ask(request()).answer().await.is_none());
         for handler in handlers {
             assert!(handler.await.expect("no panic").is_none());
         }

@@ -52,7 +52,7 @@ struct Known {
 
 /// The members of the cluster, and what was learned of their client URLs.
 #[derive(Debug)]
-pub(crate) struct Directory {
+pub(crate) struct MemberList {
     cluster: ClusterId,
     me: Arc<Member>,
     /// This node took part in founding the cluster.
@@ -64,7 +64,7 @@ pub(crate) struct Directory {
     level: AtomicU32,
 }
 
-impl Directory {
+impl MemberList {
     /// The directory of a new cluster, as the flags describe it.
     pub(crate) fn founding(config: &Config) -> Result<Self, String> {
         let (cluster, members) = founders(&config.initial_cluster, &config.initial_cluster_token)?;

@@ -1,8 +1,8 @@
-//! Where the time of a call goes, noted on the way: the client port begins a course, and whoever waits for something on
-//! the call's behalf says when that is over.
+//! Where the time of a call goes. The client port starts a timing, and code that waits on the call's behalf records
+//! each stage in it.
 //!
-//! Invariant: each moment belongs to one stage, so the stages add up to the whole. Work that no client waits for, and
-//! calls that nobody follows, have no course, and to say something then does nothing.
+//! Invariant: each moment belongs to one stage, so the stages add up to the whole. Outside a timed call, recording a
+//! stage does nothing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,7 +12,7 @@ use base::time::micros;
 use bytes::Bytes;
 
 tokio::task_local! {
-    static COURSE: Arc<Course>;
+    static TIMING: Arc<CallTiming>;
 }
 
 /// What a call waits for.
@@ -36,13 +36,13 @@ const STAGES: usize = Stage::Sending as usize + 1;
 
 /// One call on its way.
 #[derive(Debug)]
-pub(crate) struct Course {
+pub(crate) struct CallTiming {
     pub(crate) begun: Instant,
     spent_us: [AtomicU64; STAGES],
     request: OnceLock<Bytes>,
 }
 
-impl Course {
+impl CallTiming {
     pub(crate) fn new(begun: Instant) -> Arc<Self> {
         Arc::new(Self { begun, spent_us: Default::default(), request: OnceLock::new() })
     }
@@ -66,24 +66,24 @@ impl Course {
 }
 
 /// Runs `work` as part of the call.
-pub(crate) async fn follow<F: Future>(course: Arc<Course>, work: F) -> F::Output {
-    COURSE.scope(course, work).await
+pub(crate) async fn follow<F: Future>(timing: Arc<CallTiming>, work: F) -> F::Output {
+    TIMING.scope(timing, work).await
 }
 
 /// `work` as part of the call that this is, also if it runs as a task of its own.
 pub(crate) fn taken_along<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    let course = COURSE.try_with(Arc::clone).ok();
+    let timing = TIMING.try_with(Arc::clone).ok();
     async move {
-        match course {
-            Some(course) => follow(course, work).await,
+        match timing {
+            Some(timing) => follow(timing, work).await,
             None => work.await,
         }
     }
 }
 
-fn with(note: impl FnOnce(&Course)) {
-    // Without a course there is nobody to tell.
-    COURSE.try_with(|course| note(course)).unwrap_or_default();
+fn with(note: impl FnOnce(&CallTiming)) {
+    // Without a timing there is nobody to tell.
+    TIMING.try_with(|timing| note(timing)).unwrap_or_default();
 }
 
 /// Waits for `work`. The time until it is done, or given up, belongs to `stage`.
@@ -96,30 +96,30 @@ struct Passing(Stage);
 
 impl Drop for Passing {
     fn drop(&mut self) {
-        with(|course| course.passed(self.0));
+        with(|timing| timing.passed(self.0));
     }
 }
 
 /// Of the time that the call waited for a decision, the last part was taken by carrying it out.
 pub(crate) fn applied(took: Duration) {
-    with(|course| {
-        let deciding = &course.spent_us[Stage::Deciding as usize];
+    with(|timing| {
+        let deciding = &timing.spent_us[Stage::Deciding as usize];
         let applying = micros(took).min(deciding.load(Ordering::Relaxed));
         deciding.fetch_sub(applying, Ordering::Relaxed);
-        course.spent_us[Stage::Applying as usize].fetch_add(applying, Ordering::Relaxed);
+        timing.spent_us[Stage::Applying as usize].fetch_add(applying, Ordering::Relaxed);
     });
 }
 
 /// The message of the request is here.
 pub(crate) fn received(message: &Bytes) {
-    with(|course| {
-        course.request.get_or_init(|| message.clone());
+    with(|timing| {
+        timing.request.get_or_init(|| message.clone());
     });
 }
 
 /// When the call began, or now: for those who want to know about when it is and not ask the clock again.
 pub(crate) fn about_now() -> Instant {
-    COURSE.try_with(|course| course.begun).unwrap_or_else(|_| Instant::now())
+    TIMING.try_with(|timing| timing.begun).unwrap_or_else(|_| Instant::now())
 }
 
 #[cfg(test)]
@@ -128,14 +128,14 @@ mod tests {
 
     const STEP: Duration = Duration::from_millis(20);
 
-    fn took(course: &Course, stage: Stage) -> bool {
-        course.spent_ms(stage) >= 20
+    fn took(timing: &CallTiming, stage: Stage) -> bool {
+        timing.spent_ms(stage) >= 20
     }
 
     #[tokio::test]
     async fn every_moment_belongs_to_one_stage() {
-        let course = Course::new(Instant::now());
-        follow(Arc::clone(&course), async {
+        let timing = CallTiming::new(Instant::now());
+        follow(Arc::clone(&timing), async {
             waits(Stage::Receiving, tokio::time::sleep(STEP)).await;
             received(&Bytes::from_static(b"message"));
             // On a task of its own.
@@ -143,23 +143,23 @@ mod tests {
             tokio::spawn(taken_along(deciding)).await.expect("no panic");
             applied(STEP);
             // The apply thread may have begun to count before this call did.
-            assert!(took(&course, Stage::Deciding) && course.spent_ms(Stage::Applying) == 20);
+            assert!(took(&timing, Stage::Deciding) && timing.spent_ms(Stage::Applying) == 20);
             applied(Duration::from_secs(3600));
-            assert!(!took(&course, Stage::Deciding) && took(&course, Stage::Applying));
-            assert_eq!(about_now(), course.begun);
+            assert!(!took(&timing, Stage::Deciding) && took(&timing, Stage::Applying));
+            assert_eq!(about_now(), timing.begun);
         })
         .await;
-        course.passed(Stage::Sending);
-        assert_eq!(course.request().map(|message| &message[..]), Some(&b"message"[..]));
-        let sum: u64 = course.spent_us.iter().map(|spent| spent.load(Ordering::Relaxed)).sum();
-        assert!(sum >= 80_000 && sum <= micros(course.begun.elapsed()), "{sum}");
+        timing.passed(Stage::Sending);
+        assert_eq!(timing.request().map(|message| &message[..]), Some(&b"message"[..]));
+        let sum: u64 = timing.spent_us.iter().map(|spent| spent.load(Ordering::Relaxed)).sum();
+        assert!(sum >= 80_000 && sum <= micros(timing.begun.elapsed()), "{sum}");
     }
 
     #[tokio::test]
     async fn a_wait_that_is_given_up_counts_for_what_was_waited_for() {
-        let course = Course::new(Instant::now());
-        let waiting = follow(Arc::clone(&course), waits(Stage::Queueing, std::future::pending::<()>()));
+        let timing = CallTiming::new(Instant::now());
+        let waiting = follow(Arc::clone(&timing), waits(Stage::Queueing, std::future::pending::<()>()));
         tokio::time::timeout(STEP, waiting).await.expect_err("it never ends");
-        assert!(took(&course, Stage::Queueing));
+        assert!(took(&timing, Stage::Queueing));
     }
 }

@@ -16,7 +16,7 @@ use crate::clock::random;
 use crate::config::Config;
 use crate::shared::GROUP;
 use crate::shared::certificates::Certificates;
-use crate::shared::directory::Directory;
+use crate::shared::member_list::MemberList;
 use crate::shared::stores::{self, Stores};
 
 /// What was found on disk, opened.
@@ -26,13 +26,13 @@ pub(super) struct Opened {
     /// That of group 0 is the first.
     pub(super) groups: Vec<GroupStart>,
     /// Keeps the directory locked while the node runs.
-    pub(super) directory: DataDir,
+    pub(super) member_list: DataDir,
 }
 
 /// Opens the data directory, or makes it at the first start.
 pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calling) -> Result<Opened, StartError> {
-    let directory = &calling.directory;
-    let me = directory.me();
+    let member_list = &calling.member_list;
+    let me = member_list.me();
     let replica = ReplicaId(me.id.0);
     let protocol = match (config.consensus, calling.protocol) {
         (Some(wanted), Some(theirs)) if wanted != theirs => {
@@ -43,7 +43,7 @@ pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calli
         (None, None) => DataDir::protocol_of(&config.data_dir, GROUP)?.unwrap_or(Protocol::Raft),
     };
     let expected = Identity {
-        cluster: directory.cluster(),
+        cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),
         incarnation: calling.incarnation,
@@ -64,9 +64,9 @@ pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calli
     let engine = LsmEngine::open(data.engine(), options)?;
     // The state may come from a snapshot with a higher level.
     data.raise_format(mvcc::level(&*mvcc::Engine::view(&engine))?)?;
-    directory.load(mvcc::members(&*mvcc::Engine::view(&engine))?);
+    member_list.load(mvcc::members(&*mvcc::Engine::view(&engine))?);
     if !data.is_fresh() {
-        identity::compare(config, directory, data.identity())?;
+        identity::compare(config, member_list, data.identity())?;
     }
     let options = WalOptions { may_create: data.is_fresh(), ..Default::default() };
     let (mut wal, log) = Wal::open(data.disk(), data.identity().wal(), options)?;
@@ -78,8 +78,8 @@ pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calli
     for (group, _) in stores.each() {
         let mark = match stores.engine().persisted_mark(mvcc::Space::of(group)?)? {
             Some(mark) => mark,
-            None if directory.is_founder() => {
-                kernel::Mark { membership: initial_membership(directory).into(), ..Default::default() }
+            None if member_list.is_founder() => {
+                kernel::Mark { membership: initial_membership(member_list).into(), ..Default::default() }
             }
             // The first entry of the log names the first members.
             None => kernel::Mark::default(),
@@ -103,12 +103,15 @@ pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calli
         first.write(&*data.disk())?;
     }
     data.finish_creation()?;
-    Ok(Opened { stores, wal, groups, directory: data })
+    Ok(Opened { stores, wal, groups, member_list: data })
 }
 
-pub(crate) fn initial_membership(directory: &Directory) -> Membership {
-    let members: Vec<Member> =
-        directory.members().iter().map(|member| Member { replica: ReplicaId(member.id.0), node: member.id }).collect();
+pub(crate) fn initial_membership(member_list: &MemberList) -> Membership {
+    let members: Vec<Member> = member_list
+        .members()
+        .iter()
+        .map(|member| Member { replica: ReplicaId(member.id.0), node: member.id })
+        .collect();
     Membership::initial(&members)
 }
 

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::{Gateway, read_error};
 use crate::errors;
-use crate::shared::lane::Answer;
+use crate::shared::mailbox::Answer;
 use crate::shared::stores::{Parts, Stores};
 
 /// How long a read that may be old waits for a revision that all partitions have reached.
@@ -25,14 +25,14 @@ const TRIES: usize = 8;
 
 /// What a read sees.
 #[derive(Clone)]
-pub(crate) enum Sight {
+pub(crate) enum ReadView {
     /// The store of group 0 as it is when it is read: everything, if there is one partition.
     First,
     /// Several partitions, or one of them, at a revision.
     At(Arc<dyn View>, Reach, Revision),
 }
 
-impl Sight {
+impl ReadView {
     /// Runs `read` on it.
     pub(crate) fn look<T>(&self, stores: &Stores, read: impl FnOnce(&dyn View) -> T) -> T {
         match self {
@@ -53,7 +53,12 @@ impl Sight {
 impl Gateway {
     /// Waits until a read may be answered here. A serializable read does not wait, unless it asks for a `revision` that
     /// this node has not reached: the client knows that revision from another member, so refusing it would be wrong.
-    pub(crate) async fn readable(&self, reach: Reach, serializable: bool, revision: Revision) -> Result<Sight, Status> {
+    pub(crate) async fn readable(
+        &self,
+        reach: Reach,
+        serializable: bool,
+        revision: Revision,
+    ) -> Result<ReadView, Status> {
         self.refuse_if_corrupt()?;
         let stores = &self.context.stores;
         if !serializable {
@@ -65,29 +70,29 @@ impl Gateway {
                 // If there is no leader, the local state answers: that this revision is in the future.
                 drop(self.read_point().await);
             }
-            return Ok(Sight::First);
+            return Ok(ReadView::First);
         }
         // A partition that nobody writes to says nothing about the present, and no client is to see revisions go back:
         // what is here alone is good enough only if nobody can be asked.
         let is_led = self.context.node_status.look(|status| status.leader.is_some());
-        if is_led && let Ok(Ok(sight)) = tokio::time::timeout(FRESH_TIMEOUT, self.latest(reach)).await {
-            return Ok(sight);
+        if is_led && let Ok(Ok(read_view)) = tokio::time::timeout(FRESH_TIMEOUT, self.latest(reach)).await {
+            return Ok(read_view);
         }
         let view = stores.known(reach).map_err(|error| read_error(&error))?.ok_or_else(errors::no_leader)?;
         let revision = mvcc::state(&*view).map_err(fault)?.revision;
-        Ok(Sight::At(view.into(), reach, revision))
+        Ok(ReadView::At(view.into(), reach, revision))
     }
 
     /// These partitions with everything acknowledged, anywhere, before the call.
-    pub(crate) async fn latest(&self, reach: Reach) -> Result<Sight, Status> {
+    pub(crate) async fn latest(&self, reach: Reach) -> Result<ReadView, Status> {
         let stores = &self.context.stores;
         if !stores.has_several() {
-            return self.read_point().await.map(|()| Sight::First);
+            return self.read_point().await.map(|()| ReadView::First);
         }
         for _ in 0..TRIES {
             let revision = self.settle(reach).await?;
             match stores.at(reach, revision) {
-                Ok(view) => return Ok(Sight::At(view.into(), reach, revision)),
+                Ok(view) => return Ok(ReadView::At(view.into(), reach, revision)),
                 Err(ReadError::Reject(Reject::Compacted)) => {}
                 Err(error) => return Err(read_error(&error)),
             }

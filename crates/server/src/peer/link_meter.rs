@@ -17,7 +17,7 @@ use crate::metrics::peers::Link;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the module.
-pub(crate) struct Pulses {
+pub(crate) struct LinkMeter {
     metrics: Arc<Metrics>,
     heartbeat_interval: Duration,
     peers: BTreeMap<NodeId, Peer>,
@@ -29,7 +29,7 @@ struct Peer {
     pulse: Pulse,
 }
 
-impl Pulses {
+impl LinkMeter {
     pub(crate) fn new(metrics: Arc<Metrics>, heartbeat_interval: Duration) -> Self {
         Self { metrics, heartbeat_interval, peers: BTreeMap::new() }
     }
@@ -159,18 +159,18 @@ mod tests {
     #[test]
     fn a_leader_that_says_nothing_for_two_intervals_is_late() {
         let metrics = Arc::<Metrics>::default();
-        let mut pulses = Pulses::new(Arc::clone(&metrics), Duration::from_millis(100));
+        let mut link_meter = LinkMeter::new(Arc::clone(&metrics), Duration::from_millis(100));
         let peer = NodeId(2);
-        pulses.sends(ms(0), peer, &heartbeat(1, 1));
+        link_meter.sends(ms(0), peer, &heartbeat(1, 1));
         assert_eq!(metrics.traffic.with(peer).failures.get(), 1, "there is no connection");
-        pulses.hears(ms(900), &Event::PeerConnected(peer));
+        link_meter.hears(ms(900), &Event::PeerConnected(peer));
         for (round, at, late) in [(1, 1_000, 0), (1, 1_200, 0), (1, 1_401, 1), (2, 9_000, 1)] {
-            pulses.sends(ms(at), peer, &heartbeat(round, 1));
+            link_meter.sends(ms(at), peer, &heartbeat(round, 1));
             assert_eq!(metrics.late_heartbeats.get(), late, "at {at}");
         }
-        pulses.hears(ms(9_001), &Event::PeerLost(peer));
-        pulses.hears(ms(20_000), &Event::PeerConnected(peer));
-        pulses.sends(ms(20_001), peer, &heartbeat(2, 1));
+        link_meter.hears(ms(9_001), &Event::PeerLost(peer));
+        link_meter.hears(ms(20_000), &Event::PeerConnected(peer));
+        link_meter.sends(ms(20_001), peer, &heartbeat(2, 1));
         assert_eq!(metrics.late_heartbeats.get(), 1, "nobody was there to hear");
     }
 }
