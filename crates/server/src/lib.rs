@@ -31,6 +31,7 @@ mod grpc;
 mod host;
 mod jobs;
 mod metrics;
+mod mutex;
 mod peer;
 mod shared;
 mod start;

@@ -18,6 +18,7 @@ mod pages;
 mod partition_flags;
 mod print;
 mod private;
+mod progress_bar;
 mod quote;
 mod recover;
 mod serve;

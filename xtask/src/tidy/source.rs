@@ -53,11 +53,6 @@ impl SourceFile {
         self.is_test_file() || self.test_lines.get(line - 1).copied().unwrap_or(false)
     }
 
-    /// The lines of code with their one-based numbers.
-    pub fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.code.lines().enumerate().map(|(at, line)| (at + 1, line))
-    }
-
     /// The one-based line of a byte position.
     #[must_use]
     pub fn line_at(&self, position: usize) -> usize {

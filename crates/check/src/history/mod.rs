@@ -202,11 +202,4 @@ impl History {
         }
         Ok(())
     }
-
-    /// The name of a node for messages.
-    #[must_use]
-    pub fn node_name(&self, node: u64) -> String {
-        let named = usize::try_from(node).ok().and_then(|at| self.header.nodes.get(at));
-        named.cloned().unwrap_or_else(|| format!("node {node}"))
-    }
 }

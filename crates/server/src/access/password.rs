@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mvcc::{Auth, Identity, Secret};
@@ -14,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use crate::errors;
+use crate::mutex::Locked;
 
 /// Hashes made at a time, per node.
 const AT_A_TIME: usize = 2;
@@ -120,7 +121,7 @@ impl Passwords {
     /// Waits for a turn, which ends when it is dropped.
     async fn turn(&self, turn: Turn) -> Result<OwnedSemaphorePermit, Status> {
         let gate = {
-            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.turns.locked();
             // Nobody waits at the others any more.
             turns.retain(|_, gate| Arc::strong_count(gate) > 1);
             let gate = Arc::clone(turns.entry(turn).or_insert_with(|| Arc::new(Semaphore::new(1))));

@@ -5,9 +5,11 @@
 //! that was forbidden when he read it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use mvcc::Auth;
+
+use crate::mutex::Locked;
 
 /// The users and roles that count now.
 #[derive(Debug, Default)]
@@ -21,7 +23,7 @@ pub(crate) struct AuthState {
 impl AuthState {
     /// Takes over what was applied; answers whether it is news.
     pub(crate) fn publish(&self, auth: &Arc<Auth>) -> bool {
-        let mut known = self.lock();
+        let mut known = self.auth.locked();
         if Arc::ptr_eq(&known, auth) || *known == *auth {
             return false;
         }
@@ -43,12 +45,7 @@ impl AuthState {
 
     /// Users and roles, with their generation.
     pub(crate) fn get(&self) -> (u64, Arc<Auth>) {
-        let known = self.lock();
+        let known = self.auth.locked();
         (self.generation(), Arc::clone(&known))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Arc<Auth>> {
-        // A panic cannot leave it half replaced.
-        self.auth.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

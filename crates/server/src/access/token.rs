@@ -10,7 +10,7 @@
 //! time of the last use, so a member that is started again knows that of younger tokens alone.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
@@ -23,6 +23,7 @@ use mvcc::{Auth, Identity};
 use super::audit::AuditLog;
 use super::token_keys::TokenKeys;
 use crate::clock;
+use crate::mutex::Locked;
 
 const VERSION: u8 = 1;
 
@@ -159,7 +160,7 @@ impl SimpleTokens {
             return None;
         }
         let is_young = today_s.saturating_sub(made_s) < self.ttl.as_secs().max(1);
-        self.uses.lock().unwrap_or_else(PoisonError::into_inner).note(signature, is_young, self.ttl, now)?;
+        self.uses.locked().note(signature, is_young, self.ttl, now)?;
         // The token says who it is; what he may is asked of the present.
         Some(Identity { revision: auth.revision(), ..identity })
     }

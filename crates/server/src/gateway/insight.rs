@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base::{Fault, Revision};
@@ -16,6 +16,7 @@ use tonic::Status;
 
 use crate::errors;
 use crate::gateway::{Gateway, read_error};
+use crate::mutex::Locked;
 use crate::shared::clients::Caller;
 use crate::shared::hot_prefixes::{Heat, prefix_of};
 
@@ -76,7 +77,7 @@ impl Gateway {
     }
 
     async fn stored(&self) -> Result<Arc<Stored>, Status> {
-        let last = || self.context.last_stored.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = || self.context.last_stored.0.locked();
         let known = last().clone();
         let before = match known {
             Some((at, stored)) if at.elapsed() < STORED_FOR => return Ok(stored),

@@ -1,9 +1,11 @@
 //! Queues `Applied` events for the node thread, and wakes that thread only if it asked to be woken.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use node::Event;
 use tokio::sync::mpsc::UnboundedSender;
+
+use crate::mutex::Locked;
 
 #[derive(Default)]
 struct Queue {
@@ -25,7 +27,7 @@ impl AppliedEvents {
 
     /// Queues events for the node's next turn. The turn begins now only if the node waits for them.
     pub(crate) fn push(&self, events: impl IntoIterator<Item = Event>) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.locked();
         queue.events.extend(events);
         let is_awaited = queue.is_awaited;
         drop(queue);
@@ -36,19 +38,19 @@ impl AppliedEvents {
 
     /// Queues events for a turn that begins now.
     pub(crate) fn push_and_wake(&self, events: impl IntoIterator<Item = Event>) {
-        self.lock().events.extend(events);
+        self.queue.locked().events.extend(events);
         self.wake();
     }
 
     /// Moves all events to `into`.
     pub(crate) fn take(&self, into: &mut Vec<Event>) {
-        into.append(&mut self.lock().events);
+        into.append(&mut self.queue.locked().events);
     }
 
     /// Ends a turn of the node. If the node waits for applied events, those that came during the turn move to `into`,
     /// and the next ones wake it.
     pub(crate) fn end_turn(&self, node_waits: bool, into: &mut Vec<Event>) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.locked();
         queue.is_awaited = node_waits;
         if node_waits {
             into.append(&mut queue.events);
@@ -58,11 +60,6 @@ impl AppliedEvents {
     fn wake(&self) {
         // The node thread is gone only while the process stops.
         drop(self.node.send(Vec::new()));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        // A panic cannot leave it half changed.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

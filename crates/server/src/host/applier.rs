@@ -2,7 +2,7 @@
 //! thread does this; the node thread may run a command that costs little, see [`ApplyHand`].
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision, limits};
@@ -17,6 +17,7 @@ use crate::access::state::AuthState;
 use crate::host::applied_events::AppliedEvents;
 use crate::host::maintenance::Upkeep;
 use crate::metrics::Metrics;
+use crate::mutex::Locked;
 use crate::shared::GROUP;
 use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Answer, Outbox};
@@ -114,13 +115,13 @@ impl Applier {
 
     /// Runs the commands in one atomic batch and answers the clients that wait for them.
     pub(crate) fn apply(&self, decided: Decided, outbox: &mut Outbox) -> Result<(), Fault> {
-        self.apply_on(&mut self.lock(), decided, outbox)
+        self.apply_on(&mut self.machines.locked(), decided, outbox)
     }
 
     /// Makes a received snapshot the group's state.
     pub(crate) fn install(&self, group: GroupId, id: SnapshotId, built: Built) -> Result<(), Fault> {
         let store = self.dependencies.stores.of(group);
-        let mut machines = self.lock();
+        let mut machines = self.machines.locked();
         self.dependencies.stores.engine().install(built)?;
         let machine = Machine::open(&**store)?;
         self.publish_auth(group, machine.auth());
@@ -236,11 +237,6 @@ impl Applier {
         self.dependencies.stores.learn_rules(group, rules)?;
         let new = rules.all().iter().skip(before.all().len());
         new.into_iter().try_for_each(|rule| self.dependencies.publisher.reroute(&rule.prefix))
-    }
-
-    fn lock(&self) -> Machines<'_> {
-        // A panic stops the node.
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Lsn, Synced};
@@ -17,6 +17,7 @@ use storage::Wal;
 
 use crate::metrics::Metrics;
 use crate::metrics::disks::SLOW_SYNC;
+use crate::mutex::Locked;
 
 /// One turn's records of all groups.
 pub(crate) struct Batch {
@@ -95,17 +96,17 @@ impl Log {
 
     /// Makes the batches durable, with one write and one flush.
     pub(crate) fn write(&self, batches: &[Batch]) -> Result<Synced<Lsn>, Fault> {
-        self.write_to(&mut self.lock(), batches)
+        self.write_to(&mut self.open.locked(), batches)
     }
 
     /// Whether the log has room for these batches, or can make it. Only a full disk keeps it from that.
     pub(crate) fn has_room_for(&self, batches: &[Batch]) -> Result<bool, Fault> {
-        self.lock().wal.make_room(batches.iter().map(Batch::bytes_max).sum())
+        self.open.locked().wal.make_room(batches.iter().map(Batch::bytes_max).sum())
     }
 
     /// While batches wait for room: has old segments given back, which takes a little of what the log keeps for that.
     pub(crate) fn give_back(&self) -> Result<(), Fault> {
-        let mut open = self.lock();
+        let mut open = self.open.locked();
         open.wal.maintain()?;
         if open.wal.stats().staged_bytes > 0 && open.wal.has_room_for_staged() {
             open.wal.sync()?;
@@ -115,12 +116,12 @@ impl Log {
 
     /// Gives the disk back what the log does not need soon.
     pub(crate) fn trim(&self) -> Result<(), Fault> {
-        self.lock().wal.trim()
+        self.open.locked().wal.trim()
     }
 
     /// Whether the log can grow. If it could not, it tries again.
     pub(crate) fn can_grow(&self) -> Result<bool, Fault> {
-        let mut open = self.lock();
+        let mut open = self.open.locked();
         if open.wal.is_full() {
             open.wal.maintain()?;
         }
@@ -129,7 +130,7 @@ impl Log {
 
     /// Does one step of maintenance; returns whether there is more to do.
     pub(crate) fn look_after(&self) -> Result<bool, Fault> {
-        self.lock().wal.maintain()
+        self.open.locked().wal.maintain()
     }
 
     pub(crate) fn flushes(&self) -> u64 {
@@ -155,11 +156,6 @@ impl Log {
         self.metrics.disks.waited(took, SLOW_SYNC, || open.wal.place());
         self.flushes.fetch_add(1, Ordering::SeqCst);
         Ok(synced)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        // A panic stops the node, and an error poisons the log itself.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -265,7 +261,7 @@ mod tests {
             writer.write(batch(lsn)).expect("the disk is fine").map(|synced| synced.get().0)
         };
         assert_eq!(write(&mut writer, 1), Some(1), "nobody else is at it");
-        let busy = log.lock();
+        let busy = log.open.locked();
         assert_eq!(write(&mut writer, 2), None);
         drop(busy);
         // The log is free again, but the log thread has not written what it was given.

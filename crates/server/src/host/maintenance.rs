@@ -1,7 +1,7 @@
 //! Maintenance of the engine in the background: flushes, compactions, removal of compacted history.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision};
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::metrics::Metrics;
 use crate::metrics::disks::{Places, SLOW_FLUSH};
+use crate::mutex::Locked;
 use crate::shared::quota::Sizes;
 use crate::shared::stores::Stores;
 
@@ -65,20 +66,20 @@ impl Upkeep {
 
     /// Wakes the maintenance thread, since there is something to flush.
     pub(crate) fn wake(&self) {
-        self.lock().look = true;
+        self.wanted.locked().look = true;
         self.changed.notify_one();
     }
 
     /// Flushes everything written so far, so that the next start finds it before it replays the log.
     pub(crate) fn flush(&self) {
-        let mut wanted = self.lock();
+        let mut wanted = self.wanted.locked();
         (wanted.flush, wanted.look) = (true, true);
         self.changed.notify_one();
     }
 
     /// The compaction floor is at `floor` now.
     pub(crate) fn compacted(&self, floor: Revision) {
-        let mut wanted = self.lock();
+        let mut wanted = self.wanted.locked();
         if floor > wanted.floor {
             wanted.floor = floor;
             wanted.look = true;
@@ -88,7 +89,7 @@ impl Upkeep {
 
     /// Ends the maintenance and compaction threads.
     pub(crate) fn stop(&self) {
-        self.lock().stop = true;
+        self.wanted.locked().stop = true;
         self.changed.notify_one();
     }
 
@@ -106,7 +107,7 @@ impl Upkeep {
     /// Asks for a full compaction, which frees the space of deleted and replaced rows. Returns a number for
     /// [`Self::made_room`].
     pub(crate) fn make_room(&self) -> u64 {
-        let mut wanted = self.lock();
+        let mut wanted = self.wanted.locked();
         wanted.full += 1;
         wanted.full
     }
@@ -116,14 +117,9 @@ impl Upkeep {
         drop(self.compacted_fully.subscribe().wait_for(|done| *done >= asked).await);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Wanted> {
-        // A panic cannot leave the flags half changed.
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits for a reason to look; false when it is time to stop.
     fn wait(&self) -> bool {
-        let mut wanted = self.lock();
+        let mut wanted = self.wanted.locked();
         if !wanted.look && !wanted.stop {
             wanted = self.changed.wait_timeout(wanted, INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -145,7 +141,7 @@ pub(crate) fn run(
     measure(upkeep, engine);
     metrics.disks.measure(places);
     while upkeep.wait() {
-        let everything = std::mem::take(&mut upkeep.lock().flush);
+        let everything = std::mem::take(&mut upkeep.wanted.locked().flush);
         let begun = Instant::now();
         if everything {
             if_it_fits(engine.flush_all())?;
@@ -212,8 +208,8 @@ pub(crate) fn compact(upkeep: &Upkeep, engine: &LsmEngine) -> Result<(), Fault> 
         tracing::debug!(%error, "compaction runs at normal priority");
     }
     let mut again = Again::default();
-    while !upkeep.lock().stop {
-        let asked = upkeep.lock().full;
+    while !upkeep.wanted.locked().stop {
+        let asked = upkeep.wanted.locked().full;
         let makes_room = asked > *upkeep.compacted_fully.borrow() || again.is_due();
         if makes_room {
             again.tried(if_it_fits(engine.compact_fully().map(|()| true))?);
@@ -252,7 +248,7 @@ fn sweep_one(upkeep: &Upkeep, engine: &LsmEngine, store: &dyn Engine) -> Result<
         if piece.done {
             return Ok(Some(floor));
         }
-        if upkeep.lock().stop {
+        if upkeep.wanted.locked().stop {
             return Ok(None);
         }
         if_it_fits(engine.flush_sealed())?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use api::etcdserverpb as etcd;
 use api::sinew::v1 as pb;
@@ -22,6 +22,7 @@ use super::{answers, find, unix_ms};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::grpc::convert;
+use crate::mutex::Locked;
 
 /// Tasks that one worker may have room for.
 const ROOM_MAX: usize = 1000;
@@ -45,7 +46,7 @@ impl JobsService {
     /// The crew for these jobs, which is started if there is none.
     fn crew(&self, gateway: &Arc<Gateway>, jobs: &[Known]) -> Result<mpsc::UnboundedSender<Event>, Status> {
         let user = gateway.identity()?.map(|identity| identity.user.to_string());
-        let mut crews = self.crews.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut crews = self.crews.locked();
         crews.retain(|_, crew| !crew.is_closed());
         let names: Vec<_> = jobs.iter().map(|known| known.name.clone()).collect();
         let crew = crews.entry((user, names)).or_insert_with(|| {

@@ -5,12 +5,13 @@
 //! adds them up.
 
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use tonic::Code;
 
 use crate::metrics::{Counter, Histogram, header};
+use crate::mutex::Locked;
 
 /// Which side sends more than one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,18 +169,13 @@ impl AllCalls {
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
         });
-        self.lock().push(Arc::clone(&calls));
+        self.0.locked().push(Arc::clone(&calls));
         calls
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Calls>>> {
-        // A panic cannot leave the list half changed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes the sums, as etcd does: every method from the start, outcomes once they have occurred.
     pub(crate) fn write(&self, out: &mut String) {
-        let threads = self.lock();
+        let threads = self.0.locked();
         let mut family = |name: &str, help: &str, counter: &dyn Fn(&MethodCalls) -> &Counter| {
             header(out, name, "counter", help);
             for (at, method) in METHODS.iter().enumerate() {

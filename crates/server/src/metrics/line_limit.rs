@@ -1,7 +1,9 @@
 //! Keeps the log readable when the same thing happens very often.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::mutex::Locked;
 
 /// Lines of one kind in a second.
 const LINES_PER_SECOND: u32 = 5;
@@ -21,7 +23,7 @@ impl LineLimit {
     /// Whether a line may be written now, and if so how many were left out since the last one.
     pub(crate) fn take(&self, now: Instant) -> Option<u64> {
         // A panic cannot leave more than a wrong count.
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.locked();
         if lines.second.is_none_or(|second| now.saturating_duration_since(second) >= Duration::from_secs(1)) {
             (lines.second, lines.written) = (Some(now), 0);
         }

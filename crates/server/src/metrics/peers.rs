@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use base::NodeId;
 
 use crate::metrics::{Counter, Histogram, header, line};
+use crate::mutex::Locked;
 
 /// Traffic between this member and another one.
 #[derive(Debug, Default)]
@@ -41,17 +42,12 @@ pub(crate) struct Traffic(Mutex<BTreeMap<NodeId, Arc<Link>>>);
 impl Traffic {
     /// The counters of one member; the same at each call.
     pub(crate) fn with(&self, id: NodeId) -> Arc<Link> {
-        Arc::clone(self.lock().entry(id).or_default())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Link>>> {
-        // A panic cannot leave the map half changed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::clone(self.0.locked().entry(id).or_default())
     }
 
     /// Writes what is known, as seen from `me`.
     pub(crate) fn write(&self, out: &mut String, me: NodeId) {
-        let links = self.lock();
+        let links = self.0.locked();
         let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&Link) -> u64, label: &str| {
             header(out, name, kind, help);
             for (id, link) in &*links {

@@ -2,11 +2,12 @@
 //! that can be told from the data itself. See `storage::starts`.
 
 use std::rc::Rc;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::{debug, warn};
 
+use crate::mutex::Locked;
 use crate::peer::context::Shared;
 use crate::peer::introduction::{self, Said};
 
@@ -21,7 +22,7 @@ pub(super) async fn keep_renewing(shared: Rc<Shared>) {
         // Off this thread, which never waits for the disk.
         let starts = Arc::clone(&shared.starts);
         let renew = move || {
-            let mut starts = starts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut starts = starts.locked();
             starts.renew(introduction::start_id()).map(|()| starts.own().clone())
         };
         let latest = match tokio::task::spawn_blocking(renew).await {

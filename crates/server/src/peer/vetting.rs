@@ -4,7 +4,7 @@
 //! its promises any more.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Fault, Level, NodeId};
@@ -15,6 +15,7 @@ use storage::starts::{self, LatestStarts, Start};
 use tls::Socket;
 use tracing::{debug, info, warn};
 
+use crate::mutex::Locked;
 use crate::peer::context::Shared;
 use crate::peer::frame;
 use crate::peer::hello::Hello;
@@ -239,7 +240,7 @@ pub(crate) async fn check_incarnation(shared: &Shared, hello: &Hello) -> Result<
         None => {
             // Off this thread, which never waits for the disk; once per member.
             let known = Arc::clone(&shared.known);
-            let note = move || known.lock().unwrap_or_else(PoisonError::into_inner).note(node, incarnation);
+            let note = move || known.locked().note(node, incarnation);
             let noted = tokio::task::spawn_blocking(note).await.map_err(|error| Refusal::Unknown(error.to_string()))?;
             let noted = noted.map_err(|fault| Refusal::Unknown(format!("cannot note the member: {fault}")))?;
             shared.noted.borrow_mut().insert(node, noted);
@@ -265,7 +266,7 @@ pub(crate) async fn compare_starts(
 ) -> Result<Option<Start>, String> {
     // Off this thread, which never waits for the disk; once per connection.
     let starts = Arc::clone(&shared.starts);
-    let meet = move || starts.lock().unwrap_or_else(PoisonError::into_inner).meet(node, &latest);
+    let meet = move || starts.locked().meet(node, &latest);
     let met = tokio::task::spawn_blocking(meet).await.map_err(|error| error.to_string())?;
     met.map_err(|fault| format!("cannot note its last start: {fault}"))
 }
@@ -275,7 +276,7 @@ pub(crate) async fn compare_starts(
 pub(crate) async fn admit_outdated(shared: &Shared, told_by: &str, start_id: u64) {
     let starts = Arc::clone(&shared.starts);
     let note = move || {
-        let mut starts = starts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut starts = starts.locked();
         let is_outdated = starts.lacks(start_id)?;
         Ok(is_outdated.then(|| starts.place()))
     };

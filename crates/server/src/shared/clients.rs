@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use crate::mutex::Locked;
 use crate::shared::sliding::Sliding;
 
 /// One connection of a client; never reused.
@@ -22,12 +23,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// The client begins a call.
     pub(crate) fn calls(&self, now: Instant) {
-        *self.lock().at(now) += 1;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Sliding<u64>> {
-        // A panic cannot leave more than a wrong count.
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.calls.locked().at(now) += 1;
     }
 }
 
@@ -52,7 +48,7 @@ struct Open {
 impl Clients {
     /// A client has connected. It counts until the answer is dropped.
     pub(crate) fn connected(&self, address: SocketAddr) -> Connected<'_> {
-        let mut open = self.lock();
+        let mut open = self.0.locked();
         let id = ConnectionId(open.next);
         open.next += 1;
         let connection = Arc::new(Connection { id, address, calls: Mutex::new(Sliding::new(Instant::now())) });
@@ -62,25 +58,20 @@ impl Clients {
 
     /// How many connections are open.
     pub(crate) fn count(&self) -> usize {
-        self.lock().connections.len()
+        self.0.locked().connections.len()
     }
 
     /// What comes from each address; `watches` are those of each connection.
     pub(crate) fn callers(&self, now: Instant, watches: &BTreeMap<ConnectionId, usize>) -> BTreeMap<IpAddr, Caller> {
         let mut callers = BTreeMap::<IpAddr, Caller>::new();
-        for connection in self.lock().connections.values() {
+        for connection in self.0.locked().connections.values() {
             let caller = callers.entry(connection.address.ip()).or_default();
-            let rates = connection.lock().rates(now).map(|(count, factor)| *count as f64 * factor);
+            let rates = connection.calls.locked().rates(now).map(|(count, factor)| *count as f64 * factor);
             caller.connections += 1;
             caller.calls_per_second += rates.iter().sum::<f64>();
             caller.watches += watches.get(&connection.id).map_or(0, |watches| *watches as u64);
         }
         callers
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        // A panic cannot leave the map half changed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -93,7 +84,7 @@ pub(crate) struct Connected<'a> {
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
-        self.clients.lock().connections.remove(&self.connection.id);
+        self.clients.0.locked().connections.remove(&self.connection.id);
     }
 }
 

@@ -1,11 +1,13 @@
 //! How the node ends: the first fault on any thread stops it, and all who wait for the end learn the reason.
 
-use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 
 use base::Fault;
 use storage::DirWatch;
 use tokio::sync::watch;
 use tracing::error;
+
+use crate::mutex::Locked;
 
 /// How the node ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +47,7 @@ impl Failure {
     pub(crate) fn fail(&self, thread: &str, fault: Fault) {
         let lost = self.dir_watch.get().and_then(|dir_watch| dir_watch.verify().err());
         let fault = lost.unwrap_or(fault);
-        let mut end = self.lock();
+        let mut end = self.end.locked();
         if *end == End::Running {
             error!(%thread, %fault, "the node stops");
             *end = End::Failed(fault);
@@ -56,7 +58,7 @@ impl Failure {
 
     /// The node was asked to stop and did.
     pub(crate) fn stopped(&self) {
-        let mut end = self.lock();
+        let mut end = self.end.locked();
         if *end == End::Running {
             *end = End::Stopped;
         }
@@ -76,7 +78,7 @@ impl Failure {
 
     /// Blocks until the node ends.
     pub(crate) fn wait(&self) -> Result<(), Fault> {
-        let mut end = self.lock();
+        let mut end = self.end.locked();
         loop {
             match &*end {
                 End::Running => end = self.ended.wait(end).unwrap_or_else(PoisonError::into_inner),
@@ -84,11 +86,6 @@ impl Failure {
                 End::Failed(fault) => return Err(fault.clone()),
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, End> {
-        // A panic cannot leave the value half changed.
-        self.end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

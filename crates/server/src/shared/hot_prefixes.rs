@@ -9,11 +9,12 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::Bytes;
 
+use crate::mutex::Locked;
 use crate::shared::sliding::Sliding;
 
 /// Parts of a key that make its prefix.
@@ -139,23 +140,18 @@ impl ThreadHeat {
     pub(crate) fn read(&self, key: &[u8], now: Instant) {
         let prefix = prefix_of(key);
         let hash = self.hasher.hash_one(prefix);
-        self.lock().counted.at(now).reads.add(prefix, hash, 0);
+        self.inner.locked().counted.at(now).reads.add(prefix, hash, 0);
     }
 
     /// Somebody writes a key, or deletes a range that begins with it.
     pub(crate) fn written(&self, key: &[u8], value_bytes: usize, now: Instant) {
         let prefix = prefix_of(key);
         let hash = self.hasher.hash_one(prefix);
-        let mut inner = self.lock();
+        let mut inner = self.inner.locked();
         inner.counted.at(now).writes.add(prefix, hash, (key.len() + value_bytes) as u64);
         if value_bytes > inner.largest_from {
             inner.note_large(key, value_bytes);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A panic cannot leave more than a wrong count.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -181,20 +177,15 @@ impl HotPrefixes {
     pub(crate) fn for_thread(&self) -> Arc<ThreadHeat> {
         let inner = Inner { counted: Sliding::new(Instant::now()), largest: Vec::new(), largest_from: 0 };
         let heat = Arc::new(ThreadHeat { hasher: RandomState::new(), inner: Mutex::new(inner) });
-        self.lock().push(Arc::clone(&heat));
+        self.0.locked().push(Arc::clone(&heat));
         heat
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<ThreadHeat>>> {
-        // A panic cannot leave the list half changed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The prefixes that were met lately, and the sum of everything.
     pub(crate) fn rates(&self, now: Instant) -> (BTreeMap<Vec<u8>, Heat>, Heat) {
         let (mut prefixes, mut all) = (BTreeMap::<Vec<u8>, Heat>::new(), Heat::default());
-        for thread in &*self.lock() {
-            for (counted, factor) in thread.lock().counted.rates(now) {
+        for thread in &*self.0.locked() {
+            for (counted, factor) in thread.inner.locked().counted.rates(now) {
                 all.reads += counted.reads.total as f64 * factor;
                 all.writes += counted.writes.total as f64 * factor;
                 for (prefix, count, _) in counted.reads.counted() {
@@ -212,9 +203,9 @@ impl HotPrefixes {
 
     /// Keys whose values were among the largest written since this was last asked.
     pub(crate) fn take_largest(&self) -> Vec<Bytes> {
-        let threads = self.lock();
+        let threads = self.0.locked();
         let taken = threads.iter().flat_map(|thread| {
-            let mut inner = thread.lock();
+            let mut inner = thread.inner.locked();
             inner.largest_from = 0;
             std::mem::take(&mut inner.largest)
         });

@@ -6,11 +6,13 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use node::{Event, Request, Response, Ticket};
 use tokio::sync::{Notify, mpsc, oneshot};
+
+use crate::mutex::Locked;
 
 /// What a handler gets back.
 #[derive(Debug)]
@@ -54,14 +56,14 @@ impl Mailbox {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) & ((1 << SEQUENCE_BITS) - 1);
         let ticket = Ticket((self.number << SEQUENCE_BITS) | sequence);
         let (sender, answer) = oneshot::channel();
-        self.lock().insert(ticket, sender);
+        self.waiting.locked().insert(ticket, sender);
         OpenTicket { mailbox: Arc::clone(self), ticket, answer }
     }
 
     /// Queues a request for the node; [`Self::hand_over`] sends it.
     pub(crate) fn ask(self: &Arc<Self>, request: Request) -> OpenTicket {
         let open = self.open();
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asked = self.asked.locked();
         asked.push(Event::Request(open.ticket, request));
         if asked.len() == 1 {
             self.any_asked.notify_one();
@@ -75,9 +77,9 @@ impl Mailbox {
             self.any_asked.notified().await;
             // Let all handlers that are ready queue their requests first.
             tokio::task::yield_now().await;
-            let asked = std::mem::take(&mut *self.asked.lock().unwrap_or_else(PoisonError::into_inner));
+            let asked = std::mem::take(&mut *self.asked.locked());
             if node.send(asked).is_err() {
-                self.lock().clear();
+                self.waiting.locked().clear();
             }
         }
     }
@@ -85,7 +87,7 @@ impl Mailbox {
     /// Delivers batches until the senders are gone.
     pub(crate) async fn deliver(self: Arc<Self>, mut batches: mpsc::UnboundedReceiver<AnswerBatch>) {
         while let Some(batch) = batches.recv().await {
-            let mut waiting = self.lock();
+            let mut waiting = self.waiting.locked();
             for (ticket, answer) in batch {
                 if let Some(sender) = waiting.remove(&ticket) {
                     // The handler may have gone away with its client; then nobody wants the answer.
@@ -93,11 +95,6 @@ impl Mailbox {
                 }
             }
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<Ticket, oneshot::Sender<Answer>>> {
-        // A panic cannot leave the map half changed.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -132,7 +129,7 @@ impl OpenTicket {
 
 impl Drop for OpenTicket {
     fn drop(&mut self) {
-        self.mailbox.lock().remove(&self.ticket);
+        self.mailbox.waiting.locked().remove(&self.ticket);
     }
 }
 
@@ -177,13 +174,13 @@ mod tests {
         outbox.push(dropped.ticket, Answer::Node(Response::Done));
         outbox.push(kept.ticket, Answer::Node(Response::ReadReady));
         drop(dropped);
-        assert_eq!(mailbox.lock().len(), 1);
+        assert_eq!(mailbox.waiting.locked().len(), 1);
         outbox.flush();
         drop(outbox);
         let wait = tokio::spawn(kept.answer());
         Arc::clone(&mailbox).deliver(batches).await;
         assert!(matches!(wait.await.unwrap(), Some(Answer::Node(Response::ReadReady))));
-        assert_eq!(mailbox.lock().len(), 0);
+        assert_eq!(mailbox.waiting.locked().len(), 0);
     }
 
     #[tokio::test]

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use base::{ClusterId, Level, NodeId};
 use mvcc::MemberRecord;
 
 use crate::config::{Config, InitialMember};
+use crate::mutex::Locked;
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +115,7 @@ impl MemberList {
         if records.is_empty() {
             return;
         }
-        let mut known = self.lock();
+        let mut known = self.known.locked();
         (known.members, known.removed) = Default::default();
         for record in records {
             if record.removed {
@@ -129,7 +130,7 @@ impl MemberList {
 
     /// Adds members that other members told us about, before the log does.
     pub(crate) fn meet(&self, members: Vec<Member>) {
-        let mut known = self.lock();
+        let mut known = self.known.locked();
         let others =
             members.into_iter().filter(|member| member.id != self.me.id && !known.removed.contains(&member.id));
         let others: Vec<_> = others.map(|member| (member.id, Arc::new(member))).collect();
@@ -167,12 +168,12 @@ impl MemberList {
 
     /// All members, with their names as far as those are known.
     pub(crate) fn members(&self) -> Vec<Member> {
-        let known = self.lock();
+        let known = self.known.locked();
         known.members.values().map(|member| known.named(member)).collect()
     }
 
     pub(crate) fn member(&self, id: NodeId) -> Option<Member> {
-        let known = self.lock();
+        let known = self.known.locked();
         known.members.get(&id).map(|member| known.named(member))
     }
 
@@ -182,33 +183,28 @@ impl MemberList {
     }
 
     pub(crate) fn contains(&self, id: NodeId) -> bool {
-        self.lock().members.contains_key(&id)
+        self.known.locked().members.contains_key(&id)
     }
 
     /// Whether the node `id` was a member and has been removed.
     pub(crate) fn was_removed(&self, id: NodeId) -> bool {
-        self.lock().removed.contains(&id)
+        self.known.locked().removed.contains(&id)
     }
 
     /// A member told us its name, and where clients may reach it.
     pub(crate) fn heard_from(&self, id: NodeId, name: String, client_urls: Vec<String>) {
-        self.lock().met.insert(id, Met { name, client_urls });
+        self.known.locked().met.insert(id, Met { name, client_urls });
     }
 
     /// Where clients reach the member; empty until the member has told us.
     pub(crate) fn client_urls(&self, id: NodeId) -> Vec<String> {
-        self.lock().met.get(&id).map(|met| met.client_urls.clone()).unwrap_or_default()
+        self.known.locked().met.get(&id).map(|met| met.client_urls.clone()).unwrap_or_default()
     }
 
     /// An id for a new member. `salt` is random, so that in practice no id is given twice.
     pub(crate) fn new_id(&self, peer_urls: &[String], salt: u64) -> NodeId {
         let urls = peer_urls.join(",");
         NodeId(stable_hash(&[urls.as_bytes(), &self.cluster.0.to_be_bytes(), &salt.to_be_bytes()]).max(1))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        // A panic cannot leave a map half changed.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

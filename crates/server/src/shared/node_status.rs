@@ -1,12 +1,13 @@
 //! The node's status: the node thread publishes it, all other threads read it.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use base::{GroupId, NodeId};
 use kernel::Status;
 use node::TxnCounts;
 
+use crate::mutex::Locked;
 use crate::shared::leadership::Leadership;
 
 /// The latest published status of group 0.
@@ -34,7 +35,7 @@ impl NodeStatus {
     pub(crate) fn publish(&self, status: Status) {
         self.is_learner.store(learns(&status, self.me), Ordering::Relaxed);
         let is_led = status.leader.is_some();
-        let before = std::mem::replace(&mut *self.lock(), status);
+        let before = std::mem::replace(&mut *self.status.locked(), status);
         if before.leader.is_some() != is_led {
             self.leadership.set_known(is_led);
         }
@@ -42,21 +43,21 @@ impl NodeStatus {
 
     /// Takes over who leads each group.
     pub(crate) fn publish_leaders(&self, leaders: impl Iterator<Item = (GroupId, Option<NodeId>)>) {
-        *self.leaders.lock().unwrap_or_else(PoisonError::into_inner) = leaders.collect();
+        *self.leaders.locked() = leaders.collect();
     }
 
     /// Who leads each group; nothing where there is one.
     pub(crate) fn leaders(&self) -> Vec<(GroupId, Option<NodeId>)> {
-        self.leaders.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.leaders.locked().clone()
     }
 
     pub(crate) fn publish_transactions(&self, counts: Option<TxnCounts>) {
-        *self.transactions.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+        *self.transactions.locked() = counts;
     }
 
     /// What is counted about transactions over several partitions.
     pub(crate) fn transactions(&self) -> Option<TxnCounts> {
-        *self.transactions.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.transactions.locked()
     }
 
     pub(crate) fn is_learner(&self) -> bool {
@@ -64,17 +65,12 @@ impl NodeStatus {
     }
 
     pub(crate) fn get(&self) -> Status {
-        self.lock().clone()
+        self.status.locked().clone()
     }
 
     /// Runs `look` on the status without copying it.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Status) -> T) -> T {
-        look(&self.lock())
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Status> {
-        // A panic cannot leave the status half replaced.
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        look(&self.status.locked())
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tls::{Socket, Tls};
@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, warn};
 
 use crate::config::Speaks;
+use crate::mutex::Locked;
 
 /// Handshakes under way at an address; more wait for their turn.
 const HANDSHAKES_MAX: usize = 128;
@@ -133,7 +134,7 @@ impl Port {
     /// Waits until this machine may begin one more handshake; its turn ends when the answer is dropped.
     async fn turn_of(&self, machine: IpAddr) -> OwnedSemaphorePermit {
         let turns = {
-            let mut machines = self.machines.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut machines = self.machines.locked();
             // Whoever waits or has a turn holds a reference.
             machines.retain(|_, turns| Arc::strong_count(turns) > 1);
             let turns = machines.entry(machine).or_insert_with(|| Arc::new(Semaphore::new(HANDSHAKES_PER_MACHINE_MAX)));
@@ -144,7 +145,7 @@ impl Port {
 
     /// Whether the log should say this now.
     fn is_news(&self, from: IpAddr, reason: &str, now: Instant) -> bool {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.told.locked();
         if told.len() >= TOLD_MAX {
             told.retain(|_, at| now.duration_since(*at) < TOLD_AGAIN_AFTER);
         }

@@ -4,12 +4,13 @@
 //! Commands that free space are never refused. [`crate::background::quota_alarm`] raises and clears the alarm.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use base::limits;
 use mvcc::{Alarm, AlarmKind, Command, Reject};
 use tokio::sync::Notify;
 
+use crate::mutex::Locked;
 use crate::shared::disk_space::{DiskSpace, Room};
 
 /// How much storage the state takes: measured by maintenance, estimated in between.
@@ -106,7 +107,7 @@ impl StorageQuota {
 
     /// Takes over the alarms from the replicated state.
     pub(crate) fn alarmed(&self, alarms: &[Alarm]) {
-        let mut known = self.lock();
+        let mut known = self.alarms.locked();
         if *known != alarms {
             alarms.clone_into(&mut known);
             let is_up = |kind: AlarmKind| alarms.iter().any(|alarm| alarm.kind == kind);
@@ -127,12 +128,7 @@ impl StorageQuota {
 
     /// The alarms that are up.
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Alarm>> {
-        // A panic cannot leave the list half replaced.
-        self.alarms.lock().unwrap_or_else(PoisonError::into_inner)
+        self.alarms.locked().clone()
     }
 }
 

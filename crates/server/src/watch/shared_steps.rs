@@ -1,11 +1,13 @@
 //! The queue between the apply thread and one hub, shared by both threads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use base::{GroupId, limits};
 use node::watch::{Source, Step, StepQueue};
 use tokio::sync::Notify;
+
+use crate::mutex::Locked;
 
 /// A [`StepQueue`] that is filled only while the hub has watches, with what they need.
 #[derive(Debug, Default)]
@@ -28,7 +30,7 @@ impl SharedSteps {
         let wanted = sources.map(bits_of).fold(0, |all, bits| all | bits);
         self.wanted.store(wanted, Ordering::SeqCst);
         if wanted == 0 {
-            *self.lock() = StepQueue::default();
+            *self.queue.locked() = StepQueue::default();
         }
     }
 
@@ -38,21 +40,16 @@ impl SharedSteps {
 
     /// How many steps there are to take.
     pub(crate) fn count(&self) -> usize {
-        self.lock().count()
+        self.queue.locked().count()
     }
 
     pub(crate) fn put(&self, step: &Arc<Step>) {
-        self.lock().push(Arc::clone(step), limits::WATCH_RECENT_BYTES_MAX);
+        self.queue.locked().push(Arc::clone(step), limits::WATCH_RECENT_BYTES_MAX);
         self.arrived.notify_one();
     }
 
     pub(crate) fn take(&self) -> Option<Arc<Step>> {
-        self.lock().pop()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, StepQueue> {
-        // A panic cannot leave the queue and its size apart: nothing between the two can panic.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.locked().pop()
     }
 }
 

@@ -493,27 +493,11 @@ fn percent_decoded(text: &[u8]) -> String {
 
 /// The name of a gRPC status code.
 fn code_name(code: u32) -> String {
-    const NAMES: [&str; 17] = [
-        "OK",
-        "Cancelled",
-        "Unknown",
-        "InvalidArgument",
-        "DeadlineExceeded",
-        "NotFound",
-        "AlreadyExists",
-        "PermissionDenied",
-        "ResourceExhausted",
-        "FailedPrecondition",
-        "Aborted",
-        "OutOfRange",
-        "Unimplemented",
-        "Internal",
-        "Unavailable",
-        "DataLoss",
-        "Unauthenticated",
-    ];
-    let name = usize::try_from(code).ok().and_then(|code| NAMES.get(code));
-    name.map_or_else(|| format!("Code{code}"), |name| (*name).to_owned())
+    match i32::try_from(code) {
+        Ok(0) => "OK".to_owned(),
+        Ok(known @ 1..=16) => format!("{:?}", tonic::Code::from_i32(known)),
+        _ => format!("Code{code}"),
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! nine tenths of the rate were reached, no write took longer than half a second and they did not scatter.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, Write};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ use api::etcdserverpb::kv_client::KvClient;
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use base::Prng;
 use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -23,6 +23,7 @@ use super::args::{Load, PerfArgs};
 use crate::ctl::client::{Client, describe};
 use crate::ctl::kv::end_of_prefix;
 use crate::ctl::{Failure, Settings};
+use crate::progress_bar::progress_bar;
 
 /// Bytes of a key behind the prefix, and of a value: etcdctl's.
 const KEY_BYTES: usize = 256;
@@ -144,7 +145,7 @@ async fn drive(arguments: &PerfArgs, model: Model, channels: Vec<Channel>, askin
         interval: Duration::from_secs(1) / model.writes_per_second,
         taken: std::cell::Cell::new(0),
         random: std::cell::RefCell::new(Prng::new(now)),
-        bar: bar(arguments.duration),
+        bar: progress_bar(arguments.duration.as_secs(), "{pos:>4} / {len} s [{bar:40}] {percent:>3}%"),
     });
     let prefix: Arc<str> = arguments.prefix.as_str().into();
     let mut clients = JoinSet::new();
@@ -190,14 +191,6 @@ impl Due {
         key[..8].copy_from_slice(&self.random.borrow_mut().next_u64().to_be_bytes());
         Some(key)
     }
-}
-
-fn bar(duration: Duration) -> ProgressBar {
-    if !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("{pos:>4} / {len} s [{bar:40}] {percent:>3}%");
-    ProgressBar::new(duration.as_secs()).with_style(style.expect("the template is valid").progress_chars("=> "))
 }
 
 async fn write(mut client: KvClient<Channel>, due: Rc<Due>, prefix: Arc<str>, asking: Rc<Asking>) -> Measured {
