@@ -416,11 +416,11 @@ fn check(path: &Path, found: &Identity, expected: &Identity) -> Result<(), Fault
     };
     if found.cluster != expected.cluster {
         let advice = "name the node's own directory with --data-dir";
-        return refuse("cluster", found.cluster.to_string(), expected.cluster.to_string(), advice);
+        return refuse("cluster", format!("{:x}", found.cluster.0), format!("{:x}", expected.cluster.0), advice);
     }
     if found.node != expected.node {
         let (mine, theirs) =
-            (format!("{} ({})", expected.node, expected.name), format!("{} ({})", found.node, found.name));
+            (format!("{:x} ({})", expected.node.0, expected.name), format!("{:x} ({})", found.node.0, found.name));
         return refuse("node", theirs, mine, "every node needs a directory of its own; never copy one to another node");
     }
     if found.partitioning != expected.partitioning {

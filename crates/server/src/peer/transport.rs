@@ -185,9 +185,9 @@ async fn dial_url(shared: &Shared, member: &Member, url: &str) -> Result<Socket,
             shared.failure.fail("peer", fault);
             Err(reason)
         }
-        Welcome::Accepted(hello) if hello.node != member.id || hello.cluster != shared.member_list.cluster() => {
-            Err(format!("{url} is member {} of cluster {}, expected {}", hello.node, hello.cluster, member.id))
-        }
+        Welcome::Accepted(hello) if hello.node != member.id || hello.cluster != shared.member_list.cluster() => Err(
+            format!("{url} is member {:x} of cluster {:x}, expected {:x}", hello.node.0, hello.cluster.0, member.id.0),
+        ),
         Welcome::Accepted(hello) => {
             vetting::check_incarnation(shared, &hello)
                 .await

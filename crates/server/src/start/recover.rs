@@ -288,7 +288,7 @@ fn identity(data_dir: &Path) -> Result<Identity, Fault> {
 fn replica(identity: &Identity, group: GroupId) -> Result<kernel::Config, Fault> {
     let found = identity.replicas.iter().find(|(its, ..)| *its == group);
     let (group, protocol, replica) = *found.ok_or_else(|| {
-        Fault::Refused(format!("member {} ({}) has no copy of the data", identity.node, identity.name))
+        Fault::Refused(format!("member {:x} ({}) has no copy of the data", identity.node.0, identity.name))
     })?;
     Ok(kernel::Config {
         group,

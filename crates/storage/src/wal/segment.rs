@@ -132,9 +132,9 @@ pub(crate) fn open_segment(disk: &dyn Disk, identity: WalIdentity, number: u64) 
     let found = WalIdentity { cluster: ClusterId(long(16)), node: NodeId(long(24)), incarnation: long(32) };
     if found != identity {
         return Err(Fault::Refused(format!(
-            "{place} belongs to node {} of cluster {}, not to node {} of cluster {} with this data directory; do not \
-             mix files of data directories",
-            found.node, found.cluster, identity.node, identity.cluster
+            "{place} belongs to node {:x} of cluster {:x}, not to node {:x} of cluster {:x} with this data directory; \
+             do not mix files of data directories",
+            found.node.0, found.cluster.0, identity.node.0, identity.cluster.0
         )));
     }
     if long(40) != number {

@@ -58,7 +58,7 @@ fn an_interrupted_creation_binds_nobody() {
     assert!(dir.is_fresh() && dir.identity() == &other && !root.path().join("wal/left").exists());
     dir.finish_creation().expect("finish");
     drop(dir);
-    assert!(refusal(root.path(), &identity()).contains("belongs to cluster c2"));
+    assert!(refusal(root.path(), &identity()).contains("belongs to cluster 2"));
 }
 
 #[test]
@@ -77,9 +77,9 @@ fn others_are_told_what_was_found_and_what_to_do() {
     open(root.path(), &identity()).and_then(|mut dir| dir.finish_creation()).expect("create");
     let mine = identity();
     let text = refusal(root.path(), &Identity { cluster: ClusterId(2), ..mine.clone() });
-    assert!(text.contains("cluster c193") && text.contains("cluster c2;"), "{text}");
+    assert!(text.contains("cluster c1") && text.contains("cluster 2;"), "{text}");
     let text = refusal(root.path(), &Identity { node: NodeId(2), name: "two".to_owned(), ..mine.clone() });
-    assert!(text.contains("node n10 (node one") && text.contains("node n2 (two)"), "{text}");
+    assert!(text.contains("node a (node one") && text.contains("node 2 (two)"), "{text}");
     let replicas = vec![(GroupId(0), Protocol::Raft, ReplicaId(6))];
     let text = refusal(root.path(), &Identity { replicas, ..mine.clone() });
     assert!(text.contains("replica r5") && text.contains("replica r6"), "{text}");

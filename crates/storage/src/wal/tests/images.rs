@@ -317,7 +317,7 @@ fn a_log_of_another_node_or_format_is_refused() {
     disk.put(&segment_name(1), &image.contents);
     let other = WalIdentity { node: base::NodeId(3), ..IDENTITY };
     let Err(Fault::Refused(text)) = Wal::open(std::sync::Arc::new(disk), other, SMALL) else { panic!("taken") };
-    assert!(text.contains("belongs to node n2 of cluster c1, not to node n3"), "{text}");
+    assert!(text.contains("belongs to node 2 of cluster 1, not to node 3"), "{text}");
     let mut newer = image.contents.clone();
     newer[8] = 2;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&newer[..12]), &newer[16..56]);
