@@ -206,7 +206,7 @@ defects! {
     /// Recovery aborts without asking anybody.
     LoneAbort = "X10",
     /// Recovery asks a participant whether it has prepared, and does not keep it from doing so later.
-    FenceWithoutMark = "X11",
+    VetoWithoutMark = "X11",
     /// A participant that knows a transaction says nothing when it is asked to prepare again.
     SilentAboutKnown = "X12",
     /// A transaction is forgotten when the first participant has finished.

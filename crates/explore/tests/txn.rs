@@ -164,8 +164,8 @@ fn x10_abort_by_one_alone_is_found() {
 }
 
 #[test]
-fn x11_fence_without_a_mark_is_found() {
-    must_find(Defect::FenceWithoutMark, CommitProtocol::Parallel, &["A1:"]);
+fn x11_veto_without_a_mark_is_found() {
+    must_find(Defect::VetoWithoutMark, CommitProtocol::Parallel, &["A1:"]);
 }
 
 #[test]

@@ -19,7 +19,7 @@
 //! | [`machine`], `txn`, `writer`, `staged` | applies commands: one atomic batch of rows |
 //! | `keys`, `rows`, [`state`], [`space`] | where each fact lies in the engine, and its bytes; the rows of each group |
 //! | [`engine`] | what the state machine needs of a storage engine |
-//! | [`range`], [`stream`], [`history`], `scan`, `versions` | reads of now and of the past |
+//! | [`range`], [`stream`], [`history`], `scan`, `versions`, `read_plan` | reads of now and of the past |
 //! | [`compact`], `key_counts`, [`hash`] | removes old versions; numbers of keys; comparison of members |
 //! | [`sample`], [`reserve`] | what takes the space, and what is kept free |
 //! | [`lease`], [`alarm`], [`auth`], [`member`], [`level`], [`rules`] | what is replicated beside keys |

@@ -18,7 +18,7 @@ pub fn apply(store: &mut dyn Store, entry: &Entry, revision: Revision) -> Result
     match entry {
         Entry::Prepare(part) => prepare(store, part, revision).map(Some),
         Entry::Finish(txn, outcome) => finish(store, txn, outcome).map(Some),
-        Entry::Fence(txn) => fence(store, txn).map(Some),
+        Entry::Veto(txn) => veto(store, txn).map(Some),
         Entry::Promise(txn, attempt) => promise(store, txn, *attempt).map(Some),
         Entry::Accept(txn, attempt, outcome, is_late) => accept(store, txn, *attempt, outcome, *is_late).map(Some),
         Entry::Forget(ids) => forget(store, ids).map(|()| None),
@@ -87,11 +87,11 @@ fn keep_out(store: &mut dyn Store, txn: &Txn) {
     store.set_record(txn.id, Some(record));
 }
 
-fn fence(store: &mut dyn Store, txn: &Txn) -> Result<Answer, Fault> {
+fn veto(store: &mut dyn Store, txn: &Txn) -> Result<Answer, Fault> {
     if let Some(answer) = known_vote(store, txn)? {
         return Ok(answer);
     }
-    if !planted(Defect::FenceWithoutMark) {
+    if !planted(Defect::VetoWithoutMark) {
         keep_out(store, txn);
     }
     Ok(Answer::Refused { is_late: false })

@@ -118,7 +118,7 @@ variants! {
     Entry, "kind of a transaction's entry" {
         1 = Prepare(part),
         2 = Finish(txn, outcome),
-        3 = Fence(txn),
+        3 = Veto(txn),
         4 = Promise(txn, attempt),
         5 = Accept(txn, attempt, outcome, is_late),
         6 = Forget(ids),
@@ -302,7 +302,7 @@ mod tests {
         vec![
             Entry::Prepare(prepare()),
             Entry::Finish(txn(), Outcome::Aborted),
-            Entry::Fence(txn()),
+            Entry::Veto(txn()),
             Entry::Promise(txn(), ATTEMPT),
             Entry::Accept(txn(), ATTEMPT, committed(), true),
             Entry::Forget(vec![txn().id]),
@@ -379,10 +379,10 @@ mod tests {
 
     #[test]
     fn groups_that_no_transaction_has_are_refused() {
-        let fence = |groups: &[u8]| Entry::decode([&[1, 3, 1, 7, 10, 10, 1, 7], groups].concat().into());
-        assert!(fence(&[2, 1, 2, 1, 1]).is_ok());
+        let veto = |groups: &[u8]| Entry::decode([&[1, 3, 1, 7, 10, 10, 1, 7], groups].concat().into());
+        assert!(veto(&[2, 1, 2, 1, 1]).is_ok());
         for groups in [&[2, 2, 1, 0][..], &[2, 1, 1, 0], &[0, 0], &[1, 1, 2, 1, 2], &[1, 1, 3, 1, 2, 2]] {
-            assert!(fence(groups).is_err(), "{groups:?}");
+            assert!(veto(groups).is_err(), "{groups:?}");
         }
     }
 

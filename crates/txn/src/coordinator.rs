@@ -7,7 +7,7 @@
 //! ```text
 //!  coordinator   prepare everywhere ─ all votes ─────────────────────────────► decided ─► finish everywhere ─► over
 //!                                     └ accept, where decision records are ──────┘ ▲
-//!  recovery      without them: fence everywhere ───────────────────────────────────┤
+//!  recovery      without them: veto everywhere ────────────────────────────────────┤
 //!                else: promise at a quorum ─ accept there what was accepted, or an abort
 //! ```
 //!
@@ -52,7 +52,7 @@ enum Phase {
     /// Collects votes.
     Preparing(BTreeMap<GroupId, Prepare>),
     /// Collects votes, and keeps out who has none.
-    Fencing,
+    Vetoing,
     /// Asks what was accepted.
     Promising { attempt: Attempt, accepted: BTreeMap<GroupId, Option<(Attempt, Outcome)>>, is_late: bool },
     /// Has an outcome accepted.
@@ -123,7 +123,7 @@ impl Coordinator {
             Phase::Preparing(_) => Attempt::FIRST,
             Phase::Outbid(promised) => *promised,
             Phase::Finishing { outcome: None, .. } => Attempt::FIRST,
-            Phase::Fencing
+            Phase::Vetoing
             | Phase::Promising { .. }
             | Phase::Accepting { .. }
             | Phase::Finishing { outcome: Some(_), .. } => return,
@@ -134,7 +134,7 @@ impl Coordinator {
             let open = self.txn.participants().iter().copied().collect();
             Phase::Finishing { outcome: Some(Outcome::Aborted), open }
         } else if self.txn.acceptors().is_empty() {
-            Phase::Fencing
+            Phase::Vetoing
         } else if planted(Defect::BlindRecovery) {
             Phase::Accepting { attempt, outcome: Outcome::Aborted, accepted: BTreeSet::new(), is_late: false }
         } else {
@@ -161,7 +161,7 @@ impl Coordinator {
         let acceptors = self.txn.acceptors().iter().copied();
         let messages = match &self.phase {
             Phase::Preparing(parts) => to_all(participants, &|group| Entry::Prepare(parts[&group].clone())),
-            Phase::Fencing => to_all(participants, &|_| Entry::Fence(txn())),
+            Phase::Vetoing => to_all(participants, &|_| Entry::Veto(txn())),
             Phase::Promising { attempt, accepted, .. } => {
                 let silent = &mut acceptors.filter(|group| !accepted.contains_key(group));
                 to_all(silent, &|_| Entry::Promise(txn(), *attempt))
@@ -185,13 +185,13 @@ impl Coordinator {
     pub fn receive(&mut self, group: GroupId, answer: Answer, judge: Judge, effects: &mut Vec<Effect>) {
         let txn = &self.txn;
         match (&mut self.phase, answer) {
-            (Phase::Preparing(_) | Phase::Fencing, Answer::Prepared(vote)) => {
+            (Phase::Preparing(_) | Phase::Vetoing, Answer::Prepared(vote)) => {
                 self.votes.insert(group, vote);
                 if self.votes.len() == txn.participants().len() {
                     self.judged(outcome(&self.votes, judge), false, effects);
                 }
             }
-            (Phase::Preparing(_) | Phase::Fencing, Answer::Refused { is_late }) => {
+            (Phase::Preparing(_) | Phase::Vetoing, Answer::Refused { is_late }) => {
                 self.judged(Outcome::Aborted, is_late, effects);
             }
             (

@@ -28,7 +28,7 @@ pub enum Entry {
     /// Ends it in this participant.
     Finish(Txn, Outcome),
     /// If it has not prepared here, it never will. Under parallel commit recovery learns the outcome that way.
-    Fence(Txn),
+    Veto(Txn),
     /// Refuses lower attempts to decide, and tells what was accepted.
     Promise(Txn, Attempt),
     /// Accepts an outcome. The flag: something about the transaction was forgotten before, so this proves nothing, and
@@ -44,7 +44,7 @@ impl Entry {
     pub const fn txn(&self) -> Option<&Txn> {
         match self {
             Self::Prepare(part) => Some(&part.txn),
-            Self::Finish(txn, _) | Self::Fence(txn) | Self::Promise(txn, _) | Self::Accept(txn, ..) => Some(txn),
+            Self::Finish(txn, _) | Self::Veto(txn) | Self::Promise(txn, _) | Self::Accept(txn, ..) => Some(txn),
             Self::Forget(_) => None,
         }
     }

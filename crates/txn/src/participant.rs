@@ -243,7 +243,7 @@ impl<W> Participant<W> {
             }
             Entry::Finish(..) if !self.ends.contains(&entry) => self.ends.push(entry),
             Entry::Finish(..) | Entry::Forget(_) => {}
-            Entry::Fence(_) | Entry::Promise(..) | Entry::Accept(..) => effects.push(Effect::Append(entry)),
+            Entry::Veto(_) | Entry::Promise(..) | Entry::Accept(..) => effects.push(Effect::Append(entry)),
         }
     }
 
@@ -557,7 +557,7 @@ const fn name_of<W>(work: &Work<W>, revision: Revision) -> Place {
 const fn question(entry: &Entry) -> Option<(&Txn, Question)> {
     Some(match entry {
         Entry::Prepare(part) => (&part.txn, Question::Vote),
-        Entry::Fence(txn) => (txn, Question::Vote),
+        Entry::Veto(txn) => (txn, Question::Vote),
         Entry::Finish(txn, _) => (txn, Question::End),
         Entry::Promise(txn, attempt) => (txn, Question::Promise(*attempt)),
         Entry::Accept(txn, attempt, ..) => (txn, Question::Accept(*attempt)),

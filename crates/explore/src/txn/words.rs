@@ -45,7 +45,7 @@ pub(super) fn words(entry: &Entry) -> String {
     match entry {
         Entry::Prepare(part) => format!("Prepare {}", part.txn.id),
         Entry::Finish(txn, outcome) => format!("Finish {} {}", txn.id, end(outcome)),
-        Entry::Fence(txn) => format!("Fence {}", txn.id),
+        Entry::Veto(txn) => format!("Veto {}", txn.id),
         Entry::Promise(txn, attempt) => format!("Promise {} {}", txn.id, tried(*attempt)),
         Entry::Accept(txn, attempt, outcome, _) => format!("Accept {} {} {}", txn.id, tried(*attempt), end(outcome)),
         Entry::Forget(ids) => format!("Forget {ids:?}"),

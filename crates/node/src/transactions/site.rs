@@ -99,7 +99,7 @@ impl Site {
             }
         }
         match (&step.entry, step.entry.txn()) {
-            (Entry::Prepare(_) | Entry::Finish(..) | Entry::Fence(_), Some(txn)) => {
+            (Entry::Prepare(_) | Entry::Finish(..) | Entry::Veto(_), Some(txn)) => {
                 self.known.set_record(txn.id, step.record.clone());
             }
             // These need nothing but what is here.

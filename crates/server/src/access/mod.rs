@@ -1,4 +1,4 @@
-//! Who asks, and what he may: the door of the gateway.
+//! Authentication and authorization of clients.
 //!
 //! | file | what it does |
 //! |---|---|

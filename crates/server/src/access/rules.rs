@@ -1,4 +1,4 @@
-//! What a client must be to have a call served that does not say which keys it is about.
+//! The role required for each call that names no keys.
 //!
 //! Invariant: a call without a row here is refused while users count. Those that are about keys are judged by the
 //! gateway, which knows the keys.

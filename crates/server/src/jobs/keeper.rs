@@ -1,4 +1,4 @@
-//! Does for all jobs what none of their workers does, where the leader is.
+//! Housekeeping of all jobs; runs on the leader.
 //!
 //! Invariant: it remembers nothing that matters. A new leader goes on with what it reads, and two that lead for a
 //! moment do no harm. Where there are no jobs it reads one key a second from its own state, and writes nothing. Its

@@ -40,7 +40,7 @@ pub(super) fn describe_entry(entry: &Entry) -> String {
         Entry::Prepare(part) => format!("prepare {} of {:?}", part.txn.id, part.txn.participants()),
         Entry::Finish(txn, Outcome::Committed { revision, .. }) => format!("{} is committed at {revision}", txn.id),
         Entry::Finish(txn, Outcome::Aborted) => format!("{} is aborted", txn.id),
-        Entry::Fence(txn) => format!("fence {}", txn.id),
+        Entry::Veto(txn) => format!("fence {}", txn.id),
         Entry::Promise(txn, attempt) => format!("promise {attempt:?} for {}", txn.id),
         Entry::Accept(txn, attempt, outcome, _) => format!("accept {outcome:?} in {attempt:?} for {}", txn.id),
         Entry::Forget(ids) => format!("forget {} transactions", ids.len()),

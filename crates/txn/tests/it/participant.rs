@@ -188,7 +188,7 @@ fn a_transaction_that_is_known_gets_its_answer_at_once() {
     let late = txn(8, CommitProtocol::Parallel);
     leader.propose(Entry::Prepare(part(&late, "a")));
     assert_eq!(leader.admitted(), [""; 0]);
-    let told = leader.apply(&Entry::Fence(late), 0);
+    let told = leader.apply(&Entry::Veto(late), 0);
     assert!(matches!(&told[..], [Effect::Send(_, Message::Answer(_, _, Answer::Refused { .. }))]), "{told:?}");
     assert_eq!(leader.participant.waiting(), 0);
 }

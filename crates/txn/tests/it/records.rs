@@ -22,7 +22,7 @@ fn a_vote_stays_what_it_was() {
     assert!(matches!(&first, Some(Answer::Prepared(vote)) if vote.revision == Revision(7)));
     store.data.written.push(("a".into(), Revision(8)));
     assert_eq!(at(&mut store, &Entry::Prepare(part(&txn, "a")), 9), first);
-    assert_eq!(at(&mut store, &Entry::Fence(txn.clone()), 0), first);
+    assert_eq!(at(&mut store, &Entry::Veto(txn.clone()), 0), first);
     at(&mut store, &commit(&txn, 10), 0);
     assert_eq!(at(&mut store, &Entry::Prepare(part(&txn, "a")), 11), first, "it is over");
     at(&mut store, &commit(&txn, 10), 0);
@@ -32,7 +32,7 @@ fn a_vote_stays_what_it_was() {
 
 #[test]
 fn who_did_not_prepare_in_time_never_will() {
-    for end in [Entry::Fence, |txn| Entry::Finish(txn, Outcome::Aborted)] {
+    for end in [Entry::Veto, |txn| Entry::Finish(txn, Outcome::Aborted)] {
         let (mut store, txn) = (Memory::default(), txn(5, CommitProtocol::Parallel));
         at(&mut store, &end(txn.clone()), 0);
         let late = at(&mut store, &Entry::Prepare(part(&txn, "a")), 7);
@@ -63,7 +63,7 @@ fn what_is_forgotten_is_known_to_be_late() {
 
     let late = Some(Answer::Refused { is_late: true });
     assert_eq!(at(&mut store, &Entry::Prepare(part(&old, "a")), 9), late);
-    assert_eq!(at(&mut store, &Entry::Fence(old.clone()), 0), late);
+    assert_eq!(at(&mut store, &Entry::Veto(old.clone()), 0), late);
     assert_eq!(at(&mut store, &commit(&old, 7), 0), Some(Answer::Closed(None)));
     assert!(store.data.written.is_empty());
     // Its coordinator cannot decide any more. Others can, and are told that it proves nothing.
