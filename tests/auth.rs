@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::client::{get_request, prefix_request, put_request};
+use crate::client::{get_request, prefix_request, put_op, put_request, revision};
 use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
 use crate::{eventually, run};
 
@@ -203,6 +203,71 @@ fn a_token_outlives_restarts_and_a_watch_ends_with_its_permission() {
         }
         let all = kv.clone().range(with(&root, prefix_request("a"))).await.expect("root reads").into_inner();
         assert_eq!(all.kvs[0].value, "secret");
+    });
+}
+
+#[test]
+fn no_partition_writes_for_a_user_once_the_permission_is_gone() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(3, &["--bcrypt-cost=4", "--partitions=4"]).await;
+        let channel = cluster.client(0).channel();
+        let mut admin = Admin::new(channel.clone());
+        admin.add_user("alice", Some((Type::Readwrite, "a", "z"))).await;
+        admin.enable().await;
+        let token = sign_in(channel.clone(), "alice").await.expect("a token");
+        let root = sign_in(channel.clone(), "root").await.expect("a token");
+        // All want the same keys, so most wait for locks when the role is taken away.
+        let (written, mut revisions) = tokio::sync::mpsc::unbounded_channel();
+        for writer in 0..9 {
+            let (mut kv, token, written) = (cluster.client(writer % 3).kv(), token.clone(), written.clone());
+            let success = ["a/1", "b/1", "c/1", "d/1"].map(|key| put_op(key, "v")).into();
+            let txn = pb::TxnRequest { success, ..Default::default() };
+            tokio::spawn(async move {
+                loop {
+                    match kv.txn(with(&token, txn.clone())).await {
+                        Ok(done) => written.send(revision(done.get_ref().header.as_ref())).expect("the test listens"),
+                        Err(status) if status.message() == DENIED => return,
+                        Err(_) => {}
+                    }
+                }
+            });
+        }
+        drop(written);
+        let judged = async {
+            for _ in 0..20 {
+                revisions.recv().await.expect("writes while they are allowed");
+            }
+            let revoke = pb::AuthUserRevokeRoleRequest { name: "alice".to_owned(), role: "alice".to_owned() };
+            AuthClient::new(channel).user_revoke_role(with(&root, revoke)).await.expect("revoked");
+            let after = cluster.client(0).kv().put(with(&root, put_request("after", "v"))).await.expect("a put");
+            let after = revision(after.get_ref().header.as_ref());
+            while let Some(written) = revisions.recv().await {
+                assert!(written < after, "written at {written}, and the role was gone at {after}");
+            }
+        };
+        tokio::time::timeout(crate::PATIENCE, judged).await.expect("all writers are refused in the end");
+    });
+}
+
+#[test]
+fn a_job_ends_while_users_count() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
+        cluster.client(0).put("machines/1", "v").await.expect("a put");
+        Admin::new(cluster.client(0).channel()).enable().await;
+        let root = |words: &[&str]| ctl(&cluster.endpoints()[0], "root:root", words);
+        says(root(&["job", "submit", "late", "--from-keys", "machines/", "--deadline", "1s"]), true, "late");
+        eventually("the member cancels the task", || async {
+            let status = root(&["job", "status", "late"]).output;
+            if status.contains("1 cancelled") { Ok(()) } else { Err(status) }
+        })
+        .await;
     });
 }
 

@@ -61,6 +61,12 @@ pub fn weigh(entry: &Bytes) -> usize {
     if is_large { limits::APPLY_BYTES_MAX } else { entry.len() }
 }
 
+/// Whether a log entry may change users or roles. The command is not decoded.
+#[must_use]
+pub fn changes_users(entry: &Bytes) -> bool {
+    kind(entry) == Some(AUTH)
+}
+
 /// The kind of a command; of one at a revision or by a user, what is to be done.
 fn kind(entry: &Bytes) -> Option<u8> {
     let mut kind = *entry.get(1)?;

@@ -77,7 +77,7 @@ pub use command::{
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseSpread, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, Txn,
 };
-pub use command_codec::{stamp, weigh};
+pub use command_codec::{changes_users, stamp, weigh};
 pub use compact::{Sweep, sweep};
 pub use engine::{Batch, Engine, MemEngine, Scan, View};
 pub use hash::{StateHash, hash};

@@ -77,6 +77,8 @@ pub enum Response {
     TimedOut,
     /// Surely not done: the entry was replaced by another leader's.
     Superseded,
+    /// Surely not done: users or roles may have changed since the write was [authorized](crate::clock::authorized_at).
+    UsersChanged,
     /// May or may not have been done; never to be retried silently.
     Unknown(Uncertainty),
 }

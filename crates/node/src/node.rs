@@ -518,7 +518,9 @@ impl Node {
             PeerMessage::LeaseReply { id, answer } => self.on_lease_reply(from, id, answer),
             // The host has heard it.
             PeerMessage::Host(_) => {}
-            PeerMessage::Clock { promised, message } => self.on_clock_message(now, from, promised, message),
+            PeerMessage::Clock { promised, auth_index, message } => {
+                self.on_clock_message(now, from, promised, auth_index, message);
+            }
             PeerMessage::Transaction(message) => self.on_transaction_message(now, from, message),
             PeerMessage::Leads(led) => self.on_leads(now, from, led),
             PeerMessage::Follows { follows, other } => self.on_follows(now, from, &follows, &other),

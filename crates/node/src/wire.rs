@@ -90,6 +90,8 @@ pub enum PeerMessage {
     Clock {
         /// The sender's promise in [`clock::Message::group`], by which a question can confirm its leader.
         promised: Ballot,
+        /// A decided index of group 0; with the clock's answer, one at or above the last change of users.
+        auth_index: Index,
         /// What it says.
         message: clock::Message,
     },
@@ -133,6 +135,8 @@ pub enum ForwardAnswer {
     },
     /// Surely not done.
     Refused(Refusal),
+    /// Surely not done: it has to be authorized again. A cluster with one partition never says so.
+    UsersChanged,
 }
 
 const GROUP: u8 = 1;
@@ -203,10 +207,11 @@ impl PeerMessage {
                 out.push(SNAPSHOT_REFUSED);
                 put_varint(out, HOSTS | word);
             }
-            Self::Clock { promised, message } => {
+            Self::Clock { promised, auth_index, message } => {
                 out.push(CLOCK);
                 put_varint(out, promised.round);
                 put_varint(out, promised.node.0);
+                put_varint(out, auth_index.0);
                 message.encode(out);
             }
             Self::Transaction(message) => {
@@ -281,6 +286,7 @@ impl PeerMessage {
             }
             CLOCK => Self::Clock {
                 promised: Ballot::new(reader.varint("promise")?, NodeId(reader.varint("promise")?)),
+                auth_index: Index(reader.varint("auth index")?),
                 message: clock::Message::decode(&mut reader)?,
             },
             LEADS => Self::Leads(decode_led(&mut reader)?),
@@ -305,6 +311,7 @@ impl ForwardAnswer {
                 out.push(2);
                 out.push(refusal_code(*refusal));
             }
+            Self::UsersChanged => out.push(3),
         }
     }
 
@@ -315,6 +322,7 @@ impl ForwardAnswer {
                 origin: Ballot::new(reader.varint("origin")?, NodeId(reader.varint("origin")?)),
             },
             2 => Self::Refused(refusal(reader)?),
+            3 => Self::UsersChanged,
             _ => return Err(reader.error("forward answer")),
         })
     }
@@ -464,6 +472,7 @@ mod tests {
                 &[FORWARD_REPLY, 7, 1, 0xac, 0x02, 2, 3][..],
             ),
             (ForwardAnswer::Refused(Refusal::Overloaded), &[FORWARD_REPLY, 7, 2, 3]),
+            (ForwardAnswer::UsersChanged, &[FORWARD_REPLY, 7, 3]),
         ];
         for (answer, golden) in answers {
             check(PeerMessage::ForwardReply { id: 7, answer }, golden);
@@ -488,16 +497,19 @@ mod tests {
         }
         let end = clock::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
         let words = [
-            (clock::Message::Ask { number: 7, count: 300 }, &[CLOCK, 4, 1, 1, 7, 0xac, 0x02][..]),
-            (clock::Message::Time { number: 7, before: Revision(5) }, &[CLOCK, 4, 1, 2, 7, 10]),
-            (clock::Message::Settle { number: 7, group: GroupId(5) }, &[CLOCK, 4, 1, 3, 7, 5]),
-            (clock::Message::Settled { number: 7, group: GroupId(5), end }, &[CLOCK, 4, 1, 4, 7, 5, 2, 3, 0xac, 0x02]),
+            (clock::Message::Ask { number: 7, count: 300 }, &[CLOCK, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
+            (clock::Message::Time { number: 7, before: Revision(5) }, &[CLOCK, 4, 1, 9, 2, 7, 10]),
+            (clock::Message::Settle { number: 7, group: GroupId(5) }, &[CLOCK, 4, 1, 9, 3, 7, 5]),
+            (
+                clock::Message::Settled { number: 7, group: GroupId(5), end },
+                &[CLOCK, 4, 1, 9, 4, 7, 5, 2, 3, 0xac, 0x02],
+            ),
         ];
         let led = |group, round, commit| Led { group: GroupId(group), round, commit: Index(commit) };
         check(PeerMessage::Leads(vec![led(1, 2, 7), led(300, 4, 8)]), &[LEADS, 2, 1, 2, 7, 0xac, 0x02, 4, 8]);
         check(PeerMessage::Follows { follows: vec![led(1, 2, 7)], other: Vec::new() }, &[FOLLOWS, 1, 1, 2, 7, 0]);
         for (message, golden) in words {
-            check(PeerMessage::Clock { promised: Ballot::new(4, NodeId(1)), message }, golden);
+            check(PeerMessage::Clock { promised: Ballot::new(4, NodeId(1)), auth_index: Index(9), message }, golden);
         }
     }
 }

@@ -100,6 +100,9 @@ impl Node {
         for id in &self.awake.groups {
             let group = self.groups.get_mut(id).expect("a group of this node");
             for Queued { reply, payload, deadline } in group.take_due_writes(now) {
+                if let Some(clock) = self.clock.as_mut().filter(|_| mvcc::changes_users(&payload)) {
+                    clock.auth.changing();
+                }
                 match propose(group, now, payload.clone(), reply, deadline, &mut self.effects) {
                     Ok(()) => {}
                     // Not the leader any more: the write goes to the new leader.
@@ -131,6 +134,7 @@ impl Node {
             ForwardAnswer::Refused(Refusal::NotLeader(_) | Refusal::NotReady) => {
                 group.park(request);
             }
+            ForwardAnswer::UsersChanged => self.effects.push(Effect::Reply(ticket, Response::UsersChanged)),
             ForwardAnswer::Refused(refusal) => self.effects.push(Effect::Reply(ticket, Response::Refused(refusal))),
         }
     }

@@ -211,6 +211,7 @@ pub(crate) fn fault(fault: &base::Fault) -> Status {
 pub(crate) fn refused(response: &Response) -> Status {
     match response {
         Response::Refused(Refusal::Overloaded) => overloaded(),
+        Response::UsersChanged => rejected(Reject::OldAuthRevision),
         Response::Refused(Refusal::TooLarge) => too_large(),
         Response::Refused(Refusal::NotLeader(None)) => no_leader(),
         Response::Refused(Refusal::NotLeader(Some(_)) | Refusal::NotReady) | Response::Superseded => {

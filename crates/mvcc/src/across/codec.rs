@@ -49,6 +49,14 @@ fn read_levels(reader: &mut Reader) -> Result<Vec<u32>, DecodeError> {
     read_list(reader, "levels of a transaction", |reader| read_number(reader, "list of operations"))
 }
 
+fn read_flag(reader: &mut Reader, what: &'static str) -> Result<bool, DecodeError> {
+    match reader.u8(what)? {
+        0 => Ok(false),
+        1 => Ok(true),
+        _ => Err(reader.error(what)),
+    }
+}
+
 impl Part {
     /// Its bytes.
     #[must_use]
@@ -74,6 +82,7 @@ impl Part {
         put_varint(&mut out, self.ends.len() as u64);
         self.ends.iter().for_each(|lease| write_instance(&mut out, lease));
         put_number(&mut out, self.rules);
+        out.push(u8::from(self.is_unauthorized));
         out.into()
     }
 
@@ -102,8 +111,9 @@ impl Part {
         })?;
         let ends = read_list(&mut reader, "leases of a part", read_instance)?;
         let rules = read_number(&mut reader, "rules for a part")?;
+        let is_unauthorized = read_flag(&mut reader, "whether a part is authorized")?;
         reader.finish("end of a part")?;
-        Ok(Self { nested_in, compares, ops, shows, ends, rules })
+        Ok(Self { nested_in, compares, ops, shows, ends, rules, is_unauthorized })
     }
 }
 

@@ -126,7 +126,9 @@ pub fn judge<'a>(evaluations: impl IntoIterator<Item = &'a Evaluation>) -> Resul
     let applies = |refused: &&Refused| {
         chosen.contains(&refused.list) && refused.after.is_none_or(|after| chosen.contains(&after))
     };
-    match refused.into_iter().find(applies) {
+    // A part that was not looked at has compared nothing, so the other refusals may be about the wrong lists.
+    let was_looked_at = |refused: &&Refused| !matches!(refused.why, Reject::OldAuthRevision | Reject::Moved);
+    match refused.filter(applies).min_by_key(was_looked_at) {
         Some(refused) => Err(refused.why),
         None => Ok(Chosen(chosen)),
     }
@@ -143,6 +145,9 @@ impl Evaluation {
 
 /// Looks at everything that the part is about. `state` is that of just before the transaction.
 pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Evaluation, Fault> {
+    if part.is_unauthorized {
+        return Ok(Evaluation::refusing(part, Reject::OldAuthRevision));
+    }
     let mut compared = Vec::with_capacity(part.compares.len());
     for (number, level, compare) in &part.compares {
         let (found, holds) = compare::judge(view, compare)?;

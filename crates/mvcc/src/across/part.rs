@@ -40,6 +40,8 @@ pub struct Part {
     pub(super) ends: Vec<LeaseInstance>,
     /// How many [rules](crate::rules) said that these keys lie here.
     pub(super) rules: u32,
+    /// It does nothing but refuse the transaction, see [`Part::unauthorized`].
+    pub(super) is_unauthorized: bool,
 }
 
 /// What is seen of the pairs that a transaction finds.
@@ -59,6 +61,12 @@ impl Part {
     #[must_use]
     pub fn ending(ends: Vec<LeaseInstance>) -> Self {
         Self { ends, ..Self::default() }
+    }
+
+    /// Takes the place of a part whose client may have lost its permission: the transaction is refused.
+    #[must_use]
+    pub fn unauthorized() -> Self {
+        Self { is_unauthorized: true, ..Self::default() }
     }
 
     /// The same part, made by so many [rules](crate::rules).

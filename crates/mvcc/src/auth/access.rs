@@ -68,7 +68,8 @@ impl Command {
     }
 
     /// Whether only clients have this done: a member proposes it for a user, or while users do not count.
-    pub(crate) fn is_of_clients(&self) -> bool {
+    #[must_use]
+    pub fn is_of_clients(&self) -> bool {
         match self {
             Self::Put(_) | Self::DeleteRange(_) | Self::Txn(_) | Self::LeaseGrant(_) | Self::LeaseRevoke(_) => true,
             Self::Auth(change) => !matches!(change, super::AuthChange::Secret(_)),

@@ -166,7 +166,7 @@ fn parts_and_evaluations_have_these_bytes() {
     let mut world = World::new(1);
     world.parts[0].apply_at(2, put("b", "1"));
     let part = split(&Command::Txn(whole.clone()), &|_, _| vec![GroupId(1)]).remove(&GroupId(1)).unwrap();
-    let golden = b"\x01\0\x01\0\x01\0\0\x01a\0\0\0\0\x01\x02\x02\x01\x01b\0\0\0";
+    let golden = b"\x01\0\x01\0\x01\0\0\x01a\0\0\0\0\x01\x02\x02\x01\x01b\0\0\0\0";
     assert_eq!(part.encode().as_ref(), golden);
     assert_eq!(mvcc::across::Part::decode(part.encode()), Ok(part.clone()));
     let id = TxnId { node: NodeId(1), number: 7 };

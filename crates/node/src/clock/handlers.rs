@@ -9,8 +9,10 @@ use std::time::Duration;
 use base::{Ballot, GroupId, Index, Instant, NodeId, Revision};
 use bytes::Bytes;
 use kernel::{Committed, Mark, ReadId, Refusal, Role};
+use mvcc::across::Part;
 use mvcc::{Command, LeaseCheckpoint};
 
+use super::auth::AuthIndex;
 use super::{Action, Allocator, CLOCK_GROUP, Clock, End, Leadership, Message, To, WINDOW};
 use crate::effect::{Effect, ReplyTo, Response};
 use crate::group::{Queued, refused};
@@ -19,7 +21,7 @@ use crate::node::Node;
 use crate::pace::Pace;
 use crate::reads::Reader;
 use crate::transactions::Transactions;
-use crate::wire::PeerMessage;
+use crate::wire::{ForwardAnswer, PeerMessage};
 use crate::writes::propose;
 
 /// A command that waits for its revision.
@@ -68,6 +70,9 @@ pub(crate) struct ClockDriver {
     pub(crate) has_partitions_follow: bool,
     /// Of each partition: where the entries of a new leader begin among those handed out and not yet applied.
     handed: BTreeMap<GroupId, VecDeque<(Index, Ballot)>>,
+    pub(crate) auth: AuthIndex,
+    /// Reads whose partitions are settled, with the index up to which group 0 must be applied before they are judged.
+    settled: VecDeque<(Index, Reader, Revision)>,
 }
 
 impl ClockDriver {
@@ -84,6 +89,8 @@ impl ClockDriver {
             bytes: 0,
             has_partitions_follow: false,
             handed: BTreeMap::new(),
+            auth: AuthIndex::default(),
+            settled: VecDeque::new(),
         }
     }
 
@@ -150,11 +157,11 @@ impl ClockDriver {
     }
 
     pub(crate) fn has_waiters(&self) -> bool {
-        !self.clock.is_idle()
+        !self.clock.is_idle() || !self.settled.is_empty()
     }
 
     pub(crate) fn heeds_applied(&self) -> bool {
-        self.clock.has_reads()
+        self.clock.has_reads() || !self.settled.is_empty()
     }
 
     /// When the next question is due.
@@ -179,6 +186,16 @@ const fn role_in_transactions(leads: Option<Leadership>) -> txn::Role {
         None => txn::Role::Follower,
         Some(Leadership { ballot, is_active: false }) => txn::Role::Elected(ballot),
         Some(Leadership { ballot, is_active: true }) => txn::Role::Leader(ballot),
+    }
+}
+
+/// The answer to a write that has to be authorized again.
+fn users_changed(reply: ReplyTo) -> Effect {
+    match reply {
+        ReplyTo::Local(ticket) => Effect::Reply(ticket, Response::UsersChanged),
+        ReplyTo::Remote(node, id) => {
+            Effect::Send(node, PeerMessage::ForwardReply { id, answer: ForwardAnswer::UsersChanged })
+        }
     }
 }
 
@@ -229,8 +246,16 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_clock_message(&mut self, now: Instant, from: NodeId, promised: Ballot, message: Message) {
+    pub(crate) fn on_clock_message(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        promised: Ballot,
+        auth_index: Index,
+        message: Message,
+    ) {
         let Some(clock) = &mut self.clock else { return };
+        clock.auth.heard(auth_index);
         if matches!(message, Message::Time { .. } | Message::Settled { .. }) {
             clock.wait_for_answers(now, PATIENCE);
         }
@@ -255,6 +280,9 @@ impl Node {
         let is_expired = |write: &Write| matches!(write, Write::Client(queued) if queued.deadline <= now);
         let mut late = self.take_writes(&mut clock, is_expired);
         for reader in clock.clock.take_reads(|reader| reader.deadline <= now) {
+            self.effects.push(Effect::Reply(reader.ticket, Response::TimedOut));
+        }
+        while let Some((_, reader, _)) = clock.settled.pop_front_if(|(_, reader, _)| reader.deadline <= now) {
             self.effects.push(Effect::Reply(reader.ticket, Response::TimedOut));
         }
         let is_late = clock.has_waiters() && now >= clock.patient_until;
@@ -300,6 +328,7 @@ impl Node {
     pub(crate) fn turn_clock(&mut self, now: Instant) {
         let Some(mut clock) = self.clock.take() else { return };
         let mut returned = self.tell_leaderships(&mut clock);
+        clock.auth.follow(&self.groups[&CLOCK_GROUP]);
         if std::mem::take(&mut clock.is_interrupted) {
             clock.clock.repeat(&mut clock.actions);
         }
@@ -310,6 +339,10 @@ impl Node {
         returned.extend(self.advance_clock(now, &mut clock));
         self.confirm_leaderships(now, &mut clock);
         self.extend_clock(now, &mut clock);
+        let applied = self.groups[&CLOCK_GROUP].applied;
+        while let Some((_, reader, revision)) = clock.settled.pop_front_if(|(needed, ..)| *needed <= applied) {
+            self.effects.push(Effect::Reply(reader.ticket, Response::ReadReadyAt(revision)));
+        }
         self.clock = Some(clock);
         for (group, write) in returned {
             let Write::Client(Queued { reply, payload, deadline }) = write else { continue };
@@ -387,7 +420,7 @@ impl Node {
             }
             Action::Append(group, revision, write) => {
                 clock.release(&write);
-                return self.append(now, group, revision, write).map(|write| (group, write));
+                return self.append(now, &clock.auth, group, revision, write).map(|write| (group, write));
             }
             Action::TellEnd { to, number, group } => {
                 let replica = &self.groups[&group].replica;
@@ -396,9 +429,7 @@ impl Node {
                     self.send_word(clock, to, Message::Settled { number, group, end });
                 }
             }
-            Action::Readable(reader, revision) => {
-                self.effects.push(Effect::Reply(reader.ticket, Response::ReadReadyAt(revision)));
-            }
+            Action::Readable(reader, revision) => clock.settled.push_back((clock.auth.get(), reader, revision)),
         }
         None
     }
@@ -411,17 +442,29 @@ impl Node {
             let confirms = group.replica.is_confirmed_by(to, promised);
             clock.clock.receive(to, message, confirms, &mut clock.actions);
         } else if self.connected.contains_key(&to) {
-            self.effects.push(Effect::Send(to, PeerMessage::Clock { promised, message }));
+            self.effects.push(Effect::Send(to, PeerMessage::Clock { promised, auth_index: clock.auth.get(), message }));
         }
     }
 
     /// Puts a command into the log with its revision. Returns it if this node cannot.
-    fn append(&mut self, now: Instant, id: GroupId, revision: Revision, write: Write) -> Option<Write> {
+    fn append(
+        &mut self,
+        now: Instant,
+        auth: &AuthIndex,
+        id: GroupId,
+        revision: Revision,
+        write: Write,
+    ) -> Option<Write> {
         let group = self.groups.get_mut(&id).expect("a partition of this node");
         self.dirty.insert(id);
         match write {
             Write::Client(Queued { reply, payload, deadline }) => {
-                let entry = mvcc::stamp(&payload, revision);
+                let (command, is_outdated) = auth.check(&payload);
+                if is_outdated {
+                    self.effects.push(users_changed(reply));
+                    return None;
+                }
+                let entry = mvcc::stamp(&command, revision);
                 match propose(group, now, entry, reply, deadline, &mut self.effects) {
                     Ok(()) => {}
                     Err(Refusal::NotLeader(_) | Refusal::NotReady) => {
@@ -430,7 +473,12 @@ impl Node {
                     Err(refusal) => self.effects.push(refused(reply, refusal)),
                 }
             }
-            Write::Prepare(part) => self.stamped_prepare(now, id, revision, *part),
+            Write::Prepare(part) => {
+                let (operations, is_outdated) = auth.check(&part.operations);
+                // The refusal is this partition's vote, so whoever ends the transaction finds it.
+                let operations = if is_outdated { Part::unauthorized().encode() } else { operations };
+                self.stamped_prepare(now, id, revision, txn::Prepare { operations, ..*part });
+            }
             Write::Own(payload) => {
                 // If the kernel does not take it, it is given again.
                 group.propose(now, mvcc::stamp(&payload, revision));

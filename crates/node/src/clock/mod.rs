@@ -7,6 +7,7 @@
 //! - `allocator`: gives revisions out, where group 0 is led.
 //! - `partition`: where a partition is led, its commands wait for their revisions, then go into the log.
 //! - `reads`: reads over several partitions at one revision.
+//! - `auth`: no partition acts on permissions that were changed meanwhile.
 //! - `confirmation`: leaders answer only after a quorum has confirmed them.
 //! - `message`: what nodes say to each other.
 //! - `handlers`: how a node drives all this.
@@ -22,6 +23,7 @@
 //! A cluster with one partition has no clock but its store.
 
 mod allocator;
+mod auth;
 mod confirmation;
 pub(crate) mod handlers;
 mod message;
@@ -35,6 +37,7 @@ use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
 pub use allocator::{ASK_MAX, Allocator, WINDOW};
+pub use auth::{authorized_at, split_authorized};
 pub use message::Message;
 pub use partition::End;
 use partition::Partition;

@@ -18,6 +18,7 @@ use super::coordinators::{Client, Due};
 use super::site::Site;
 use super::{Transact, Transactions, TxnPart};
 use crate::clock::handlers::{ClockDriver, Write};
+use crate::clock::split_authorized;
 use crate::effect::{Effect, Response};
 use crate::event::Ticket;
 use crate::node::Node;
@@ -105,7 +106,7 @@ impl Transactions {
             Write::Own(payload) => payload,
             Write::Prepare(_) => return Some(write),
         };
-        let command = Command::decode(payload.clone()).ok();
+        let command = Command::decode(split_authorized(payload).1).ok();
         let needs = match &command {
             Some(command) if !command.needs_revision() => return Some(write),
             Some(command) => footprint(command),

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
 mod chaos;
+mod transactions;
 mod world;
 
 use std::collections::BTreeSet;

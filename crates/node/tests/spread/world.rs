@@ -61,7 +61,7 @@ pub(crate) struct Cluster {
 /// The step of a lease that a message brings to a partition.
 fn step(message: &PeerMessage) -> Option<LeaseSpread> {
     if let PeerMessage::Transaction(txn::Message::Propose(_, txn::Entry::Prepare(part))) = message {
-        let part = mvcc::across::Part::decode(part.operations.clone()).unwrap();
+        let part = mvcc::across::Part::decode(node::clock::split_authorized(&part.operations).1).unwrap();
         return Some(LeaseSpread::End(part.ends().to_vec()));
     }
     let PeerMessage::Forward { payload, .. } = message else { return None };
@@ -376,6 +376,11 @@ impl Cluster {
     pub(crate) fn keys(&self, partition: GroupId) -> Vec<String> {
         let host = self.hosts.values().max_by_key(|host| host.applied(partition)).unwrap();
         keys(&host.stores[&partition])
+    }
+
+    /// How far a node has applied group 0.
+    pub(crate) fn home_applied(&self, on: NodeId) -> Index {
+        self.hosts[&on].applied(HOME)
     }
 
     /// All keys of all partitions.

@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use base::Index;
 use mvcc::Auth;
 
 use crate::mutex::Locked;
@@ -17,6 +18,7 @@ pub(crate) struct AuthState {
     /// Kept beside the rest, because every request reads it.
     is_enabled: AtomicBool,
     generation: AtomicU64,
+    applied: AtomicU64,
     auth: Mutex<Arc<Auth>>,
 }
 
@@ -31,6 +33,16 @@ impl AuthState {
         self.is_enabled.store(auth.is_enabled(), Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
         true
+    }
+
+    /// What is published is the state of group 0 at this index.
+    pub(crate) fn reached(&self, index: Index) {
+        self.applied.store(index.0, Ordering::SeqCst);
+    }
+
+    /// Whatever is judged after this call is judged by the state of group 0 at this index, or by a later one.
+    pub(crate) fn applied(&self) -> Index {
+        Index(self.applied.load(Ordering::SeqCst))
     }
 
     /// Whether users count.

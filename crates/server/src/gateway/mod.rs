@@ -28,8 +28,8 @@ use base::limits::{ANSWER_BYTES_MAX, ANSWERS_BYTES_MAX};
 use base::{GroupId, LeaseId, Level, Revision, limits};
 use bytes::Bytes;
 use mvcc::{
-    Command, Identity, Limits, Need, Op, OpResult, Outcome, OutcomeResult, RangeRequest, RangeResponse, ReadError,
-    Reject, Right, StateHash, Txn, View,
+    Command, Limits, Need, Op, OpResult, Outcome, OutcomeResult, RangeRequest, RangeResponse, ReadError, Reject, Right,
+    StateHash, Txn, View,
 };
 use node::routing::{self, Route, Routing};
 use node::{LeaseAsk, LeaseTimes, Reconfiguration, Request, Response, Uncertainty};
@@ -42,6 +42,7 @@ use crate::access::Access;
 use crate::config::ClientPing;
 use crate::errors;
 use crate::gateway::fence::Fences;
+use crate::gateway::permission::Authorized;
 use crate::host::maintenance::Upkeep;
 use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
@@ -182,8 +183,12 @@ impl Gateway {
         self.propose_valid(command).await
     }
 
-    /// `who` may have it done as far as this member knows; the state machine decides.
-    async fn propose_by(&self, who: Option<&Identity>, command: &Command) -> Result<(Revision, OutcomeResult), Status> {
+    /// The command is allowed as far as this member knows; the state machine decides.
+    async fn propose_by(
+        &self,
+        authorized: &Authorized,
+        command: &Command,
+    ) -> Result<(Revision, OutcomeResult), Status> {
         // Commands that repair the cluster are still allowed: members are replaced, alarms cleared.
         if !matches!(command, Command::Alarm(_) | Command::Member(_)) {
             self.refuse_if_corrupt().map_err(|status| self.refused(Reason::Corrupt, status))?;
@@ -192,7 +197,7 @@ impl Gateway {
         let mut looks = 0;
         loop {
             let routing = self.context.stores.routing();
-            match self.propose_routed(who, command, &routing).await {
+            match self.propose_routed(authorized, command, &routing).await {
                 // Surely not done.
                 Err(status) if status.message() == Reject::Moved.to_string() => {
                     self.learn_rule(&routing, &mut looks).await?;
@@ -205,13 +210,13 @@ impl Gateway {
     /// Has a command decided where its keys lie.
     async fn propose_routed(
         &self,
-        who: Option<&Identity>,
+        authorized: &Authorized,
         command: &Command,
         routing: &Routing,
     ) -> Result<(Revision, OutcomeResult), Status> {
         let route = routing::of_command(routing, command);
         // Users are rows of group 0: no other one could judge them.
-        let payload = match who.filter(|_| route == Route::Group(GROUP)) {
+        let payload = match authorized.who.as_ref().filter(|_| route == Route::Group(GROUP)) {
             Some(who) => command.encode_by(Some(who)),
             None => command.encode_routed(routing.known()),
         };
@@ -224,7 +229,7 @@ impl Gateway {
         self.context.quota.admit(command).map_err(rejected)?;
         match route {
             Route::Group(group) if !self.context.stores.has_several() => self.decide(group, payload).await,
-            route => self.decide_at(route, command, payload, routing).await,
+            route => self.decide_at(route, command, payload, routing, authorized.at).await,
         }
     }
 
@@ -246,7 +251,7 @@ impl Gateway {
                 if let Some(reason) = Reason::of(&response) {
                     self.context.metrics.refusals.count(reason);
                 }
-                self.context.metrics.proposals_failed.add(1);
+                self.context.metrics.proposals_failed.add(u64::from(response != Response::UsersChanged));
                 return Err(errors::refused(&response));
             }
         };

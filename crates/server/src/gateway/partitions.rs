@@ -8,9 +8,10 @@
 
 use std::collections::BTreeSet;
 
-use base::{GroupId, LeaseId, Revision};
+use base::{GroupId, Index, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, CompactResult, Need, OutcomeResult, Reject};
+use node::clock::authorized_at;
 use node::routing::{Route, Routing};
 use node::{LeaseAsk, Response, Uncertainty};
 use placement::Reach;
@@ -33,10 +34,11 @@ impl Gateway {
         command: &Command,
         payload: Bytes,
         routing: &Routing,
+        authorized: Index,
     ) -> Result<(Revision, OutcomeResult), Status> {
         match route {
             Route::EveryPartition => self.compact_all(command, &payload).await,
-            Route::Together => self.transact(command, routing).await,
+            Route::Together => self.transact(command, routing, authorized).await,
             Route::Group(GROUP) => {
                 let any = routing.map().partitions_of(b"", b"");
                 let decided = async {
@@ -59,7 +61,9 @@ impl Gateway {
                 let now = now.unwrap_or_else(|_| self.context.stores.complete_to());
                 decided.map(|(_, result)| (now, result))
             }
-            Route::Group(partition) => self.write_under_leases(partition, command, payload).await,
+            Route::Group(partition) => {
+                self.write_under_leases(partition, command, authorized_at(authorized, &payload)).await
+            }
         }
     }
 

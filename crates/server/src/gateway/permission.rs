@@ -2,12 +2,14 @@
 //!
 //! Invariant: it judges the decoded request with all that is nested in it, against state that is as new as the request:
 //! a refusal by a member that lags is judged again once the member has caught up. A write is judged again by every
-//! member when it is applied. A read is given out only if nothing about users changed while it was made, or it is
-//! allowed still. A service that does not say who asks speaks for nobody, and gets nothing while users count.
+//! member when it is applied; a partition refuses it if users have changed since (`node::clock::auth`). A read is given
+//! out only if nothing about users changed while it was made, or it is allowed still. A service that does not
+//! say who asks speaks for nobody, and gets nothing while users count.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use base::Revision;
+use base::{Index, Revision};
 use http::{Extensions, HeaderMap};
 use mvcc::{Command, Identity, Need, OutcomeResult, Reject};
 use placement::Reach;
@@ -19,8 +21,8 @@ use crate::access::caller::{Caller, FromMember};
 use crate::access::rules;
 use crate::errors;
 
-/// How often a write is proposed again because users or roles changed while it was on its way.
-const TRIES: usize = 3;
+/// For how long a write is proposed again because users or roles changed while it was on its way.
+const REAUTHORIZING: Duration = Duration::from_secs(5);
 /// Characters of a name that somebody tried to sign in with, in the audit log.
 const NAME_CHARS_MAX: usize = 256;
 
@@ -45,6 +47,12 @@ pub(crate) struct Verdict {
     generation: u64,
     /// Not known if nobody asked.
     needs: Option<Vec<Need>>,
+}
+
+/// For whom a write is proposed, and the index of group 0 whose users and roles allowed it.
+pub(super) struct Authorized {
+    pub(super) who: Option<Identity>,
+    pub(super) at: Index,
 }
 
 impl Gateway {
@@ -146,11 +154,6 @@ impl Gateway {
     /// The verdict, of which a refusal is as new as the request: this member may not have heard yet of a user, or of a
     /// permission, that another one has confirmed.
     pub(crate) async fn judge_lately(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
-        if self.context.stores.has_several() && self.context.access.state.is_enabled() {
-            // No partition judges again when it applies a write. Without a leader nothing is written, and whoever reads
-            // old state is judged by old permissions.
-            drop(self.read_point().await);
-        }
         match self.judge(needs) {
             Err(refused) => match self.read_point().await {
                 Ok(()) => self.judge(needs),
@@ -162,26 +165,44 @@ impl Gateway {
 
     /// Has a valid command done for whoever asks.
     pub(super) async fn propose_valid(&self, command: &Command) -> Result<(Revision, OutcomeResult), Status> {
-        let Some(caller) = self.caller() else { return self.propose_by(None, command).await };
-        let needs = command.needs();
-        let mut done = Err(errors::rejected(Reject::OldAuthRevision));
-        for _ in 0..TRIES {
-            done = match self.judge_lately(&needs).await {
-                Ok((_, identity)) => self.propose_by(identity.as_ref(), command).await,
-                Err(refused) => Err(refused),
+        let mut give_up_at = None;
+        let done = loop {
+            let done = match self.authorize(command).await {
+                Ok(authorized) => self.propose_by(&authorized, command).await,
+                Err(refused) => break Err(refused),
             };
             // Then nothing was done, and the client may still be allowed to have it.
             let is_old = done.as_ref().is_err_and(|status| status.message() == Reject::OldAuthRevision.to_string());
-            if !is_old || self.read_point().await.is_err() {
-                break;
+            if !is_old || Instant::now() >= *give_up_at.get_or_insert_with(|| Instant::now() + REAUTHORIZING) {
+                break done;
             }
-        }
+            if let Err(status) = self.read_point().await {
+                break Err(status);
+            }
+        };
+        let Some(caller) = self.caller() else { return done };
+        let needs = command.needs();
         let refused = done.as_ref().err().filter(|status| is_about_users(status));
         match audit::changed(command) {
             (about, _) if about.is_empty() => self.note(caller, &needs, refused),
             (about, keys) => self.note_about(caller, &about, &keys, refused),
         }
         done
+    }
+
+    /// Judges a write. While users count, a member that does what clients do, such as the housekeeping of jobs, does it
+    /// as root.
+    async fn authorize(&self, command: &Command) -> Result<Authorized, Status> {
+        let state = &self.context.access.state;
+        let at = state.applied();
+        let who = match self.who {
+            Who::Member if state.is_enabled() && command.is_of_clients() => {
+                Some(Identity { user: mvcc::auth::ROOT.to_owned(), revision: state.get().1.revision() })
+            }
+            Who::Client(_) if self.caller().is_some() => self.judge_lately(&command.needs()).await?.1,
+            Who::Member | Who::Client(_) => None,
+        };
+        Ok(Authorized { who, at })
     }
 
     /// Remembers who tried to sign in, under the name that he gave.

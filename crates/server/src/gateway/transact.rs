@@ -11,9 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::{GroupId, LeaseId, Revision};
+use base::{GroupId, Index, LeaseId, Revision};
 use mvcc::across::{Evaluation, Part, answer, split};
 use mvcc::{Command, Need, OutcomeResult, Reject, Span};
+use node::clock::authorized_at;
 use node::routing::Routing;
 use node::{Request, Response, Transact, TxnPart, TxnQuery, TxnView};
 use tonic::Status;
@@ -46,6 +47,7 @@ impl Gateway {
         &self,
         command: &Command,
         routing: &Routing,
+        authorized: Index,
     ) -> Result<(Revision, OutcomeResult), Status> {
         let groups_of = |span: &Span, revision| self.context.stores.groups(routing.reach_of(span, revision));
         let parts = split(command, &groups_of).into_iter();
@@ -58,7 +60,7 @@ impl Gateway {
             }
         }
         for _ in 1..TRIES {
-            match self.transact_once(command, &parts).await? {
+            match self.transact_once(command, &parts, authorized).await? {
                 // A partition has seen the end of a lease, or this member does not know of a new one.
                 Err(Reject::LeaseNotFound) => {}
                 done => return done.map_err(|reject| self.refused(reject.into(), errors::rejected(reject))),
@@ -71,7 +73,7 @@ impl Gateway {
                 break;
             }
         }
-        let done = self.transact_once(command, &parts).await?;
+        let done = self.transact_once(command, &parts, authorized).await?;
         done.map_err(|reject| self.refused(reject.into(), errors::rejected(reject)))
     }
 
@@ -95,9 +97,14 @@ impl Gateway {
         &self,
         command: &Command,
         parts: &BTreeMap<GroupId, Part>,
+        authorized: Index,
     ) -> Result<Result<(Revision, OutcomeResult), Reject>, Status> {
         let groups: Vec<GroupId> = parts.keys().copied().collect();
-        let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
+        let sent = |part: &Part| TxnPart {
+            footprint: part.footprint(),
+            operations: authorized_at(authorized, &part.encode()),
+        };
+        let parts = parts.iter().map(|(group, part)| (*group, sent(part))).collect();
         let request = Request::Transact(Box::new(Transact { protocol: self.commit_protocol, parts }));
         let response = match self.ask(request).await?.ok_or_else(errors::stopped_while_deciding)? {
             Answer::Node(response) => response,

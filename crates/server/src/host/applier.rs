@@ -97,6 +97,7 @@ impl Applier {
             if group == GROUP {
                 dependencies.quota.alarmed(machine.alarms());
                 dependencies.auth.publish(machine.auth());
+                dependencies.auth.reached(position(&machine)?);
             }
             machines.insert(group, machine);
         }
@@ -124,7 +125,7 @@ impl Applier {
         let mut machines = self.machines.locked();
         self.dependencies.stores.engine().install(built)?;
         let machine = Machine::open(&**store)?;
-        self.publish_auth(group, machine.auth());
+        self.publish_auth(group, machine.auth(), position(&machine)?);
         self.publish_rules(group, &AddedRules::default(), machine.rules())?;
         let (leases, kept) = (mvcc::leases(&*store.view())?, mvcc::txn_records(&*store.view())?);
         // Watches read the changes up to here from the history that came with the snapshot.
@@ -180,7 +181,7 @@ impl Applier {
             info!(%level, "all members understand this cluster level: it holds from now on");
         }
         // Before anybody can see what was written under it.
-        self.publish_auth(group, apply.auth());
+        self.publish_auth(group, apply.auth(), index);
         if !Arc::ptr_eq(&rules_before, apply.rules()) {
             self.publish_rules(group, &rules_before, apply.rules())?;
         }
@@ -226,10 +227,14 @@ impl Applier {
     }
 
     /// Watches that are not allowed any more end before they hear of later changes.
-    fn publish_auth(&self, group: GroupId, auth: &Arc<Auth>) {
-        if group == GROUP && self.dependencies.auth.publish(auth) {
+    fn publish_auth(&self, group: GroupId, auth: &Arc<Auth>, index: Index) {
+        if group != GROUP {
+            return;
+        }
+        if self.dependencies.auth.publish(auth) {
             self.dependencies.publisher.wake_all();
         }
+        self.dependencies.auth.reached(index);
     }
 
     /// A store has heard of rules for where keys lie. Watches of those keys look everywhere before any is written.
@@ -238,6 +243,13 @@ impl Applier {
         let new = rules.all().iter().skip(before.all().len());
         new.into_iter().try_for_each(|rule| self.dependencies.publisher.reroute(&rule.prefix))
     }
+}
+
+/// The last index that a state machine has applied.
+fn position(machine: &Machine) -> Result<Index, Fault> {
+    let mark = machine.mark().map(kernel::wire::decode_mark).transpose();
+    let mark = mark.map_err(|error| Fault::Corrupt { place: "row mmark".into(), detail: error.to_string() })?;
+    Ok(mark.unwrap_or_default().position.index)
 }
 
 /// Divides decided commands between the node thread and the apply thread.

@@ -48,6 +48,8 @@ impl Reason {
             Response::Refused(Refusal::Overloaded) => Some(Self::Overloaded),
             Response::Refused(Refusal::TooLarge) => Some(Self::TooLarge),
             Response::Refused(_) | Response::Superseded | Response::TimedOut => Some(Self::NoLeader),
+            // The gateway authorizes it again.
+            Response::UsersChanged => None,
             Response::Unknown(_) | Response::Done | Response::Lease(_) => None,
             Response::ReadReady
             | Response::ReadReadyAt(_)

@@ -364,7 +364,7 @@ async fn hear(
         }
         match frame::take(&mut input) {
             Ok(Some(body)) => match PeerMessage::decode(body) {
-                Ok(PeerMessage::Forward { payload, .. }) if mvcc::Command::decode(payload.clone()).is_err() => {
+                Ok(PeerMessage::Forward { group, payload, .. }) if !is_command(group, &payload) => {
                     // In the log, such a command would stop every node.
                     warn!(peer = %name, "peer forwarded a command that does not decode");
                     return String::from("a command that does not decode").into();
@@ -419,4 +419,10 @@ async fn on_introduction(shared: &Shared, id: NodeId, name: &str, said: Said) ->
             Err(String::from("it does not listen to this node").into())
         }
     }
+}
+
+/// Whether a forwarded payload may enter the log of this group.
+fn is_command(group: base::GroupId, payload: &bytes::Bytes) -> bool {
+    let (authorized, command) = node::clock::split_authorized(payload);
+    (authorized.is_none() || group != crate::shared::GROUP) && mvcc::Command::decode(command).is_ok()
 }

@@ -10,6 +10,7 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         PeerMessage::Group(Message { group, ballot, body, .. }) => format!("{group} {} {ballot}", describe_body(body)),
         PeerMessage::Forward { id, payload, .. } => format!("forward {id:x} ({} bytes)", payload.len()),
         PeerMessage::ForwardReply { id, answer } => match answer {
+            ForwardAnswer::UsersChanged => format!("forward {id:x} is to be authorized again"),
             ForwardAnswer::Accepted { index, origin } => format!("forward {id:x} is at {index} of {origin}"),
             ForwardAnswer::Refused(refusal) => format!("forward {id:x} refused: {refusal:?}"),
         },
@@ -27,7 +28,7 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         PeerMessage::Transaction(txn::Message::Answer(group, id, answer)) => {
             format!("{group} on {id}: {}", describe_answer(answer))
         }
-        PeerMessage::Clock { promised, message } => format!("clock {promised} {message:?}"),
+        PeerMessage::Clock { promised, message, .. } => format!("clock {promised} {message:?}"),
         PeerMessage::Leads(led) => format!("leads {} idle groups", led.len()),
         PeerMessage::Follows { follows, other } => format!("follows {} of them, not {}", follows.len(), other.len()),
         PeerMessage::Understands(level) => format!("understands level {level}"),

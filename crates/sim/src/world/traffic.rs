@@ -169,7 +169,7 @@ impl World<'_> {
                 Told::NotDone
             }
             Response::Lease(times) => Told::Lease(*times),
-            Response::Refused(_) | Response::TimedOut | Response::Superseded => Told::NotDone,
+            Response::Refused(_) | Response::TimedOut | Response::Superseded | Response::UsersChanged => Told::NotDone,
             Response::Unknown(_) => Told::Unknown,
         };
         self.answer(machine, ticket, told);

@@ -1,0 +1,49 @@
+//! Writes and transactions in partitions, on the same nodes with real state machines.
+
+use base::{Index, LeaseId, NodeId};
+use mvcc::across::{Evaluation, judge, split};
+use mvcc::{AuthChange, Command, Reject};
+use node::clock::authorized_at;
+use node::{Request, Response, Transact, TxnPart};
+use txn::CommitProtocol;
+
+use crate::world::{Answer, HOME, put};
+use crate::{granted, partition, seconds};
+
+/// Puts the key into partitions 1 and 2 at once.
+fn both(key: &str, authorized: Index) -> Request {
+    let parts = split(&put(key, LeaseId(0)), &|_, _| vec![partition(1), partition(2)]);
+    let parts = parts.iter().map(|(group, part)| {
+        (*group, TxnPart { footprint: part.footprint(), operations: authorized_at(authorized, &part.encode()) })
+    });
+    Request::Transact(Box::new(Transact { protocol: CommitProtocol::Parallel, parts: parts.collect() }))
+}
+
+#[test]
+fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
+    let write =
+        |at| Request::Propose { group: partition(1), payload: authorized_at(at, &put("k", LeaseId(0)).encode()) };
+    for clock_moves_to in [NodeId(1), NodeId(3)] {
+        let mut cluster = granted(2);
+        let before = cluster.home_applied(NodeId(1));
+        let changed = cluster.propose(NodeId(2), HOME, &Command::Auth(AuthChange::Disable));
+        cluster.answered(changed);
+        cluster.leads_at(HOME, clock_moves_to);
+        for on in cluster.ids() {
+            let (single, joint) = (cluster.request(on, write(before)), cluster.request(on, both("j", before)));
+            assert_eq!(cluster.answered(single), Answer::Node(Response::UsersChanged));
+            let Answer::Node(Response::Aborted { evaluations }) = cluster.answered(joint) else {
+                panic!("not refused")
+            };
+            assert_eq!(judge([&Evaluation::decode(evaluations[0].clone()).unwrap()]), Err(Reject::OldAuthRevision));
+        }
+        assert_eq!(cluster.all_keys(), [] as [&str; 0]);
+        // Other entries of group 0 outdate nothing.
+        let after = cluster.home_applied(clock_moves_to);
+        cluster.grant(NodeId(1), LeaseId(8), 60);
+        cluster.request(NodeId(2), write(after));
+        cluster.request(NodeId(2), both("j", after));
+        cluster.run_for(seconds(1));
+        assert_eq!(cluster.all_keys(), ["j", "k", "j"]);
+    }
+}
