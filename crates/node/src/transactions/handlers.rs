@@ -215,6 +215,8 @@ impl Node {
             sound(site.applied(step, now));
             sound(site.participant.applied(&step.entry, step.answer.as_ref(), &site.known, &mut effects));
         }
+        // A partition refuses what began at or below its floor, also if nothing has prepared since.
+        transactions.newest = transactions.newest.max(Revision(site.known.floor.0 + 1));
         transactions.lively.insert(group);
         transactions.wanted.extend(effects.into_iter().map(|effect| (group, effect)));
         self.tell_open(group);

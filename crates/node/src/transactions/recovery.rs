@@ -85,7 +85,7 @@ impl Transactions {
         let mut forgotten = Vec::new();
         for group in self.sites.keys().copied().collect::<Vec<_>>() {
             let site = self.sites.get_mut(&group).expect("listed above");
-            let old = site.take_old(now, REMEMBERED, FORGOTTEN_MAX);
+            let old = site.take_old(now, REMEMBERED);
             if !site.leads() {
                 continue;
             }
@@ -96,7 +96,7 @@ impl Transactions {
                 let by = self.new_id();
                 self.coordinators.finish(now, &txn, by, outcome, due);
             }
-            if !over.is_empty() {
+            for over in over.chunks(FORGOTTEN_MAX) {
                 forgotten.push((group, Entry::Forget(over.iter().map(|(txn, _)| txn.id).collect())));
             }
         }

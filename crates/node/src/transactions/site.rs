@@ -62,12 +62,10 @@ impl Site {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// What has been over for so long and is not forgotten: at most `max`. It is looked at again after the same time.
-    pub(super) fn take_old(&mut self, now: Instant, age: Duration, max: usize) -> Vec<(Txn, Option<Outcome>)> {
+    /// What has been over for so long and is not forgotten. It is looked at again after the same time.
+    pub(super) fn take_old(&mut self, now: Instant, age: Duration) -> Vec<(Txn, Option<Outcome>)> {
         let mut old = Vec::new();
-        while old.len() < max
-            && let Some((_, id)) = self.over.pop_front_if(|(since, _)| now >= *since + age)
-        {
+        while let Some((_, id)) = self.over.pop_front_if(|(since, _)| now >= *since + age) {
             if let Some(known) = self.ended(id) {
                 old.push(known);
                 self.over.push_back((now, id));

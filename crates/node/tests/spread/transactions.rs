@@ -47,3 +47,33 @@ fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
         assert_eq!(cluster.all_keys(), ["j", "k", "j"]);
     }
 }
+
+/// An authorization that nothing outdates.
+const ALWAYS: Index = Index(u64::MAX);
+
+#[test]
+fn transactions_go_on_after_one_that_never_prepared_is_forgotten() {
+    let mut cluster = granted(2);
+    cluster.holds = |_| true;
+    let lost = cluster.request(NodeId(1), both("k", ALWAYS));
+    assert_eq!(cluster.answered(lost), Answer::Node(Response::TimedOut));
+    cluster.run_for(seconds(35));
+    assert_eq!(cluster.remembered(partition(1)), 0);
+    cluster.release();
+    let next = cluster.request(NodeId(1), both("k", ALWAYS));
+    assert!(matches!(cluster.answered(next), Answer::Node(Response::Committed { .. })));
+}
+
+#[test]
+fn transactions_are_forgotten_as_fast_as_they_come() {
+    let mut cluster = granted(2);
+    for key in 0..1100 {
+        cluster.request(NodeId(1), both(&key.to_string(), ALWAYS));
+    }
+    cluster.run_for(seconds(29));
+    assert_eq!(cluster.remembered(partition(1)), 1100);
+    while cluster.remembered(partition(1)) == 1100 {
+        cluster.run_for(seconds(1) / 4);
+    }
+    assert_eq!(cluster.remembered(partition(1)), 0, "more than one entry takes");
+}

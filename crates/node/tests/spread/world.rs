@@ -383,6 +383,11 @@ impl Cluster {
         self.hosts[&on].applied(HOME)
     }
 
+    /// How many transactions a partition remembers.
+    pub(crate) fn remembered(&self, partition: GroupId) -> usize {
+        mvcc::txn_records(&*self.hosts[&NodeId(1)].stores[&partition].engine.view()).unwrap().records.len()
+    }
+
     /// All keys of all partitions.
     pub(crate) fn all_keys(&self) -> Vec<String> {
         self.partitions().flat_map(|partition| self.keys(partition)).collect()
