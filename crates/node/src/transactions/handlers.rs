@@ -4,7 +4,6 @@
 //! revisions are asked for. So no end is appended while revisions are under way for its partition.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{Fault, GroupId, Instant, NodeId, Revision};
@@ -23,9 +22,6 @@ use crate::effect::{Effect, Response};
 use crate::event::Ticket;
 use crate::node::Node;
 use crate::wire::PeerMessage;
-
-/// For how long partitions may take to end leases together.
-const LEASES_END: Duration = Duration::from_secs(1);
 
 /// A state machine and its node contradict each other: both are of this program.
 fn sound<T>(result: Result<T, Fault>) -> T {
@@ -153,10 +149,15 @@ impl Node {
 
     /// Has several partitions end leases at one revision. Nobody is told: it is seen in the state machines. It locks
     /// whole partitions, so none may hold up the others: its decision survives the loss of any group.
-    pub(crate) fn end_leases_together(&mut self, now: Instant, ends: BTreeMap<GroupId, Vec<LeaseInstance>>) {
+    pub(crate) fn end_leases_together(
+        &mut self,
+        now: Instant,
+        deadline: Instant,
+        ends: BTreeMap<GroupId, Vec<LeaseInstance>>,
+    ) {
         let parts = ends.into_iter().map(|(group, ends)| (group, TxnPart::from(&Part::ending(ends)))).collect();
         let transact = Transact { protocol: CommitProtocol::ThreePhase, parts };
-        let client = Client::new(None, now, now + LEASES_END, transact);
+        let client = Client::new(None, now, deadline, transact);
         if let Some(transactions) = &mut self.transactions {
             let mut due = Vec::new();
             transactions.begin(now, client, &mut due);

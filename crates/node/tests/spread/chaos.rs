@@ -149,6 +149,15 @@ fn chaos(protocol: Protocol, seed: u64) -> u64 {
             }
             7 => cluster.reload(at),
             8..=12 => cluster.replay(random.next_u64()),
+            13 if random.below(4) == 0 => {
+                // For so long that the other partitions end leases without it.
+                cluster.deaf = Some(GroupId(1 + random.below(3)));
+                for _ in 0..50 {
+                    clients.iter_mut().for_each(|client| client.step(&mut cluster, &mut random));
+                    cluster.run_for(Duration::from_millis(200));
+                }
+                cluster.deaf = None;
+            }
             _ => {}
         }
         clients.iter_mut().for_each(|client| client.step(&mut cluster, &mut random));

@@ -89,6 +89,21 @@ fn a_lease_that_nobody_renews_ends_in_all_partitions_and_its_id_is_free() {
 }
 
 #[test]
+fn the_keys_of_a_lease_go_at_one_revision_however_slow_the_partitions_are() {
+    let mut cluster = granted(3);
+    for number in 1..=3 {
+        cluster.put(NodeId(1), partition(number), "k", LEASE).unwrap();
+    }
+    cluster.holds = |step| matches!(step, LeaseSpread::End(_));
+    cluster.propose(NodeId(1), HOME, &mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE }));
+    cluster.run_for(seconds(10));
+    cluster.release();
+    cluster.run_until("the end of the lease", |c| c.leases(HOME).is_empty());
+    let revisions: BTreeSet<_> = (1..=3).flat_map(|number| cluster.deleted_at(partition(number))).collect();
+    assert_eq!((cluster.all_keys().len(), revisions.len()), (0, 1));
+}
+
+#[test]
 fn a_lease_that_does_not_exist_can_be_used_nowhere() {
     let mut cluster = granted(2);
     assert_eq!(cluster.put(NodeId(3), partition(1), "k", LeaseId(99)), Err(Reject::LeaseNotFound));

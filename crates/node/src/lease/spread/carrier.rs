@@ -4,7 +4,8 @@
 //! its end. Nothing more is noted for a lease that is closing, so the list is whole. A new leader starts over from the
 //! rows. Each partition has a queue of its own: one that stands still holds up no other.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use base::limits::LEASE_BATCH_MAX;
 use base::planted::{Defect, planted};
@@ -13,9 +14,7 @@ use mvcc::{Lease, LeaseInstance};
 
 use super::Repeat;
 use super::copies::Copies;
-
-/// Leases that end with one transaction.
-const TOGETHER_MAX: usize = 64;
+use super::together::{JointEnd, Together};
 
 /// The ends on their way to one partition, by the numbers of the copies there.
 #[derive(Debug, Default)]
@@ -34,16 +33,6 @@ struct Closing {
     missing: usize,
 }
 
-/// Leases with keys in several partitions. These let them go at one revision, with a transaction. What that does not
-/// end soon goes to each partition by itself.
-#[derive(Debug, Default)]
-struct Together {
-    waiting: VecDeque<Lease>,
-    /// Under way with one transaction.
-    sent: Vec<Lease>,
-    repeat: Repeat,
-}
-
 /// See the head of this file.
 #[derive(Debug, Default)]
 pub(super) struct Carrier {
@@ -57,8 +46,7 @@ pub(super) struct Carrier {
 
 impl Carrier {
     pub(super) fn is_idle(&self) -> bool {
-        let is_nothing_together = self.together.waiting.is_empty() && self.together.sent.is_empty();
-        self.ways.is_empty() && self.complete.is_empty() && is_nothing_together
+        self.ways.is_empty() && self.complete.is_empty() && self.together.is_empty()
     }
 
     /// The partitions to which ends are on their way.
@@ -72,47 +60,27 @@ impl Carrier {
         self.closing.insert(lease.id, closing);
         match lease.noted.len() {
             0 | 1 => self.send_apart(lease),
-            _ => self.together.waiting.push_back(lease.clone()),
+            _ => self.together.push(lease.clone()),
         }
     }
 
-    /// The leases to end now with one transaction: in each partition those with copies there.
+    /// The transaction that is to end leases now, if one is due. `leaderless` are the partitions without a leader; one
+    /// that stays so for `patience` is taken for lost.
     pub(super) fn due_together(
         &mut self,
         now: Instant,
         partitions: &BTreeMap<GroupId, Copies>,
-    ) -> BTreeMap<GroupId, Vec<LeaseInstance>> {
-        let together = &mut self.together;
-        let has_ended = |lease: &Lease| {
-            let copies = |partition| partitions.get(partition);
-            lease.noted.iter().all(|(partition, number)| {
-                let copy = LeaseInstance { id: lease.id, instance: *number };
-                copies(partition).is_none_or(|copies| copies.has_seen_end(&copy))
-            })
-        };
-        for lease in together.sent.extract_if(.., |lease| has_ended(lease)) {
+        leaderless: impl Iterator<Item = GroupId>,
+        patience: Duration,
+    ) -> Option<JointEnd> {
+        for lease in self.together.take_ended(partitions) {
             self.closing.remove(&lease.id);
             self.complete.insert(LeaseInstance { id: lease.id, instance: lease.instance });
         }
-        if !together.sent.is_empty() && together.repeat.is_due(now) {
-            for lease in std::mem::take(&mut together.sent) {
-                self.send_apart(&lease);
-            }
+        for lease in self.together.take_stranded(now, leaderless, patience) {
+            self.send_apart(&lease);
         }
-        let together = &mut self.together;
-        let mut ends: BTreeMap<GroupId, Vec<LeaseInstance>> = BTreeMap::new();
-        if together.sent.is_empty() && !together.waiting.is_empty() {
-            let count = together.waiting.len().min(TOGETHER_MAX);
-            together.sent = together.waiting.drain(..count).collect();
-            together.repeat = Repeat::default();
-            together.repeat.sent(now);
-            for lease in &together.sent {
-                for (partition, number) in &lease.noted {
-                    ends.entry(*partition).or_default().push(LeaseInstance { id: lease.id, instance: *number });
-                }
-            }
-        }
-        ends
+        self.together.due(now)
     }
 
     /// Each partition ends it by itself.

@@ -19,6 +19,9 @@ use crate::lease::Ask;
 use crate::node::Node;
 use crate::wire::{LeaseReply, PeerMessage};
 
+/// For how many election timeouts the end of a lease waits for a partition without a leader.
+const ELECTIONS_AWAITED: u32 = 4;
+
 impl Spread {
     /// The table of a group as it stands in the state machine.
     pub(crate) fn load(&mut self, group: GroupId, leases: &[Lease]) {
@@ -135,9 +138,10 @@ impl Node {
 
     /// As the leader of group 0: brings the end of leases to partitions, and removes those that all have seen end.
     fn carry_ends(&mut self, now: Instant) {
-        let together = self.spread.carrier.due_together(now, &self.spread.partitions);
-        if !together.is_empty() {
-            self.end_leases_together(now, together);
+        let leaderless = self.groups.iter().filter(|(_, group)| group.replica.leader().is_none()).map(|(id, _)| *id);
+        let patience = ELECTIONS_AWAITED * self.silence_max;
+        if let Some(joint) = self.spread.carrier.due_together(now, &self.spread.partitions, leaderless, patience) {
+            self.end_leases_together(now, joint.deadline, joint.ends);
         }
         for partition in self.spread.carrier.partitions() {
             let Spread { carrier, partitions, .. } = &mut self.spread;

@@ -11,6 +11,7 @@
 //!
 //! - `home`: what is asked of group 0's leader, and the partitions that it has noted.
 //! - `carrier`: the ends that group 0's leader brings to partitions.
+//! - `together`: the transactions by which several partitions end a lease at one revision.
 //! - `copies`: the leases that a partition knows, and who waits to be able to use one.
 //! - `handlers`: how the node drives all this.
 
@@ -18,6 +19,7 @@ mod carrier;
 mod copies;
 mod handlers;
 mod home;
+mod together;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,0 +1,104 @@
+//! Closing leases with keys in several partitions: a transaction deletes all their keys at one revision.
+//!
+//! Invariant: the transaction is tried again until it commits, however busy the partitions are. Only a partition that
+//! stays without a leader ends that, because the keys elsewhere, which may be locks, must not wait for it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use base::planted::{Defect, planted};
+use base::{GroupId, Instant};
+use mvcc::{Lease, LeaseInstance};
+
+use super::copies::Copies;
+
+/// Leases that end with one transaction.
+const LEASES_MAX: usize = 64;
+/// The time that the first try gets: it locks whole partitions. Each further one gets twice as much, up to the maximum.
+const TRY: Duration = Duration::from_secs(1);
+const TRY_MAX: Duration = Duration::from_secs(16);
+
+/// A transaction that ends leases.
+pub(super) struct JointEnd {
+    /// In each partition, the copies there.
+    pub(super) ends: BTreeMap<GroupId, Vec<LeaseInstance>>,
+    pub(super) deadline: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Together {
+    waiting: VecDeque<Lease>,
+    /// Under way with one transaction.
+    sent: Vec<Lease>,
+    /// When the last try began, and the time that it got.
+    tried: Option<(Instant, Duration)>,
+    leaderless_since: BTreeMap<GroupId, Instant>,
+}
+
+impl Together {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.sent.is_empty()
+    }
+
+    pub(super) fn push(&mut self, lease: Lease) {
+        self.waiting.push_back(lease);
+    }
+
+    /// Removes and returns the leases whose end all their partitions have applied.
+    pub(super) fn take_ended(&mut self, partitions: &BTreeMap<GroupId, Copies>) -> Vec<Lease> {
+        let has_ended = |lease: &mut Lease| {
+            let mut seen = copies(lease)
+                .map(|(partition, copy)| partitions.get(&partition).is_none_or(|has| has.has_seen_end(&copy)));
+            if planted(Defect::RemovedTooSoon) { seen.any(|has| has) } else { seen.all(|has| has) }
+        };
+        self.sent.extract_if(.., has_ended).collect()
+    }
+
+    /// Removes and returns the leases with keys in a partition that has had no leader for `patience`.
+    pub(super) fn take_stranded(
+        &mut self,
+        now: Instant,
+        leaderless: impl Iterator<Item = GroupId>,
+        patience: Duration,
+    ) -> Vec<Lease> {
+        if self.is_empty() {
+            self.leaderless_since.clear();
+            return Vec::new();
+        }
+        let since = |partition| (partition, self.leaderless_since.get(&partition).copied().unwrap_or(now));
+        self.leaderless_since = leaderless.map(since).collect();
+        let is_lost = |since: &Instant| now >= *since + patience;
+        if !self.leaderless_since.values().any(is_lost) {
+            return Vec::new();
+        }
+        let is_stranded = |lease: &Lease| {
+            copies(lease).any(|(partition, _)| self.leaderless_since.get(&partition).is_some_and(is_lost))
+        };
+        let (stranded, waiting) = self.waiting.drain(..).partition(is_stranded);
+        self.waiting = waiting;
+        self.sent.extract_if(.., |lease| is_stranded(lease)).chain(stranded).collect()
+    }
+
+    /// The next try, if the last one is over and all its partitions have leaders.
+    pub(super) fn due(&mut self, now: Instant) -> Option<JointEnd> {
+        if self.sent.is_empty() {
+            self.sent = self.waiting.drain(..self.waiting.len().min(LEASES_MAX)).collect();
+            self.tried = None;
+        }
+        let is_running = self.tried.is_some_and(|(began, time)| now < began + time);
+        let all = || self.sent.iter().flat_map(copies);
+        if self.sent.is_empty() || is_running || all().any(|(at, _)| self.leaderless_since.contains_key(&at)) {
+            return None;
+        }
+        let mut ends: BTreeMap<GroupId, Vec<LeaseInstance>> = BTreeMap::new();
+        all().for_each(|(partition, copy)| ends.entry(partition).or_default().push(copy));
+        let time = self.tried.map_or(TRY, |(_, time)| (2 * time).min(TRY_MAX));
+        self.tried = Some((now, time));
+        Some(JointEnd { ends, deadline: now + time })
+    }
+}
+
+/// The copy of a lease in each partition that was noted for it.
+fn copies(lease: &Lease) -> impl Iterator<Item = (GroupId, LeaseInstance)> {
+    lease.noted.iter().map(|(partition, number)| (*partition, LeaseInstance { id: lease.id, instance: *number }))
+}
