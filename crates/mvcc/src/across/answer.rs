@@ -132,7 +132,9 @@ fn store(txn: &Txn, evaluations: &[Evaluation], revision: Revision) -> Batch {
         evaluations.iter().flat_map(|evaluation| &evaluation.pairs).map(|kv| (&kv.key, kv)).collect();
     let mut cutter = Cutter::default();
     for (key, kv) in &pairs {
-        rows.insert(keys::current(key), row(kv));
+        // A read of the past may need the value of the present version, which the other operations did not.
+        let as_read = rows.get(&keys::history(key, kv.mod_revision.0, Rank::Version)).cloned();
+        rows.insert(keys::current(key), as_read.unwrap_or_else(|| row(kv)));
         rows.extend(cutter.take(key).map(|(bucket, keys)| (bucket.into(), keys)));
     }
     rows.extend(cutter.finish().map(|(bucket, keys)| (bucket.into(), keys)));

@@ -5,7 +5,7 @@ use base::{DecodeError, Reader, Revision};
 use bytes::Bytes;
 
 use super::evaluation::{Compared, Evaluation, Refused};
-use super::part::{Part, Shows};
+use super::part::Part;
 use crate::command::Op;
 use crate::command_codec::{read_compare, read_instance, read_op, write_compare, write_instance, write_op};
 use crate::outcome_codec::{read_kv, read_kvs, write_kv, write_kvs};
@@ -62,11 +62,7 @@ impl Part {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
-        out.push(match self.shows {
-            Shows::Pairs => 0,
-            Shows::Keys => 1,
-            Shows::Count => 2,
-        });
+        out.push(u8::from(self.counts_only));
         put_levels(&mut out, &self.nested_in);
         put_varint(&mut out, self.compares.len() as u64);
         for (number, level, compare) in &self.compares {
@@ -92,12 +88,7 @@ impl Part {
     /// They are something else.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = begin(bytes, "version of a part")?;
-        let shows = match reader.u8("what a part shows")? {
-            0 => Shows::Pairs,
-            1 => Shows::Keys,
-            2 => Shows::Count,
-            _ => return Err(reader.error("what a part shows")),
-        };
+        let counts_only = read_flag(&mut reader, "whether a part only counts")?;
         let nested_in = read_levels(&mut reader)?;
         let compares = read_list(&mut reader, "compares of a part", |reader| {
             Ok((read_number(reader, "compare")?, read_number(reader, "level")?, read_compare(reader)?))
@@ -113,7 +104,7 @@ impl Part {
         let rules = read_number(&mut reader, "rules for a part")?;
         let is_unauthorized = read_flag(&mut reader, "whether a part is authorized")?;
         reader.finish("end of a part")?;
-        Ok(Self { nested_in, compares, ops, shows, ends, rules, is_unauthorized })
+        Ok(Self { nested_in, compares, ops, counts_only, ends, rules, is_unauthorized })
     }
 }
 

@@ -10,8 +10,8 @@ use base::codec::put_varint;
 use base::{DecodeError, Fault, LeaseId, Reader, Revision, limits};
 use bytes::Bytes;
 
-use super::part::{Part, Shows, failure_of, success_of};
-use crate::command::{DeleteRange, Op, Put, RangeRequest};
+use super::part::{Part, failure_of, success_of};
+use crate::command::{DeleteRange, Op, Put, RangeRequest, SortTarget};
 use crate::compare;
 use crate::engine::View;
 use crate::outcome::KeyValue;
@@ -21,13 +21,14 @@ use crate::rows;
 use crate::scan;
 use crate::span::Span;
 use crate::state::State;
+use crate::stream::RangeStream;
 use crate::txn::{check_put, check_range, needs_existing};
 use crate::writer::deleted_bytes;
 
 /// Bytes of pairs that one group finds for a transaction over several: they travel to the member that has the client.
 pub const FOUND_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Pairs that it may read from the past.
-const PAST_PAIRS_MAX: usize = 2048;
+pub const PAST_PAIRS_MAX: usize = 2048;
 
 /// What one group found.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -156,7 +157,7 @@ pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Ev
     let mut look = Look {
         view,
         state,
-        shows: part.shows,
+        counts_only: part.counts_only,
         deleted: Vec::new(),
         room: FOUND_BYTES_MAX,
         room_to_delete: limits::DELETE_BYTES_MAX,
@@ -183,7 +184,7 @@ pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Ev
 struct Look<'a> {
     view: &'a dyn View,
     state: &'a State,
-    shows: Shows,
+    counts_only: bool,
     /// What operations before delete, if their lists run.
     deleted: Vec<(u32, Span)>,
     room: usize,
@@ -197,7 +198,7 @@ impl Look<'_> {
         check_range(self.state, range)?;
         let span = Span::new(&range.key, &range.range_end);
         if range.revision.0 <= 0 {
-            return self.take(&span);
+            return self.take(&span, self.values_needed(range));
         }
         let mut past = Vec::new();
         scan::visit(self.view, &span, Some(range.revision.0), &mut |key, row| {
@@ -221,7 +222,7 @@ impl Look<'_> {
             let refused = |(after, _): &(u32, Span)| Refused { list, after: Some(*after), why: Reject::KeyNotFound };
             self.found.refused.extend(deleted.map(refused));
         }
-        self.take(&Span::Key(put.key.clone()))
+        self.take(&Span::Key(put.key.clone()), usize::from(put.prev_kv))
     }
 
     fn delete(&mut self, list: u32, delete: &DeleteRange) -> Result<(), ReadError> {
@@ -237,34 +238,47 @@ impl Look<'_> {
         if !fits {
             return Err(Reject::TooMuchToDelete.into());
         }
-        if self.shows == Shows::Count {
+        if self.counts_only {
             self.found.counted += count;
             return Ok(());
         }
         self.deleted.push((list, span.clone()));
-        self.take(&span)
+        self.take(&span, if delete.prev_kv { usize::MAX } else { 0 })
     }
 
-    /// The present pairs of a span.
-    fn take(&mut self, span: &Span) -> Result<(), ReadError> {
-        let (room, pairs, shows) = (&mut self.room, &mut self.pairs, self.shows);
-        let mut fits = true;
+    /// The present pairs of a span, the first `values` of them with their values. What does not fit takes no room:
+    /// it may stand in a list that does not run.
+    fn take(&mut self, span: &Span, values: usize) -> Result<(), ReadError> {
+        let (mut taken, mut bytes, mut seen) = (Vec::new(), 0, 0);
         scan::visit(self.view, span, None, &mut |key, row| {
-            if pairs.contains_key(&key) {
-                return Ok(ControlFlow::Continue(()));
+            let kv = pair(key, &row, seen < values)?;
+            seen += 1;
+            let more = stored_bytes(&kv).saturating_sub(self.pairs.get(&kv.key).map_or(0, stored_bytes));
+            if more > 0 {
+                bytes += more;
+                taken.push((kv.key.clone(), kv));
             }
-            let mut kv = rows::read_version(key, &row)?;
-            if shows != Shows::Pairs {
-                kv.value = Bytes::new();
-            }
-            let bytes = stored_bytes(&kv);
-            fits = bytes <= *room;
-            *room = room.saturating_sub(bytes);
-            pairs.insert(kv.key.clone(), kv);
-            Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            Ok(if bytes <= self.room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
-        if fits { Ok(()) } else { Err(Reject::TooMuchToRead.into()) }
+        self.room = self.room.checked_sub(bytes).ok_or(Reject::TooMuchToRead)?;
+        self.pairs.extend(taken);
+        Ok(())
     }
+
+    /// Of how many pairs, in the order of their keys, a range may show the values or be sorted by them.
+    fn values_needed(&self, range: &RangeRequest) -> usize {
+        if range.count_only || range.keys_only && range.sort_target != SortTarget::Value {
+            return 0;
+        }
+        // A delete before it may take the first keys away.
+        let shows_first = range.limit > 0 && RangeStream::supports(range) && self.deleted.is_empty();
+        usize::try_from(range.limit).ok().filter(|_| shows_first).unwrap_or(usize::MAX)
+    }
+}
+
+fn pair(key: Bytes, row: &Bytes, with_value: bool) -> Result<KeyValue, Fault> {
+    let kv = rows::read_version(key, row)?;
+    Ok(if with_value { kv } else { KeyValue { value: Bytes::new(), ..kv } })
 }
 
 /// The leases that a put may name.

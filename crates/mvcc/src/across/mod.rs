@@ -22,5 +22,5 @@ mod part;
 
 pub use answer::answer;
 pub(crate) use evaluation::evaluate;
-pub use evaluation::{Chosen, Evaluation, FOUND_BYTES_MAX, judge};
+pub use evaluation::{Chosen, Evaluation, FOUND_BYTES_MAX, PAST_PAIRS_MAX, judge};
 pub use part::{GroupsOf, Part, footprint, split};

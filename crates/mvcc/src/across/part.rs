@@ -10,7 +10,7 @@ use txn::Footprint;
 
 use super::evaluation::Chosen;
 use crate::auth::{Need, Right};
-use crate::command::{Command, Compare, LeaseInstance, Op, RangeRequest, Txn};
+use crate::command::{Command, Compare, LeaseInstance, Op, Txn};
 use crate::span::Span;
 
 /// One level of a transaction has two lists of operations, of which one runs: this one if its compares hold.
@@ -33,8 +33,8 @@ pub struct Part {
     pub(super) compares: Vec<(u32, u32, Compare)>,
     /// The operations, each with its list. None of them is a transaction.
     pub(super) ops: Vec<(u32, Op)>,
-    /// What the answer needs to know of the pairs that are found.
-    pub(super) shows: Shows,
+    /// The answer says nothing but how many keys are deleted.
+    pub(super) counts_only: bool,
     /// Leases that end, with their keys here: in place of operations. See
     /// [`LeaseSpread::End`](crate::LeaseSpread::End).
     pub(super) ends: Vec<LeaseInstance>,
@@ -42,18 +42,6 @@ pub struct Part {
     pub(super) rules: u32,
     /// It does nothing but refuse the transaction, see [`Part::unauthorized`].
     pub(super) is_unauthorized: bool,
-}
-
-/// What is seen of the pairs that a transaction finds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Shows {
-    /// All of them.
-    #[default]
-    Pairs,
-    /// Nothing of their values.
-    Keys,
-    /// How many are deleted.
-    Count,
 }
 
 impl Part {
@@ -158,10 +146,9 @@ pub fn split(command: &Command, groups_of: &GroupsOf) -> BTreeMap<GroupId, Part>
     let txn = whole(command);
     let mut taking = Taking { groups_of, parts: BTreeMap::new(), nested_in: Vec::new(), compares: 0 };
     taking.take(&txn, 0);
-    let shows = shown_by(&txn);
     let Taking { mut parts, nested_in, .. } = taking;
     for part in parts.values_mut() {
-        (part.nested_in, part.shows) = (nested_in.clone(), shows);
+        (part.nested_in, part.counts_only) = (nested_in.clone(), counts_only(&txn));
     }
     parts
 }
@@ -204,21 +191,6 @@ impl Taking<'_> {
 }
 
 /// A large range is mostly deleted without a look at it: then what was there need not travel.
-fn shown_by(txn: &Txn) -> Shows {
-    if let ([Op::DeleteRange(delete)], []) = (&txn.success[..], &txn.failure[..])
-        && !delete.prev_kv
-    {
-        return Shows::Count;
-    }
-    if shows_values(txn) { Shows::Pairs } else { Shows::Keys }
-}
-
-fn shows_values(txn: &Txn) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        Op::Range(RangeRequest { count_only, .. }) => !count_only,
-        Op::Put(put) => put.prev_kv || put.ignore_value,
-        Op::DeleteRange(delete) => delete.prev_kv,
-        Op::Txn(nested) => shows_values(nested),
-        Op::Empty => false,
-    })
+fn counts_only(txn: &Txn) -> bool {
+    matches!((&txn.success[..], &txn.failure[..]), ([Op::DeleteRange(delete)], []) if !delete.prev_kv)
 }

@@ -2,12 +2,12 @@
 
 use base::{GroupId, NodeId, Revision};
 use mvcc::across::{Evaluation, footprint, judge, split};
-use mvcc::{Command, Op, Outcome, OutcomeResult, Put, Reject, Span, Txn, txn_records};
+use mvcc::{Command, Op, Outcome, OutcomeResult, Put, RangeRequest, Reject, Span, Txn, txn_records};
 use proptest::test_runner::TestCaseError;
 use txn::{CommitProtocol, Entry, Footprint, Prepare, TxnId};
 
 use crate::joined::World;
-use crate::store::{delete, put, put_of};
+use crate::store::{delete, delete_of, get, put, put_of, span, success};
 
 /// What a transaction came to.
 type Ended = Result<Outcome, Reject>;
@@ -161,7 +161,7 @@ fn what_a_transaction_wrote_is_told_before_what_was_written_behind_it() {
 #[test]
 fn parts_and_evaluations_have_these_bytes() {
     let compare = crate::store::compare("a", mvcc::CompareResult::Equal, mvcc::CompareTarget::Version(0));
-    let nested = Txn { success: vec![Op::DeleteRange(crate::store::delete_of("b", ""))], ..Txn::default() };
+    let nested = Txn { success: vec![Op::DeleteRange(delete_of("b", ""))], ..Txn::default() };
     let whole = Txn { compares: vec![compare], success: vec![Op::Txn(nested)], failure: vec![] };
     let mut world = World::new(1);
     world.parts[0].apply_at(2, put("b", "1"));
@@ -182,5 +182,24 @@ fn parts_and_evaluations_have_these_bytes() {
             let cut = bytes::Bytes::copy_from_slice(&bytes[..cut]);
             assert!(mvcc::across::Part::decode(cut.clone()).is_err() && Evaluation::decode(cut).is_err());
         }
+    }
+}
+
+#[test]
+fn only_values_that_the_answer_shows_count_against_the_bound() {
+    let mut world = World::new(2);
+    let large = "v".repeat(mvcc::across::FOUND_BYTES_MAX / 4);
+    let puts = (0..10).map(|number| Op::Put(put_of(&format!("b{number}"), &large)));
+    world.across(&success(puts.chain([Op::Put(put_of("x", "1"))]).collect()), &[]).unwrap();
+    let (all, x) = (span("b", "c"), Op::Range(get("x")));
+    assert_eq!(world.joint(&success(vec![Op::Range(all.clone())]), &[]).1, Err(Reject::TooMuchToRead));
+    for txn in [
+        success(vec![Op::Range(RangeRequest { count_only: true, ..all.clone() }), x.clone()]),
+        success(vec![Op::Range(RangeRequest { keys_only: true, ..all.clone() }), Op::Range(get("b3"))]),
+        success(vec![Op::Range(RangeRequest { limit: 1, ..all.clone() }), x.clone()]),
+        Txn { compares: vec![crate::store::never()], success: vec![Op::Range(all)], failure: vec![x.clone()] },
+        success(vec![Op::DeleteRange(mvcc::DeleteRange { prev_kv: false, ..delete_of("b", "c") }), x]),
+    ] {
+        world.across(&txn, &[]).unwrap();
     }
 }
