@@ -69,14 +69,17 @@ pub struct Machine {
 impl Machine {
     /// Reads the position off `engine`.
     pub fn open(engine: &dyn Engine) -> Result<Self, Fault> {
-        let view = engine.view();
-        let state = state(&*view)?;
-        let buckets = Buckets::load(&*view, state.keys)?;
-        let (alarms, reserve) = (alarms(&*view)?, Reserve::load(&*view)?);
-        let (levels, auth) = (Levels::load(&*view)?, Arc::new(Auth::load(&*view)?));
-        let rules = Arc::new(AddedRules::load(&*view)?);
-        let (prepared, held_back) = (Prepared::load(&*view, &state)?, HeldBack::load(&*view, &state)?);
-        let (space, mark) = (engine.space(), mark(&*view)?);
+        Self::of_view(&*engine.view(), engine.space())
+    }
+
+    pub(crate) fn of_view(view: &dyn View, space: Space) -> Result<Self, Fault> {
+        let state = state(view)?;
+        let buckets = Buckets::load(view, state.keys)?;
+        let (alarms, reserve) = (alarms(view)?, Reserve::load(view)?);
+        let (levels, auth) = (Levels::load(view)?, Arc::new(Auth::load(view)?));
+        let rules = Arc::new(AddedRules::load(view)?);
+        let (prepared, held_back) = (Prepared::load(view, &state)?, HeldBack::load(view, &state)?);
+        let mark = mark(view)?;
         Ok(Self { space, state, mark, alarms, reserve, levels, auth, rules, buckets, prepared, held_back })
     }
 

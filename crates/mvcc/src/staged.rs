@@ -22,6 +22,11 @@ impl Staged {
         Self { view, rows: BTreeMap::new() }
     }
 
+    /// The view as it would be after the batch.
+    pub(crate) fn with(view: Box<dyn View>, batch: Batch) -> Self {
+        Self { view, rows: batch.rows.into_iter().collect() }
+    }
+
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes) {
         self.rows.insert(key, Some(value));
     }

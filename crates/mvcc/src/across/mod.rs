@@ -14,13 +14,16 @@
 //! - `evaluation`: what a store has there, before anything is written.
 //! - `answer`: the transaction as a whole, in a store made of the evaluations.
 //! - `codec`: bytes of both.
+//! - `salvage`: what one member has, without half a transaction.
 
 mod answer;
 mod codec;
 mod evaluation;
 mod part;
+mod salvage;
 
 pub use answer::answer;
 pub(crate) use evaluation::evaluate;
 pub use evaluation::{Chosen, Evaluation, FOUND_BYTES_MAX, PAST_PAIRS_MAX, judge};
 pub use part::{GroupsOf, Part, footprint, split};
+pub use salvage::salvage;

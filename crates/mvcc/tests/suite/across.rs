@@ -203,3 +203,41 @@ fn only_values_that_the_answer_shows_count_against_the_bound() {
         world.across(&txn, &[]).unwrap();
     }
 }
+
+#[test]
+fn a_lone_member_salvages_whole_transactions() {
+    use CommitProtocol::{Parallel, TwoPhase};
+    // P: prepares, A: the commit is accepted, F: finishes; in capitals in the first store, else in the second.
+    for (protocol, steps, expected) in [
+        (Parallel, "P", "z"),
+        (Parallel, "Pp", "abz"),
+        (Parallel, "PpF", "abz"),
+        (Parallel, "PF", ""),
+        (TwoPhase, "Pp", "z"),
+        (TwoPhase, "PA", "z"),
+        (TwoPhase, "PpA", "abz"),
+        (TwoPhase, "Ppf", "abz"),
+    ] {
+        let (mut world, groups) = (World::new(2), [GroupId(1), GroupId(2)]);
+        let whole = Command::Txn(success(vec![Op::Put(put_of("a", "1")), Op::Put(put_of("b", "1"))]));
+        let parts = split(&whole, &|span, _| vec![groups[usize::from(span.contains(b"b"))]]);
+        let txn = txn::Txn::new(TxnId::default(), Revision(1), groups, protocol, &groups).unwrap();
+        let commit = txn::Outcome::Committed { revision: Revision(11), branch: judge([]).unwrap().encode() };
+        let command = |entry| Command::Transaction(Box::new(entry));
+        for step in steps.chars() {
+            let at = usize::from(step.is_lowercase());
+            let (store, part) = (&mut world.parts[at], &parts[&groups[at]]);
+            let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+            match step.to_ascii_uppercase() {
+                'P' => store.apply_at(10 + at as i64, command(Entry::Prepare(prepare))),
+                'A' => store.apply(&command(Entry::Accept(txn.clone(), txn::Attempt::FIRST, commit.clone(), false))),
+                _ => store.apply(&command(Entry::Finish(txn.clone(), commit.clone()))),
+            };
+        }
+        world.parts[0].apply_at(20, put("z", "1"));
+        let shared = mvcc::Engine::view(&**world.parts[0].engine.shared()).into();
+        let found = mvcc::range(&mvcc::across::salvage(&shared, &groups).unwrap(), &span("a", "zz")).unwrap();
+        let keys: String = found.result.kvs.iter().map(|kv| char::from(kv.key[0])).collect();
+        assert_eq!(keys, expected, "{protocol}: {steps}");
+    }
+}

@@ -106,14 +106,12 @@ impl Gateway {
     pub(crate) async fn parts(&self) -> Result<Parts, Status> {
         let stores = &self.context.stores;
         for _ in 0..TRIES {
-            let revision = if self.context.node_status.look(|status| status.leader.is_some()) {
-                let revision = self.settle(Reach::All).await?;
-                // Leases of keys that are there were granted before, in group 0.
-                self.read_point().await?;
-                revision
-            } else {
-                stores.state().map_err(|fault| errors::fault(&fault))?.revision
-            };
+            if self.context.node_status.look(|status| status.leader.is_none()) {
+                return stores.salvaged().map_err(|fault| errors::fault(&fault));
+            }
+            let revision = self.settle(Reach::All).await?;
+            // Leases of keys that are there were granted before, in group 0.
+            self.read_point().await?;
             match stores.parts_at(revision) {
                 Err(ReadError::Reject(Reject::Compacted)) => {}
                 parts => return parts.map_err(|error| read_error(&error)),

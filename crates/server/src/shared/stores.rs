@@ -132,6 +132,12 @@ impl Stores {
         Ok((Space::FIRST.part_of(&shared), Joined::new(stores?, revision)?))
     }
 
+    /// The same of whatever this member has, when no other can be asked.
+    pub(crate) fn salvaged(&self) -> Result<Parts, Fault> {
+        let shared: Arc<dyn View> = self.engine.view().into();
+        Ok((Space::FIRST.part_of(&shared), mvcc::across::salvage(&shared, &self.groups(Reach::All))?))
+    }
+
     /// Whatever is here of these partitions, which may be less than what others have confirmed.
     pub(crate) fn latest(&self, reach: Reach) -> Result<Box<dyn View>, Fault> {
         if !self.has_several() {

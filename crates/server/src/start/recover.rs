@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use base::{ClusterId, Fault, GroupId, NodeId, ReplicaId, Revision, limits};
 use kernel::{Membership, Remains};
-use mvcc::{Engine as _, GroupEngine, Machine, MemberRecord, ReadError, Saved, Space, View};
+use mvcc::{Engine as _, GroupEngine, Machine, MemberRecord, Saved, Space, View};
 use placement::Partitioning;
 use storage::disk::{SyncMode, UnchangedDisk};
 use storage::wal::WalOptions;
@@ -199,7 +199,7 @@ impl Survivor {
                  them either, begin again with an empty data directory",
             )));
         }
-        self.stores()?.state()
+        mvcc::state(&*self.rows()?)
     }
 
     /// Whether there is anything of the group.
@@ -224,21 +224,13 @@ impl Survivor {
         Ok(machine.mark().is_some())
     }
 
-    fn stores(&self) -> Result<Stores, Fault> {
-        Stores::new(Arc::clone(&self.engine), self.partitioning.clone())
-    }
-
     /// All rows, as one store has them.
     fn rows(&self) -> Result<Box<dyn View>, Fault> {
         if !self.partitioning.map.has_several() {
             return Ok(self.engine.stream_view(Space::FIRST));
         }
-        let stores = self.stores()?;
-        match stores.parts_at(stores.state()?.revision) {
-            Ok((cluster, partitions)) => Ok(Box::new(Saved::new(cluster, partitions)?)),
-            Err(ReadError::Fault(fault)) => Err(fault),
-            Err(ReadError::Reject(reject)) => panic!("the highest revision of all was refused: {reject}"),
-        }
+        let (cluster, partitions) = Stores::new(Arc::clone(&self.engine), self.partitioning.clone())?.salvaged()?;
+        Ok(Box::new(Saved::new(cluster, partitions)?))
     }
 
     /// Makes the data directory of the new cluster. The cluster gets another identity, so that members of the old one
