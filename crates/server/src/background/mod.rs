@@ -7,5 +7,6 @@ pub(crate) mod learners;
 pub(crate) mod member_comparison;
 pub(crate) mod quota_advice;
 pub(crate) mod quota_alarm;
+pub(crate) mod read_barrier;
 pub(crate) mod readiness;
 pub(crate) mod step_back;

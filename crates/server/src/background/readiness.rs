@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node::{Request, Response};
-use placement::Reach;
 use tokio::sync::watch;
 
+use super::read_barrier;
 use crate::gateway::Gateway;
 use crate::shared::GROUP;
 use crate::shared::mailbox::Answer;
@@ -63,15 +63,9 @@ async fn reach(gateway: &Gateway) -> Readiness {
 /// Waits until the member has what was confirmed before. Not through the gateway, which refuses a learner's reads: a
 /// learner must have the data before it may vote.
 async fn has_caught_up(gateway: &Gateway) -> bool {
-    let stores = &gateway.context.stores;
-    let across = stores.has_several().then(|| Request::ReadAcross { groups: stores.groups(Reach::All) });
-    for request in [Request::Read { group: GROUP }].into_iter().chain(across) {
-        match gateway.mailbox.ask(request).answer().await {
-            Some(Answer::Node(Response::ReadReady | Response::ReadReadyAt(_))) => {}
-            _ => return false,
-        }
-    }
-    true
+    let answer = gateway.mailbox.ask(Request::Read { group: GROUP }).answer().await;
+    matches!(answer, Some(Answer::Node(Response::ReadReady)))
+        && (!gateway.context.stores.has_several() || read_barrier::pass(gateway).await)
 }
 
 /// What the member is ready for, if its role is final; `None` if it is still to become a voter.

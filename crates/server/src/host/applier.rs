@@ -131,6 +131,7 @@ impl Applier {
         // Watches read the changes up to here from the history that came with the snapshot.
         self.dependencies.publisher.publish(group, Revision::default(), machine.state().revision, None);
         self.dependencies.key_waits.anything();
+        self.dependencies.stores.written.notify_one();
         let level = machine.level();
         if group == GROUP {
             self.dependencies.quota.alarmed(machine.alarms());
@@ -196,6 +197,9 @@ impl Applier {
         self.dependencies.publisher.publish(group, before, after, is_kept.then_some(changes));
         if group == GROUP {
             self.dependencies.quota.alarmed(machine.alarms());
+        }
+        if group != GROUP && after > before {
+            stores.written.notify_one();
         }
         self.dependencies.upkeep.compacted(compacted);
         if members_changed {

@@ -16,6 +16,7 @@ use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Space, State};
 use node::routing::Routing;
 use placement::{PartitionId, PartitionMap, Partitioning, Reach};
 use storage::LsmEngine;
+use tokio::sync::Notify;
 
 use crate::shared::GROUP;
 
@@ -35,6 +36,8 @@ pub(crate) struct Stores {
     /// The last revision of a write in each partition that a client was told here; for group 0 that of one over several
     /// partitions. Reads may not show it yet.
     told: BTreeMap<GroupId, AtomicI64>,
+    /// Notified when the revision of a partition has risen.
+    pub(crate) written: Notify,
 }
 
 impl Stores {
@@ -51,7 +54,7 @@ impl Stores {
         let (complete_to, told) = (revisions(), revisions());
         let routing = Routing::new(&partitioning.map, &AddedRules::default())?;
         let (routing, newest_rule) = (RwLock::new(Arc::new(routing)), AtomicU32::new(0));
-        Ok(Self { engine, partitioning, routing, newest_rule, each, complete_to, told })
+        Ok(Self { engine, partitioning, routing, newest_rule, each, complete_to, told, written: Notify::new() })
     }
 
     /// The engine that holds all stores.
@@ -170,7 +173,7 @@ impl Stores {
     }
 
     /// The same partitions as they were together at some moment: for reads that may be old. Nothing if they would miss
-    /// a write of which a client was told here.
+    /// a write of which a client was told here, or if no such moment is known.
     pub(crate) fn known(&self, reach: Reach) -> Result<Option<Box<dyn View>>, ReadError> {
         if !self.has_several() {
             return Ok(Some(self.engine.view()));
@@ -183,7 +186,15 @@ impl Stores {
             let complete = self.complete_to[&group].load(Ordering::Acquire);
             revision = revision.min(mvcc::state(&*self.of(group).view())?.revision.max(Revision(complete)));
         }
-        if revision < told { Ok(None) } else { self.at(reach, revision).map(Some) }
+        // Until the first read barrier after a start, one idle partition would make the store look as old as it is.
+        let is_unknown = reach == Reach::All && self.complete_to().0 == 0 && revision < self.state()?.revision;
+        if revision < told || is_unknown {
+            return Ok(None);
+        }
+        match self.at(reach, revision) {
+            Err(ReadError::Reject(mvcc::Reject::Compacted)) => Ok(None),
+            view => view.map(Some),
+        }
     }
 
     /// A client is told that something was written in these groups, at this revision.

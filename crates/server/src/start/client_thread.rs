@@ -11,7 +11,8 @@ use tracing::warn;
 use super::error::StartError;
 use super::sockets::{Bound, to_async};
 use crate::background::{
-    auto_compaction, certificates, learners, member_comparison, quota_advice, quota_alarm, readiness, step_back,
+    auto_compaction, certificates, learners, member_comparison, quota_advice, quota_alarm, read_barrier, readiness,
+    step_back,
 };
 use crate::client_port::listener::{self, Services};
 use crate::client_port::probes;
@@ -52,6 +53,7 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                 tokio::spawn(Arc::clone(mailbox).hand_over(thread.node));
                 if number == 0 {
                     tokio::spawn(readiness::follow(thread.gateway.clone(), thread.stop.clone()));
+                    tokio::spawn(read_barrier::run(thread.gateway.clone(), thread.stop.clone()));
                     tokio::spawn(quota_alarm::run(thread.gateway.clone(), thread.stop.clone()));
                     tokio::spawn(quota_advice::run(
                         thread.gateway.clone(),
