@@ -15,6 +15,25 @@ use crate::scan;
 use crate::span::Span;
 use crate::state::{State, state};
 
+/// The revision of the change before the last `count` ones; nothing if the history is not as long. It reads their
+/// events, since revisions may have gaps.
+///
+/// # Errors
+/// Damage.
+pub fn revision_before_last(view: &dyn View, count: i64) -> Result<Option<Revision>, Fault> {
+    let state = state(view)?;
+    let (from, to) = keys::event_bounds(state.compacted.0, 0, state.revision.0);
+    let (mut seen, mut last) = (0, None);
+    for row in view.scan(from, to).rev() {
+        let (revision, _) = keys::read_event(&row?.0)?;
+        seen += i64::from(last.replace(revision) != Some(revision));
+        if seen > count {
+            return Ok(last);
+        }
+    }
+    Ok(None)
+}
+
 /// Which events are asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventQuery {

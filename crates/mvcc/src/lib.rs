@@ -81,7 +81,7 @@ pub use command_codec::{changes_users, stamp, weigh};
 pub use compact::{Sweep, sweep};
 pub use engine::{Batch, Engine, MemEngine, Scan, View};
 pub use hash::{StateHash, hash};
-pub use history::{EventBudget, EventPage, EventQuery, events};
+pub use history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
 pub use joined::Joined;
 pub use keys::{
     ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,

@@ -241,3 +241,14 @@ fn a_lone_member_salvages_whole_transactions() {
         assert_eq!(keys, expected, "{protocol}: {steps}");
     }
 }
+
+#[test]
+fn revisions_are_counted_without_their_gaps_and_once_for_all_stores() {
+    let mut world = World::new(2);
+    for (store, revision, key) in [(0, 2, "a"), (1, 70_000, "b"), (0, 70_000, "a"), (1, 200_000, "b")] {
+        world.parts[store].apply_at(revision, put(key, "1"));
+    }
+    let all = mvcc::Joined::new(world.parts.iter().map(|part| part.view()).collect(), Revision(300_000)).unwrap();
+    let found = [1, 2, 3].map(|count| mvcc::revision_before_last(&all, count).unwrap());
+    assert_eq!(found, [Some(Revision(70_000)), Some(Revision(2)), None]);
+}

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use base::{Instant, Revision};
 use mvcc::{Command, Compact, Reject};
+use placement::Reach;
 use tokio::sync::watch;
 use tracing::{debug, info};
 
@@ -86,7 +87,9 @@ pub(crate) async fn run(gateway: Gateway, policy: AutoCompaction, mut stop: watc
         if let Ok(state) = context.stores.state() {
             let due = compactor.look(clock::now(), state.revision);
             let leads = context.node_status.look(|status| status.leader == Some(me));
-            if let Some(revision) = due.filter(|_| leads) {
+            if let Some(due) = due.filter(|_| leads)
+                && let Some(revision) = without_gaps(&gateway, policy, due).await
+            {
                 match gateway.propose(&Command::Compact(Compact { revision })).await {
                     Ok(_) => {
                         info!(%revision, "history compacted, see --auto-compaction-retention");
@@ -105,6 +108,20 @@ pub(crate) async fn run(gateway: Gateway, policy: AutoCompaction, mut stop: watc
             _ = stop.changed() => return,
         }
     }
+}
+
+/// The revision to compact in place of `due`. With several partitions revisions have gaps, which are no history.
+async fn without_gaps(gateway: &Gateway, policy: AutoCompaction, due: Revision) -> Option<Revision> {
+    let (AutoCompaction::Revisions(kept), true) = (policy, gateway.context.stores.has_several()) else {
+        return Some(due);
+    };
+    let counted = async {
+        let all = gateway.latest(Reach::All).await?;
+        let found = gateway.read_apart(all, move |view| mvcc::revision_before_last(view, kept)).await?;
+        found.map_err(|fault| crate::errors::fault(&fault))
+    };
+    // Tried again at the next look.
+    counted.await.inspect_err(|status| debug!(%status, "revisions could not be counted")).ok()?
 }
 
 #[cfg(test)]

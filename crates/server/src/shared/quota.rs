@@ -61,14 +61,27 @@ pub(crate) struct StorageQuota {
     /// For this flag and the next: whether `alarms` has an alarm of that kind.
     no_space: AtomicBool,
     corrupt: AtomicBool,
+    /// Bytes of small writes that this member has admitted under the alarm. Counted only with several partitions, whose
+    /// state machines know no alarms.
+    reserve_used: Option<AtomicU64>,
     /// Notified when a write would exceed the quota.
     pub(crate) exceeded: Notify,
 }
 
 impl StorageQuota {
-    pub(crate) fn new(sizes: Arc<Sizes>, quota_bytes: Option<u64>, disk: Arc<DiskSpace>) -> Self {
+    pub(crate) fn new(sizes: Arc<Sizes>, quota_bytes: Option<u64>, disk: Arc<DiskSpace>, has_partitions: bool) -> Self {
+        let reserve_used = has_partitions.then(AtomicU64::default);
         let (no_space, corrupt) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { sizes, quota_bytes, disk, alarms: Mutex::default(), no_space, corrupt, exceeded: Notify::new() }
+        Self {
+            sizes,
+            quota_bytes,
+            disk,
+            alarms: Mutex::default(),
+            no_space,
+            corrupt,
+            reserve_used,
+            exceeded: Notify::new(),
+        }
     }
 
     /// The quota in etcd's terms: -1 if there is no limit.
@@ -92,7 +105,7 @@ impl StorageQuota {
             Room::Low => !is_small,
             Room::Short => true,
         };
-        if is_refused {
+        if is_refused || !self.take_reserve(bytes) {
             return Err(Reject::NoSpace);
         }
         if self.quota_bytes.is_some_and(|quota| self.sizes.taken() + bytes > quota) {
@@ -105,6 +118,12 @@ impl StorageQuota {
         Ok(())
     }
 
+    /// Counts a small write against the reserve, if this member keeps it and the alarm is up. False if it is used up.
+    fn take_reserve(&self, bytes: u64) -> bool {
+        let used = self.reserve_used.as_ref().filter(|_| self.is_out_of_space());
+        used.is_none_or(|used| used.fetch_add(bytes, Ordering::Relaxed) + bytes <= limits::RESERVED_BYTES)
+    }
+
     /// Takes over the alarms from the replicated state.
     pub(crate) fn alarmed(&self, alarms: &[Alarm]) {
         let mut known = self.alarms.locked();
@@ -113,6 +132,9 @@ impl StorageQuota {
             let is_up = |kind: AlarmKind| alarms.iter().any(|alarm| alarm.kind == kind);
             self.no_space.store(is_up(AlarmKind::NoSpace), Ordering::Relaxed);
             self.corrupt.store(is_up(AlarmKind::Corrupt), Ordering::Relaxed);
+            if let Some(used) = self.reserve_used.as_ref().filter(|_| !is_up(AlarmKind::NoSpace)) {
+                used.store(0, Ordering::Relaxed);
+            }
         }
     }
 
@@ -139,8 +161,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn with_partitions_small_writes_end_with_the_reserve() {
+        let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default(), true);
+        let put = Command::Put(mvcc::Put { key: "k".into(), value: vec![0; 500].into(), ..mvcc::Put::default() });
+        let fit = limits::RESERVED_BYTES / put.space_bytes();
+        for _ in 0..2 {
+            quota.alarmed(&[Alarm { member: NodeId(9), kind: AlarmKind::NoSpace }]);
+            assert_eq!((0..fit + 9).filter(|_| quota.admit(&put).is_ok()).count() as u64, fit);
+            quota.alarmed(&[]);
+        }
+    }
+
+    #[test]
     fn what_wants_no_space_is_taken_whatever_is_up() {
-        let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default());
+        let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default(), false);
         let put = |bytes: usize| {
             Command::Put(mvcc::Put { key: "k".into(), value: vec![0; bytes].into(), ..mvcc::Put::default() })
         };

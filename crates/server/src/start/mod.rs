@@ -133,6 +133,7 @@ impl Server {
                 Arc::clone(&upkeep.sizes),
                 quota_bytes(config.quota_backend_bytes),
                 Arc::clone(&disk),
+                opened.stores.has_several(),
             )),
             disk,
             admission: Admission::default(),
