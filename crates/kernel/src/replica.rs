@@ -320,6 +320,12 @@ impl Replica {
         }
     }
 
+    /// Payload bytes in the log that are not applied yet.
+    #[must_use]
+    pub fn unapplied_bytes(&self) -> usize {
+        self.log.unapplied_bytes()
+    }
+
     /// The last index in the log, decided or not.
     #[must_use]
     pub fn last_index(&self) -> Index {

@@ -68,6 +68,8 @@ pub(crate) struct Group {
     pub(crate) incoming: Option<Incoming>,
     /// Last index whose effects are in the state machine.
     pub(crate) applied: Index,
+    /// Last index whose effects are durable in the state machine, as far as the host has said so.
+    pub(crate) checkpointed: Index,
     /// The place of the membership in effect, as [`Node::finish_turn`](crate::Node::finish_turn) saw it last.
     pub(crate) members_at: Index,
     /// Last index handed to the host for apply; `applied <= handed`.
@@ -103,6 +105,7 @@ impl Group {
             outgoing: BTreeMap::new(),
             incoming: None,
             applied,
+            checkpointed: Index(0),
             members_at: Index(0),
             handed: applied,
             backlog: VecDeque::new(),
@@ -189,6 +192,11 @@ impl Group {
             && !self.leases.has_waiters()
             && self.outgoing.is_empty()
             && self.incoming.is_none())
+    }
+
+    /// Payload bytes that are decided and not yet applied.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        self.backlog_bytes
     }
 
     /// Whether so much is decided and not yet applied that more would only pile up in memory.

@@ -13,6 +13,7 @@
 //! | `lease` | the timers of leases, and leases with keys in several partitions |
 //! | [`clock`], `transactions` | with several partitions: the revisions that they share; transactions over them |
 //! | `awake`, `quiet` | hundreds of groups: which ones a turn looks at; one heartbeat for all that are idle |
+//! | `budget` | the memory and the retained log that all groups share |
 //! | `following` | partitions have the members of group 0, and its leader |
 //! | `reconfigure`, `level` | changes of members; the level that all of them understand |
 //! | `snapshot`, `log_retention` | replicas that are far behind |
@@ -22,6 +23,7 @@
 //! the partitions of a request.
 
 mod awake;
+mod budget;
 pub mod clock;
 pub mod effect;
 pub mod event;

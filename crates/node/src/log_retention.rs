@@ -7,11 +7,12 @@ use base::Index;
 /// Samples of (index, bytes appended so far), one for about every `step_bytes` of log.
 #[derive(Debug)]
 pub(crate) struct Retention {
-    retained_bytes: u64,
     step_bytes: u64,
     samples: VecDeque<(Index, u64)>,
     bytes: u64,
     sampled_at: u64,
+    /// Of `bytes`, those that are compacted.
+    dropped_bytes: u64,
 }
 
 /// What is kept is a multiple of about this part of it.
@@ -20,10 +21,10 @@ const STEPS: u64 = 64;
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 impl Retention {
-    /// Keeps about `retained_bytes` of log.
+    /// For a log that may keep at least `retained_bytes`.
     pub(crate) fn new(retained_bytes: u64) -> Self {
         let step_bytes = (retained_bytes / STEPS).max(1);
-        Self { retained_bytes, step_bytes, samples: VecDeque::new(), bytes: 0, sampled_at: 0 }
+        Self { dropped_bytes: 0, step_bytes, samples: VecDeque::new(), bytes: 0, sampled_at: 0 }
     }
 
     /// An entry went through apply.
@@ -35,14 +36,19 @@ impl Retention {
         }
     }
 
+    /// Bytes of applied entries that the log has.
+    pub(crate) const fn kept_bytes(&self) -> u64 {
+        self.bytes - self.dropped_bytes
+    }
+
     /// The highest index the log may start after: at most `checkpointed`, and with the bytes to retain left.
-    pub(crate) fn compact_to(&mut self, checkpointed: Index) -> Option<Index> {
+    pub(crate) fn compact_to(&mut self, checkpointed: Index, retained_bytes: u64) -> Option<Index> {
         let mut found = None;
         while let Some(&(index, bytes)) = self.samples.front() {
-            if index > checkpointed || self.bytes - bytes < self.retained_bytes {
+            if index > checkpointed || self.bytes - bytes < retained_bytes {
                 break;
             }
-            found = Some(index);
+            (found, self.dropped_bytes) = (Some(index), bytes);
             self.samples.pop_front();
         }
         found
@@ -60,9 +66,9 @@ mod tests {
         for index in 1..=100 {
             retention.applied(Index(index), ENTRY_BYTES as usize);
         }
-        assert_eq!(retention.compact_to(Index(30)), Some(Index(30)));
-        let kept = retention.compact_to(Index(100)).expect("90 MiB may go");
+        assert_eq!(retention.compact_to(Index(30), 10 * ENTRY_BYTES), Some(Index(30)));
+        let kept = retention.compact_to(Index(100), 10 * ENTRY_BYTES).expect("90 MiB may go");
         assert!((88..=90).contains(&kept.0), "kept from {kept}");
-        assert_eq!(retention.compact_to(Index(100)), None, "asking twice moves nothing");
+        assert_eq!(retention.compact_to(Index(100), 10 * ENTRY_BYTES), None, "asking twice moves nothing");
     }
 }

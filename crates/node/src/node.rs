@@ -7,6 +7,7 @@ use base::{Fault, GroupId, Index, Instant, Level, Lsn, NodeId, Synced};
 use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
 
 use crate::awake::Awake;
+use crate::budget::Load;
 use crate::clock::CLOCK_GROUP;
 use crate::clock::handlers::ClockDriver;
 use crate::effect::{Effect, ReplyTo, Response, Uncertainty};
@@ -36,7 +37,7 @@ pub struct NodeConfig {
     pub request_timeout: Duration,
     /// Decided and unapplied entries per group above which proposals are refused.
     pub apply_backlog_max: u64,
-    /// Log bytes kept behind the applied index.
+    /// Log bytes kept behind the applied index, by all groups together.
     pub log_retained_bytes: u64,
     /// The highest cluster level that this node understands: [`Level::LATEST`], unless an older release is played.
     pub level: Level,
@@ -67,6 +68,7 @@ pub struct Node {
     /// Groups that received an input since the last turn.
     pub(crate) dirty: BTreeSet<GroupId>,
     pub(crate) awake: Awake,
+    pub(crate) load: Load,
     /// Partitions whose members are not those of group 0.
     pub(crate) strays: Vec<GroupId>,
     /// How often the leader of a group, or its ballot, was another one.
@@ -103,14 +105,16 @@ impl Node {
     pub fn new(config: NodeConfig, groups: Vec<GroupStart>, first_lsn: Lsn, now: Instant) -> Result<Self, Fault> {
         let silence_max = groups.iter().map(|start| start.config.election_timeout).max().unwrap_or_default();
         let mut all = BTreeMap::new();
+        let retained_bytes = config.log_retained_bytes / groups.len().max(1) as u64;
         for GroupStart { config: replica, recovered } in groups {
             let applied = recovered.mark.position.index;
             let id = replica.group;
-            all.insert(id, Group::new(id, Replica::new(replica, recovered, now)?, applied, config.log_retained_bytes));
+            all.insert(id, Group::new(id, Replica::new(replica, recovered, now)?, applied, retained_bytes));
         }
         Ok(Self {
             dirty: all.keys().copied().collect(),
             awake: Awake::new(all.keys().copied().collect(), now),
+            load: Load::default(),
             strays: Vec::new(),
             leader_changes: 0,
             groups: all,
@@ -200,6 +204,7 @@ impl Node {
         // Nothing is lost if there is more: the next turn goes on with it.
         debug_assert!(self.dirty.is_empty(), "a turn does not end: {:?} want more and more", self.dirty);
         self.compare_members();
+        self.measure_load();
         self.fall_asleep();
         effects.append(&mut self.effects);
         effects
@@ -536,10 +541,11 @@ impl Node {
 
     fn on_group_message(&mut self, now: Instant, from: NodeId, message: Message) {
         let backlog_max = self.config.apply_backlog_max;
+        let is_full = self.load.refuses_entries(message.group);
         let Some(group) = self.touch(message.group) else { return };
         // A follower whose state machine cannot keep up takes no more entries; the leader repeats them.
         let brings_entries = matches!(&message.body, kernel::Body::Append { entries, .. } if !entries.is_empty());
-        if brings_entries && group.is_behind(2 * backlog_max) {
+        if brings_entries && (is_full || group.is_behind(2 * backlog_max)) {
             return;
         }
         // A replica speaks only through the node it lives on; one we do not know (yet) may introduce itself.
@@ -577,12 +583,7 @@ impl Node {
 
     fn on_checkpointed(&mut self, id: GroupId, index: Index) {
         let Some(group) = self.touch(id) else { return };
-        // A follower that has installed a snapshot continues with the log behind it. If that part were compacted
-        // already, it would need another snapshot, and under steady writes never catch up.
-        let sent = group.outgoing.values().filter_map(|outgoing| outgoing.mark.as_ref());
-        let needed = sent.map(|mark| mark.position.index).min().unwrap_or(index);
-        if let Some(to) = group.retention.compact_to(index.min(group.applied).min(needed)) {
-            group.replica.compact(to);
-        }
+        group.checkpointed = index;
+        self.compact_logs();
     }
 }

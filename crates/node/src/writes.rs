@@ -44,6 +44,7 @@ impl Node {
     /// has happened yet, so the choice may be repeated.
     pub(crate) fn route_write(&mut self, now: Instant, id: GroupId, reply: ReplyTo, payload: Bytes, deadline: Instant) {
         let backlog_max = self.config.apply_backlog_max;
+        let is_full = self.load.refuses_writes(id);
         let has_clock = self.clock.is_some();
         let forwarded = self.forwards.bytes() + self.bytes_without_revision();
         let Some(group) = self.touch(id) else {
@@ -52,7 +53,7 @@ impl Node {
         };
         // What is parked or with the leader stays in memory until it is answered, also when its client has gone.
         let held = forwarded + group.parked_bytes();
-        if group.is_behind(backlog_max) || held > limits::UNCOMMITTED_BYTES_MAX {
+        if is_full || group.is_behind(backlog_max) || held > limits::UNCOMMITTED_BYTES_MAX {
             self.effects.push(group::refused(reply, Refusal::Overloaded));
             return;
         }

@@ -138,6 +138,9 @@ impl Transactions {
 impl Node {
     pub(crate) fn transact(&mut self, now: Instant, ticket: Ticket, transact: Transact) {
         let deadline = now + self.config.request_timeout;
+        if transact.parts.keys().any(|group| self.load.refuses_writes(*group)) {
+            return self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::Overloaded)));
+        }
         let Some(transactions) = &mut self.transactions else {
             self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::NotLeader(None))));
             return;
@@ -182,7 +185,8 @@ impl Node {
         let Some(transactions) = &mut self.transactions else { return };
         // A state machine that cannot keep up gets nothing more to do; whoever asks repeats it.
         let behind = |group: &GroupId| {
-            self.groups.get(group).is_some_and(|group| group.is_behind(self.config.apply_backlog_max))
+            self.load.refuses_writes(*group)
+                || self.groups.get(group).is_some_and(|group| group.is_behind(self.config.apply_backlog_max))
         };
         if matches!(&message, Message::Propose(group, Entry::Prepare(_)) if behind(group)) {
             return;

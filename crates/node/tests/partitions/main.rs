@@ -198,3 +198,16 @@ fn a_cluster_with_one_partition_says_nothing_of_a_clock() {
     let commands = cluster.commands(CLOCK);
     assert_eq!(commands, [world::put(ticket)], "the command travels as it was given");
 }
+
+#[test]
+fn all_partitions_together_hold_as_many_writes_as_one() {
+    // Nobody is elected yet, so every write is parked.
+    let mut cluster = Cluster::new(Protocol::Raft, 3, 4);
+    let payload = bytes::Bytes::from(vec![1; base::limits::UNCOMMITTED_BYTES_MAX / 32]);
+    let refused = (0..40).position(|nth| {
+        let ticket =
+            cluster.request(NodeId(1), Request::Propose { group: partition(1 + nth % 4), payload: payload.clone() });
+        cluster.answer(ticket) == Some(&Answer::Node(Response::Refused(kernel::Refusal::Overloaded)))
+    });
+    assert_eq!(refused, Some(33));
+}

@@ -114,9 +114,9 @@ impl Applier {
         self.dependencies.upkeep.wake();
     }
 
-    /// Runs the commands in one atomic batch and answers the clients that wait for them.
-    pub(crate) fn apply(&self, decided: Decided, outbox: &mut Outbox) -> Result<(), Fault> {
-        self.apply_on(&mut self.machines.locked(), decided, outbox)
+    /// Runs the commands of each group in one atomic batch and answers the clients that wait for them.
+    pub(crate) fn apply(&self, round: Vec<Decided>, outbox: &mut Outbox) -> Result<(), Fault> {
+        self.apply_on(&mut self.machines.locked(), round, outbox)
     }
 
     /// Makes a received snapshot the group's state.
@@ -149,7 +149,32 @@ impl Applier {
         Ok(())
     }
 
-    fn apply_on(&self, machines: &mut Machines<'_>, decided: Decided, outbox: &mut Outbox) -> Result<(), Fault> {
+    /// The client threads and the node are woken once for all groups.
+    fn apply_on(
+        &self,
+        machines: &mut Machines<'_>,
+        round: impl IntoIterator<Item = Decided>,
+        outbox: &mut Outbox,
+    ) -> Result<(), Fault> {
+        let mut events = Vec::new();
+        for decided in round {
+            self.apply_group(machines, decided, outbox, &mut events)?;
+        }
+        outbox.flush();
+        self.dependencies.applied.push(events);
+        if self.dependencies.stores.engine().wants_upkeep() {
+            self.dependencies.upkeep.wake();
+        }
+        Ok(())
+    }
+
+    fn apply_group(
+        &self,
+        machines: &mut Machines<'_>,
+        decided: Decided,
+        outbox: &mut Outbox,
+        events: &mut Vec<Event>,
+    ) -> Result<(), Fault> {
         let Decided { group, commands, mark, since } = decided;
         let machine = machines.get_mut(&group).expect("every group has a machine");
         let stores = &self.dependencies.stores;
@@ -218,15 +243,11 @@ impl Applier {
         for (ticket, outcome) in replies {
             outbox.push(ticket, Answer::Applied(outcome, waited));
         }
-        outbox.flush();
         let changed = (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases });
         let stepped = (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps });
         let changed = changed.into_iter().chain(stepped);
         let raised = (level > level_before).then_some(Event::LevelReached { group, level });
-        self.dependencies.applied.push(changed.chain(raised).chain([Event::Applied { group, index }]));
-        if stores.engine().wants_upkeep() {
-            self.dependencies.upkeep.wake();
-        }
+        events.extend(changed.chain(raised).chain([Event::Applied { group, index }]));
         Ok(())
     }
 
@@ -328,7 +349,7 @@ impl ApplyHand {
         };
         match machines {
             Some(mut machines) if self.applier.pressure() == Pressure::None => {
-                self.applier.apply_on(&mut machines, decided, outbox)
+                self.applier.apply_on(&mut machines, [decided], outbox)
             }
             _ => {
                 self.order.give(&decided);

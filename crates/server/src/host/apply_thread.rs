@@ -1,5 +1,5 @@
-//! The state machine's thread: runs decided commands on the engine, in one atomic batch for all that is waiting, and
-//! answers the clients that wait for them.
+//! The state machine's thread: runs decided commands on the engine, in one atomic batch for all that a group has
+//! waiting, and answers the clients that wait for them.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::host::applier::{Applier, ApplyJob, Decided};
 use crate::shared::mailbox::Outbox;
 
-/// Commands executed in one engine batch at most: bounds the overlay and the time until the first answer.
+/// Commands executed in one round at most: bounds the overlay and the time until the first answer.
 const BATCH_COMMANDS_MAX: usize = 2048;
 /// How long apply pauses at a time while the engine's flushes catch up.
 const STALL_PAUSE: Duration = Duration::from_millis(1);
@@ -30,14 +30,17 @@ impl ApplyThread {
         let mut next = None;
         while let Some(job) = next.take().or_else(|| jobs.blocking_recv()) {
             match job {
-                ApplyJob::Apply(mut decided) => {
-                    next = gather(&mut decided, jobs);
+                ApplyJob::Apply(decided) => {
+                    let mut round = vec![decided];
+                    next = gather(&mut round, jobs);
                     if self.wait_for_room().is_break() {
                         // No more commands: the next batch depends on this one. The next start applies both from the
                         // log.
                         return Ok(());
                     }
-                    self.applier.apply(decided, &mut self.outbox)?;
+                    // Group 0 first: a watch must lose its permission before it hears what was written after that.
+                    round.sort_by_key(|decided| decided.group);
+                    self.applier.apply(round, &mut self.outbox)?;
                 }
                 ApplyJob::Install { group, id, built } => self.applier.install(group, id, built)?,
             }
@@ -59,15 +62,22 @@ impl ApplyThread {
     }
 }
 
-/// Adds the commands that already wait for the same group. Returns the first job that cannot be added, if there is one.
-fn gather(decided: &mut Decided, jobs: &mut UnboundedReceiver<ApplyJob>) -> Option<ApplyJob> {
-    while decided.commands.len() < BATCH_COMMANDS_MAX && !decided.is_heavy() {
-        match jobs.try_recv() {
-            Ok(ApplyJob::Apply(more)) if more.group == decided.group && !more.is_heavy() => {
+/// Adds the commands that already wait, each to those of its group. Returns the first job that cannot be added, if
+/// there is one.
+fn gather(round: &mut Vec<Decided>, jobs: &mut UnboundedReceiver<ApplyJob>) -> Option<ApplyJob> {
+    let mut commands = round[0].commands.len();
+    while commands < BATCH_COMMANDS_MAX && !round[0].is_heavy() {
+        let more = match jobs.try_recv() {
+            Ok(ApplyJob::Apply(more)) if !more.is_heavy() => more,
+            other => return other.ok(),
+        };
+        commands += more.commands.len();
+        match round.iter_mut().find(|decided| decided.group == more.group) {
+            Some(decided) => {
                 decided.commands.extend(more.commands);
                 decided.mark = more.mark;
             }
-            other => return other.ok(),
+            None => round.push(more),
         }
     }
     None

@@ -38,9 +38,6 @@ use crate::shared::mailbox::{AnswerBatch, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::stores::Stores;
 
-/// A member that lags by less than this in one partition needs no snapshot of it.
-const LOG_RETAINED_BYTES_LEAST: u64 = 8 << 20;
-
 /// What the node has to know of the stores before anything else.
 fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {
     let mut events = Vec::new();
@@ -51,12 +48,6 @@ fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {
         events.push(Event::LevelReached { group, level: mvcc::level(&*view)? });
     }
     Ok(events)
-}
-
-/// How much of its log each group keeps for members that lag: all of them share one disk.
-fn retained_bytes(groups: usize) -> u64 {
-    let share = limits::LOG_RETAINED_BYTES / groups as u64;
-    share.clamp(LOG_RETAINED_BYTES_LEAST, limits::LOG_RETAINED_BYTES)
 }
 
 /// What the host's threads share.
@@ -145,7 +136,7 @@ impl HostThreads<'_> {
             seed: random(),
             request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
-            log_retained_bytes: retained_bytes(groups.len()),
+            log_retained_bytes: limits::LOG_RETAINED_BYTES,
             level: Level::LATEST,
         };
         let mut node = Node::new(node_config, groups, first_lsn, clock::now())?;

@@ -1,0 +1,83 @@
+//! The bounds on memory and on retained log that all groups of a node share.
+//!
+//! Invariant: all partitions together may hold about as much as one group alone. Group 0 is bounded by itself, so that
+//! the clock and leases go on under overload.
+
+use base::{GroupId, limits};
+
+use crate::clock::CLOCK_GROUP;
+use crate::node::Node;
+
+/// Payload bytes that all partitions held at the end of the last turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Load {
+    /// In their logs and not applied, or waiting for a leader.
+    pending_bytes: usize,
+    /// Decided and not applied.
+    backlog_bytes: usize,
+}
+
+impl Load {
+    /// Whether a group has to refuse new writes.
+    pub(crate) fn refuses_writes(self, group: GroupId) -> bool {
+        self.refuses_entries(group) || group != CLOCK_GROUP && self.pending_bytes > limits::UNCOMMITTED_BYTES_MAX
+    }
+
+    /// Whether a follower has to drop the entries of its leader, who repeats them.
+    pub(crate) fn refuses_entries(self, group: GroupId) -> bool {
+        group != CLOCK_GROUP && self.backlog_bytes > limits::APPLY_BACKLOG_BYTES_MAX
+    }
+}
+
+impl Node {
+    pub(crate) fn measure_load(&mut self) {
+        let partitions = self.awake().filter(|(id, _)| *id != CLOCK_GROUP).map(|(_, group)| group);
+        self.load = Load {
+            pending_bytes: partitions.clone().map(|group| group.replica.unapplied_bytes() + group.parked_bytes()).sum(),
+            backlog_bytes: partitions.map(|group| group.backlog_bytes()).sum(),
+        };
+    }
+
+    /// Compacts the logs to their shares of what the node retains for followers that lag.
+    pub(crate) fn compact_logs(&mut self) {
+        let sizes = self.groups.values().map(|group| group.retention.kept_bytes()).collect();
+        let share = fair_share(sizes, self.config.log_retained_bytes);
+        for (id, group) in &mut self.groups {
+            // A follower that has installed a snapshot continues with the log behind it. If that part were compacted
+            // already, it would need another snapshot, and under steady writes never catch up.
+            let sent = group.outgoing.values().filter_map(|outgoing| outgoing.mark.as_ref());
+            let most = sent.map(|mark| mark.position.index).fold(group.checkpointed.min(group.applied), Ord::min);
+            if let Some(to) = group.retention.compact_to(most, share) {
+                group.replica.compact(to);
+                self.dirty.insert(*id);
+            }
+        }
+    }
+}
+
+/// The most that each may keep of `budget`: what the small ones do not use goes to the others (max-min fairness).
+fn fair_share(mut sizes: Vec<u64>, budget: u64) -> u64 {
+    sizes.sort_unstable();
+    let mut left = budget;
+    for (before, size) in sizes.iter().enumerate() {
+        let share = left / (sizes.len() - before) as u64;
+        if *size > share {
+            return share;
+        }
+        left -= size;
+    }
+    budget
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_groups_share_what_idle_ones_leave() {
+        assert_eq!(fair_share(vec![500], 100), 100);
+        assert_eq!(fair_share(vec![0, 500, 10], 100), 90);
+        assert_eq!(fair_share(vec![70, 500, 10], 100), 45);
+        assert_eq!(fair_share(vec![70, 20, 10], 100), 100, "everything fits");
+    }
+}
