@@ -67,17 +67,17 @@ fn read_by_ours() -> Vec<&'static str> {
     names
 }
 
-async fn metrics(cluster: &Cluster, at: usize) -> Metrics {
+pub(crate) async fn metrics(cluster: &Cluster, at: usize) -> Metrics {
     let port = cluster.nodes[at].client_port;
     let answer = tokio::task::spawn_blocking(move || http::get(port, "/metrics")).await.expect("a thread");
     Metrics(answer.expect("an answer").1)
 }
 
-struct Metrics(String);
+pub(crate) struct Metrics(String);
 
 impl Metrics {
     /// The values of all series of that name whose labels contain `label`.
-    fn values(&self, name: &str, label: &str) -> Vec<f64> {
+    pub(crate) fn values(&self, name: &str, label: &str) -> Vec<f64> {
         let series = self.0.lines().filter_map(|line| line.strip_prefix(name));
         let series = series.filter(|rest| rest.starts_with([' ', '{']) && rest.contains(label));
         series.map(|rest| rest.rsplit(' ').next().expect("a value").parse().expect("a number")).collect()

@@ -190,3 +190,42 @@ fn a_new_member_gets_every_partition() {
         assert_eq!(count(&cluster.client(2), prefix_request("a")).await, 2);
     });
 }
+
+#[test]
+fn lost_replicas_are_counted_and_the_last_member_reads_what_it_has() {
+    run(async {
+        let mut cluster = Cluster::start_with(3, &FOUR).await;
+        let leader = cluster.leader().await;
+        let client = cluster.client(leader);
+        let lacking = async |cluster: &Cluster, expected: f64| {
+            eventually("the number of partitions that lack a replica", || async {
+                let mut found = Vec::new();
+                for at in [leader, (leader + 2) % 3] {
+                    found.extend(
+                        crate::metrics::metrics(cluster, at).await.values("sinew_partitions_without_replica", ""),
+                    );
+                }
+                if found.len() == 2 && found.iter().sum::<f64>() == expected {
+                    Ok(())
+                } else {
+                    Err(format!("{found:?}"))
+                }
+            })
+            .await;
+        };
+        lacking(&cluster, 0.0).await;
+        // Three partitions stay idle, and nobody reads.
+        let written = revision(client.put("a/1", "v").await.expect("a put").header.as_ref());
+        cluster.kill((leader + 1) % 3);
+        lacking(&cluster, 4.0).await;
+        eventually("a read barrier", || async {
+            let found =
+                crate::metrics::metrics(&cluster, leader).await.values("sinew_partitions_complete_revision", "");
+            if found[0] >= written as f64 { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+        cluster.kill((leader + 2) % 3);
+        let all = RangeRequest { key: "a".into(), range_end: vec![0].into(), serializable: true, ..Default::default() };
+        assert_eq!(count(&client, all).await, 1);
+    });
+}

@@ -17,6 +17,8 @@ use crate::reconfigure::{self, Reconfiguration};
 
 /// A successor may lack this many entries: it gets them before it takes over, and nothing is written meanwhile.
 const LAG_MAX: u64 = 1000;
+/// A replica that lacks more entries than this counts as missing.
+const MISSING_LAG: u64 = 10_000;
 
 impl Node {
     /// From now on this node has the partitions that it leads follow group 0. Without this they are the host's to
@@ -118,6 +120,21 @@ impl Node {
             status.removed = None;
         }
         Some(status)
+    }
+
+    /// The replicas that are silent or far behind, in the groups that this node leads.
+    #[must_use]
+    pub fn missing_replicas(&self) -> Vec<(GroupId, NodeId)> {
+        let mut missing = Vec::new();
+        for (id, group) in self.groups.iter().filter(|(_, group)| group.leading().is_some()) {
+            let status = group.replica.status();
+            let late = status
+                .peers
+                .iter()
+                .filter(|(_, matched, is_alive)| !is_alive || matched.0 + MISSING_LAG < status.commit.0);
+            missing.extend(late.filter_map(|(replica, ..)| Some((*id, group.replica.node_of(*replica)?))));
+        }
+        missing
     }
 
     /// Begins the next change that brings a partition to the members of group 0.

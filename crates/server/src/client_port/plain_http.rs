@@ -11,7 +11,6 @@ use serde_json::json;
 use crate::config::API_VERSION;
 use crate::gateway::Gateway;
 use crate::metrics::{Gauges, Metrics};
-use crate::shared::GROUP;
 
 /// A health probe that gets no answer within this time is a failed one.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +84,10 @@ impl Check {
                 gateway.context.stores.state().map(drop).map_err(|fault| fault.to_string())
             }
             Self::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, gateway.read_point()).await {
-                Ok(Ok(())) => Ok(()),
+                Ok(Ok(())) => match gateway.context.node_status.leaderless().len() {
+                    0 => Ok(()),
+                    count => Err(format!("no leader in {count} partitions")),
+                },
                 Ok(Err(status)) => Err(status.message().to_owned()),
                 Err(_) => Err(String::from("etcdserver: request timed out")),
             },
@@ -159,13 +161,15 @@ fn metrics(gateway: &Gateway) -> Response<Full<Bytes>> {
     let state = context.stores.state();
     let status = context.node_status.get();
     let leaders = context.node_status.leaders();
-    let lacking = leaders.iter().filter(|(group, leader)| *group != GROUP && leader.is_none()).count();
+    let lacking = context.node_status.leaderless().len();
     let gauges = Gauges {
         member: me,
         is_learner: context.node_status.is_learner(),
         keys: state.as_ref().map_or(0, |state| state.keys),
         has_leader: status.leader.is_some(),
         partitions: (!leaders.is_empty()).then(|| (leaders.len() - 1, lacking)),
+        under_replicated: context.node_status.under_replicated().len(),
+        complete_revision: context.stores.complete_to().0,
         transactions: context.node_status.transactions(),
         is_leader: status.leader == Some(me),
         applied_index: status.applied.0,

@@ -47,15 +47,19 @@ fn is_version(text: &str) -> bool {
     matches!(parts.len(), 2 | 3) && parts.iter().all(is_number)
 }
 
-/// Names the partitions that have no leader, if there are some, and one is known in group 0.
-fn leaderless_partitions(context: &Context) -> Option<String> {
-    let leaders = context.node_status.leaders();
-    let lacking: Vec<_> =
-        leaders.iter().filter(|(_, leader)| leader.is_none()).map(|(group, _)| group.0.to_string()).collect();
-    let is_led = context.node_status.look(|status| status.leader.is_some());
-    let all = leaders.len().saturating_sub(1);
-    (is_led && !lacking.is_empty())
-        .then(|| format!("no leader in {} of {all} partitions: {}", lacking.len(), lacking.join(", ")))
+/// Names the partitions that lack a leader or a replica. What group 0 lacks too is a trouble of a whole member, or of
+/// the cluster, and is told as that.
+fn partition_troubles(context: &Context) -> Vec<String> {
+    const NAMED_MAX: usize = 8;
+    let status = &context.node_status;
+    let (is_led, all) = (status.look(|status| status.leader.is_some()), status.leaders().len().saturating_sub(1));
+    let troubles = [("no leader", status.leaderless()), ("a replica is missing", status.under_replicated_alone())];
+    let told = troubles.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
+        let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();
+        let more = if groups.len() > NAMED_MAX { " and more" } else { "" };
+        format!("{what} in {} of {all} partitions: {}{more}", groups.len(), named.join(", "))
+    });
+    told.collect()
 }
 
 /// The text of an alarm in the status of a member, as etcd prints it.
@@ -89,7 +93,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let leaderless = context.node_status.look(|status| status.leader.is_none());
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
         let alarms = context.quota.alarms().into_iter().map(alarm_text);
-        let errors = no_leader.into_iter().chain(leaderless_partitions(context)).chain(alarms).collect();
+        let errors = no_leader.into_iter().chain(partition_troubles(context)).chain(alarms).collect();
         let is_learner = context.node_status.is_learner();
         let header = header(context, state.revision);
         Ok(Response::new(context.node_status.look(|status| pb::StatusResponse {

@@ -26,6 +26,8 @@ use crate::shared::node_status::NodeStatus;
 
 /// How long a removed member keeps running, so that its last answers arrive.
 const LAST_WORDS: Duration = Duration::from_secs(1);
+/// How often the replicas of all partitions are looked at.
+const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
 /// A turn begins once it has this many events, even if more are waiting.
 const EVENTS_PER_TURN_MAX: usize = 4096;
 
@@ -54,6 +56,8 @@ pub(crate) struct NodeThread {
     pub(crate) has_partitions: bool,
     /// [`Node::leader_changes`] when it was last told who leads.
     pub(crate) leader_changes: Option<u64>,
+    /// When it is told next which replicas are missing.
+    pub(crate) replicas_due: Instant,
 }
 
 impl NodeThread {
@@ -184,6 +188,10 @@ impl NodeThread {
             let changes = Some(self.node.leader_changes());
             if std::mem::replace(&mut self.leader_changes, changes) != changes {
                 self.node_status.publish_leaders(self.node.leaders());
+            }
+            if now >= self.replicas_due {
+                self.replicas_due = now + REPLICAS_INTERVAL;
+                self.node_status.publish_missing(self.node.missing_replicas());
             }
             self.node_status.publish_transactions(self.node.transaction_counts());
         }

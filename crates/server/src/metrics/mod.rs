@@ -136,6 +136,8 @@ pub(crate) struct Gauges {
     pub(crate) has_leader: bool,
     /// Where there are several: how many, and how many of them have no leader.
     pub(crate) partitions: Option<(usize, usize)>,
+    pub(crate) under_replicated: usize,
+    pub(crate) complete_revision: i64,
     pub(crate) transactions: Option<node::TxnCounts>,
     pub(crate) is_leader: bool,
     pub(crate) applied_index: u64,
@@ -188,6 +190,10 @@ impl Metrics {
         if let Some((all, lacking)) = gauges.partitions {
             gauge(o, "sinew_partitions", "Partitions over which the keys are spread.", all);
             gauge(o, "sinew_partitions_without_leader", "Partitions of which no leader is known.", lacking);
+            let help = "Partitions led here with a replica that is silent or far behind.";
+            gauge(o, "sinew_partitions_without_replica", help, gauges.under_replicated);
+            let help = "The revision at which all partitions can be read here without a leader.";
+            gauge(o, "sinew_partitions_complete_revision", help, gauges.complete_revision);
         }
         if let Some(counts) = &gauges.transactions {
             transactions::render(o, counts);

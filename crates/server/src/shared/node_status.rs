@@ -1,5 +1,6 @@
 //! The node's status: the node thread publishes it, all other threads read it.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,6 +9,7 @@ use kernel::Status;
 use node::TxnCounts;
 
 use crate::mutex::Locked;
+use crate::shared::GROUP;
 use crate::shared::leadership::Leadership;
 
 /// The latest published status of group 0.
@@ -20,6 +22,8 @@ pub(crate) struct NodeStatus {
     pub(crate) leadership: Leadership,
     /// Who leads each group, where there are several.
     leaders: Mutex<Vec<(GroupId, Option<NodeId>)>>,
+    /// Replicas that are silent or far behind, where there are several groups and this node leads.
+    missing: Mutex<Vec<(GroupId, NodeId)>>,
     /// Where there are several partitions.
     transactions: Mutex<Option<TxnCounts>>,
 }
@@ -29,7 +33,15 @@ impl NodeStatus {
         let is_learner = AtomicBool::new(learns(&status, me));
         let leadership = Leadership::new(status.leader.is_some());
         let (leaders, transactions) = (Mutex::default(), Mutex::default());
-        Self { me, status: Mutex::new(status), is_learner, leadership, leaders, transactions }
+        Self {
+            me,
+            status: Mutex::new(status),
+            is_learner,
+            leadership,
+            leaders,
+            missing: Mutex::default(),
+            transactions,
+        }
     }
 
     pub(crate) fn publish(&self, status: Status) {
@@ -49,6 +61,27 @@ impl NodeStatus {
     /// Who leads each group; nothing where there is one.
     pub(crate) fn leaders(&self) -> Vec<(GroupId, Option<NodeId>)> {
         self.leaders.locked().clone()
+    }
+
+    /// The partitions of which no leader is known.
+    pub(crate) fn leaderless(&self) -> BTreeSet<GroupId> {
+        let leaders = self.leaders.locked();
+        leaders.iter().filter(|(group, leader)| *group != GROUP && leader.is_none()).map(|(group, _)| *group).collect()
+    }
+
+    pub(crate) fn publish_missing(&self, missing: Vec<(GroupId, NodeId)>) {
+        *self.missing.locked() = missing;
+    }
+
+    /// The partitions led here that lack a replica.
+    pub(crate) fn under_replicated(&self) -> BTreeSet<GroupId> {
+        self.missing.locked().iter().map(|(group, _)| *group).filter(|group| *group != GROUP).collect()
+    }
+
+    /// The same without those that lack only members which group 0 lacks, too.
+    pub(crate) fn under_replicated_alone(&self) -> BTreeSet<GroupId> {
+        let missing = self.missing.locked();
+        missing.iter().filter(|(_, node)| !missing.contains(&(GROUP, *node))).map(|(group, _)| *group).collect()
     }
 
     pub(crate) fn publish_transactions(&self, counts: Option<TxnCounts>) {

@@ -188,6 +188,7 @@ impl HostThreads<'_> {
                     removed: None,
                     has_partitions: clock_start.is_some(),
                     leader_changes: None,
+                    replicas_due: base::Instant::default(),
                 }
                 .run()
                 .await
