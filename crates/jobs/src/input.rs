@@ -4,8 +4,11 @@
 //! editors of other systems and spreadsheets save them, where that has one meaning only: with a byte order mark, in
 //! UTF-16, with `\r\n`, or with a whole line in quotes.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::keys::SHARED_KEY_BYTES_MAX;
 use crate::record::Task;
@@ -69,12 +72,11 @@ pub fn text(bytes: &[u8]) -> Result<String, String> {
 fn task(line: &str, payload_max: usize) -> Result<Task, String> {
     let unquoted = unquoted(line);
     let line = unquoted.as_deref().unwrap_or(line);
-    let value: Value = serde_json::from_str(line).map_err(|error| explained(line, &error))?;
-    let task = match value {
-        Value::Object(fields) => of_fields(fields)?,
-        Value::String(text) => Task { payload: text.into(), ..Task::default() },
-        Value::Number(number) => Task { payload: number.to_string().into(), ..Task::default() },
-        Value::Null | Value::Bool(_) | Value::Array(_) => return Err(format!("this is no task: {ADVICE}")),
+    let value: &RawValue = serde_json::from_str(line).map_err(|error| explained(line, &error))?;
+    let task = match value.get().as_bytes().first() {
+        Some(b'{') => of_fields(serde_json::from_str(line).map_err(|error| explained(line, &error))?)?,
+        Some(b'"' | b'-' | b'0'..=b'9') => Task { payload: payload(value)?, ..Task::default() },
+        _ => return Err(format!("this is no task: {ADVICE}")),
     };
     check(&task, payload_max)?;
     Ok(task)
@@ -117,19 +119,29 @@ fn unquoted(line: &str) -> Option<String> {
     is_cell.then(|| inner.replace("\"\"", "\""))
 }
 
-fn of_fields(fields: serde_json::Map<String, Value>) -> Result<Task, String> {
+/// A text without its quotes; anything else as it was written, because parsing rounds numbers and sorts fields.
+fn payload(value: &RawValue) -> Result<Bytes, String> {
+    let written = value.get();
+    match written.starts_with('"') {
+        true => serde_json::from_str::<String>(written).map(Bytes::from).map_err(|error| explained(written, &error)),
+        false => Ok(Bytes::copy_from_slice(written.as_bytes())),
+    }
+}
+
+fn of_fields(fields: BTreeMap<String, &RawValue>) -> Result<Task, String> {
     let mut task = Task::default();
     let mut says_what = false;
     for (name, value) in fields {
+        if name == "payload" {
+            (task.payload, says_what) = (payload(value)?, true);
+            continue;
+        }
+        let value: Value = serde_json::from_str(value.get()).map_err(|error| explained(value.get(), &error))?;
         match (name.as_str(), value) {
             ("target", Value::String(key)) if !key.is_empty() => {
                 (task.target, says_what) = (Some(key), true);
             }
             ("target", _) => return Err("\"target\" is the name of a key, in quotes".to_owned()),
-            ("payload", value) => {
-                let text = if let Value::String(text) = value { text } else { value.to_string() };
-                (task.payload, says_what) = (Bytes::from(text), true);
-            }
             ("key", Value::String(key)) => task.key = Some(key),
             ("key", _) => return Err(format!("\"key\" is a text of 1 to {SHARED_KEY_BYTES_MAX} bytes, in quotes")),
             ("priority", value) => {
@@ -163,7 +175,14 @@ mod tests {
         let tasks = read(LINES.as_bytes(), 100).unwrap();
         let first = Task { target: Some("m/1".into()), key: Some("rack".into()), priority: 3, payload: Bytes::new() };
         assert_eq!(tasks[0], first);
-        assert_eq!(payloads(LINES.as_bytes()), ["", "two words", "{\"n\":1}", "7"]);
+        assert_eq!(payloads(LINES.as_bytes()), ["", "two words", "{\"n\": 1}", "7"]);
+    }
+
+    #[test]
+    fn payloads_stay_as_they_were_written() {
+        let object = r#"{"z":123456789012345678901234, "a":1.10}"#;
+        let lines = format!("{{\"payload\": {object} }}\n1.10\n-1e999");
+        assert_eq!(payloads(lines.as_bytes()), [object, "1.10", "-1e999"]);
     }
 
     #[test]
