@@ -11,38 +11,41 @@ use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
 use crate::transactions::SIXTEEN;
 use crate::{between, eventually, run, seed};
 
+/// A flag of `work` for each way to get tasks: from the server, which this one leaves as it is, and by transactions.
+pub(crate) const MODES: [&str; 2] = ["--result-bytes=65536", "--direct"];
+
 /// `sinew job WORDS` at a cluster.
-fn job(cluster: &Cluster, words: &[&str]) -> Command {
+pub(crate) fn job(cluster: &Cluster, words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sinew"));
     command.arg("job").args(words).env("SINEW_ENDPOINTS", cluster.endpoints().join(",")).stdin(Stdio::null());
     command
 }
 
 /// Runs it and expects it to succeed.
-fn done(cluster: &Cluster, words: &[&str]) -> String {
+pub(crate) fn done(cluster: &Cluster, words: &[&str]) -> String {
     let Ended { status, output } = run_to_end(job(cluster, words));
     assert!(status.success(), "{words:?}: {output}");
     output
 }
 
 /// Runs it and expects it to fail.
-fn refused(cluster: &Cluster, words: &[&str]) -> String {
+pub(crate) fn refused(cluster: &Cluster, words: &[&str]) -> String {
     let Ended { status, output } = run_to_end(job(cluster, words));
     assert!(!status.success(), "{words:?}: {output}");
     output
 }
 
-fn file(content: impl AsRef<[u8]>) -> NamedTempFile {
+pub(crate) fn file(content: impl AsRef<[u8]>) -> NamedTempFile {
     let mut file = NamedTempFile::new().expect("a temporary file");
     file.write_all(content.as_ref()).expect("room for it");
     file
 }
 
-fn path(file: &NamedTempFile) -> &str {
+pub(crate) fn path(file: &NamedTempFile) -> &str {
     file.path().to_str().expect("a path in UTF-8")
 }
 
-fn start(mut command: Command) -> Child {
+pub(crate) fn start(mut command: Command) -> Child {
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("a worker starts")
 }
 
@@ -86,8 +89,19 @@ fn a_hundred_machines_are_upgraded_while_workers_are_killed() {
             done(&cluster, &["submit", "rollout", "--from-keys", "/machines/", "--pause", "50ms"]),
             "rollout: 100 tasks\n"
         );
-        let work =
-            ["work", "rollout", "--ttl", "2", "--parallel", "4", "--update", "--", "sh", "-c", "sleep 0.1; sed s/1/2/"];
+        let work = [
+            "work",
+            "rollout",
+            "--direct",
+            "--ttl=2",
+            "--parallel",
+            "4",
+            "--update",
+            "--",
+            "sh",
+            "-c",
+            "sleep 0.1; sed s/1/2/",
+        ];
         let kills = kill_until_ended(&cluster, "rollout", &work, 71).await;
         assert!(kills > 0, "no worker was killed");
         let machines = client.range(crate::client::prefix_request("/machines/")).await.expect("a read").kvs;
@@ -113,7 +127,7 @@ fn word_counts_are_those_of_a_plain_run() {
         let tasks: String = text.iter().map(|line| format!("\"{line}\"\n")).collect();
         done(&cluster, &["submit", "words", "-f", path(&file(tasks)), "--pause", "50ms"]);
         let count = "tr ' ' '\\n' | sort | uniq -c";
-        let work = ["work", "words", "--ttl", "2", "--parallel", "4", "--", "sh", "-c", count];
+        let work = ["work", "words", "--direct", "--ttl", "2", "--parallel", "4", "--", "sh", "-c", count];
         kill_until_ended(&cluster, "words", &work, 73).await;
         let mut counted = BTreeMap::<String, u64>::new();
         for line in done(&cluster, &["result", "words"]).lines() {
@@ -135,8 +149,8 @@ fn workers_outlive_the_death_of_the_server() {
         let mut cluster = Cluster::start_with(1, &SIXTEEN).await;
         let tasks: String = (0..3000).map(|at| format!("{at}\n")).collect();
         done(&cluster, &["submit", "numbers", "-f", path(&file(&tasks)), "--pause", "50ms"]);
-        let work = ["work", "numbers", "--ttl", "2", "--parallel", "8", "--lines", "--", "cat"];
-        let workers: Vec<Child> = (0..2).map(|_| start(job(&cluster, &work))).collect();
+        let work = |mode| ["work", "numbers", mode, "--ttl", "2", "--parallel", "8", "--lines", "--", "cat"];
+        let workers = MODES.map(|mode| start(job(&cluster, &work(mode))));
         let mut prng = seed(74);
         for _ in 0..3 {
             tokio::time::sleep(between(&mut prng, 200, 600)).await;
@@ -159,7 +173,7 @@ fn tasks_come_by_the_service_while_workers_are_killed() {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
         let tasks: String = (0..120).map(|at| format!("{at}\n")).collect();
         done(&cluster, &["submit", "served", "-f", path(&file(&tasks)), "--pause", "50ms"]);
-        let work = ["work", "served", "--service", "--parallel", "4", "--", "sh", "-c", "sleep 0.1; cat"];
+        let work = ["work", "served", "--parallel", "4", "--", "sh", "-c", "sleep 0.1; cat"];
         kill_until_ended(&cluster, "served", &work, 75).await;
         assert_eq!(done(&cluster, &["result", "served"]), tasks);
         done(&cluster, &["verify", "served"]);
@@ -208,7 +222,10 @@ fn a_cancelled_job_stops_its_workers_and_limits_hold() {
         done(&cluster, &["verify", "long"]);
         let cancelled = done(&cluster, &["cancel", "long", "--reason", "a test"]);
         assert!(cancelled.contains("40 tasks cancelled"), "{cancelled}");
-        assert!(done(&cluster, &["status", "long"]).contains("because a test"));
+        assert!(refused(&cluster, &["status", "long"]).contains("because a test"));
+        for words in [&["list"][..], &["work", "long", "--", "cat"]] {
+            assert!(done(&cluster, words).contains(": cancelled because a test"), "{words:?}");
+        }
         let worker = std::cell::RefCell::new(worker);
         eventually("the worker has nothing more to do", || async {
             let ended = worker.borrow_mut().try_wait().map_err(|error| error.to_string())?;
@@ -247,6 +264,11 @@ fn bad_input_is_explained_and_writes_nothing() {
         assert!(refused(&cluster, &["work", "b", "--", "no-such-program"]).contains("there is no such program"));
         let other = refused(&cluster, &["submit", "b", "-f", path(&file("1"))]);
         assert!(other.contains("there is a job \"b\" with other tasks"), "{other}");
+        let one = file("1");
+        for _ in 0..2 {
+            done(&cluster, &["submit", "d", "-f", path(&one), "--deadline", "1h"]);
+        }
+        assert!(refused(&cluster, &["submit", "d", "-f", path(&one), "--deadline", "2h"]).contains("other rules"));
     });
 }
 

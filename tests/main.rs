@@ -28,6 +28,7 @@ mod history;
 mod house;
 mod http;
 mod jobs;
+mod jobs_edges;
 mod judge;
 mod large;
 mod lease;

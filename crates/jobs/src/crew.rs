@@ -11,6 +11,7 @@
 mod answers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use base::{Prng, Revision};
 use bytes::Bytes;
@@ -32,6 +33,10 @@ const CHECK_MS: u64 = 1000;
 const SESSION_IDLE_MS: u64 = 10_000;
 /// Pauses after a request without an answer.
 const RETRY_MS: std::ops::RangeInclusive<u64> = 50..=2000;
+/// A worker that ends a late run itself has this long to say so.
+const LATE_GRACE_MS: u64 = 2000;
+/// One of so many tasks comes from the lowest priority that has any.
+const LOWEST_EVERY: usize = 16;
 /// Bytes of an error that are kept.
 pub const ERROR_BYTES_MAX: usize = 4096;
 
@@ -56,6 +61,8 @@ pub enum Effect {
     Complain(String),
     /// There is nothing more to do, and why.
     Ended(String),
+    /// The job has not ended, but this crew cannot work for it, and why.
+    GiveUp(String),
 }
 
 /// Why a worker must stop.
@@ -63,6 +70,8 @@ pub enum Effect {
 pub enum Why {
     /// Somebody else has the task, or may have it.
     Lost,
+    /// The run has taken longer than the job allows.
+    Late,
     /// The job was cancelled.
     Cancelled,
     /// The crew is closing.
@@ -80,6 +89,14 @@ pub enum End {
     Released,
     /// Nobody knows: its worker is gone.
     Lost,
+}
+
+impl End {
+    /// That of a run that took longer than this.
+    #[must_use]
+    pub fn late(timeout: Duration) -> Self {
+        Self::Failed(format!("no result within {timeout:?}"), false)
+    }
 }
 
 /// The answer to a request.
@@ -115,6 +132,14 @@ struct Held {
     run: Run,
     end: Option<End>,
     is_stopping: bool,
+    /// When a look first found it here. The time in the run itself may be that of another host's clock.
+    noticed_ms: Option<u64>,
+}
+
+impl Held {
+    fn new(run: Run) -> Self {
+        Self { run, end: None, is_stopping: false, noticed_ms: None }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,6 +164,10 @@ pub struct Crew {
     session: Session,
     idle_since_ms: u64,
     queue: VecDeque<Idle>,
+    /// Tasks of the lowest priority; they may be in the queue as well.
+    lowest: Vec<Idle>,
+    /// Claims so far. Turns are counted here because each look replaces the queue.
+    claims: usize,
     has_more: bool,
     /// A task could not be tried because all slots are taken.
     is_full: bool,
@@ -178,6 +207,8 @@ impl Crew {
             session: Session::Closed,
             idle_since_ms: 0,
             queue: VecDeque::new(),
+            lowest: Vec::new(),
+            claims: 0,
             has_more: false,
             is_full: false,
             taken: Taken::default(),
@@ -264,16 +295,26 @@ impl Crew {
         self.held.get(&index).is_some_and(|held| held.run.token == token)
     }
 
-    /// Takes a run over that a worker brings along from another crew.
-    pub fn bring(&mut self, run: Run) {
+    /// Takes over a run that a worker brings along, as the store has it. Returns false if it is too late for that.
+    pub fn bring(&mut self, run: Run) -> bool {
         let (index, session) = (run.index, run.holder.session.clone());
-        self.taken.add(run.holder.past.key.as_ref(), run.holder.slots);
-        self.held.insert(index, Held { run, end: None, is_stopping: false });
+        match self.held.get_mut(&index) {
+            Some(held) if held.run.token != run.token || held.is_stopping || held.end == Some(End::Lost) => {
+                return false;
+            }
+            // It may have been with another crew in between.
+            Some(held) => held.run.holder = run.holder,
+            None => {
+                self.taken.add(run.holder.past.key.as_ref(), run.holder.slots);
+                self.held.insert(index, Held::new(run));
+            }
+        }
         if let Session::Open(id) = &self.session
             && *id != session
         {
             self.push(CrewStep::Adopt(index, id.clone()));
         }
+        true
     }
 
     /// A worker has ended its run. Nothing happens if the task is no longer held.
@@ -406,19 +447,46 @@ impl Crew {
     /// The answer to a look.
     pub fn looked(&mut self, answer: Answer, now_ms: u64) {
         let Some(look) = self.look.take() else { return };
+        self.stop_late_runs(now_ms);
         let seen = match answer {
             // A member that lags may not have heard of the job yet, or not that it goes on.
-            Answer::Done(revision, _) if revision < self.known.changed => return self.wait(now_ms),
-            Answer::Done(_, result) => look.read(result, &mut self.prng),
-            Answer::Unknown => return self.wait(now_ms),
-            Answer::Refused(reason) => {
-                self.over = Some(reason);
-                return;
+            Answer::Done(revision, result) if revision >= self.known.changed => look.read(result, &mut self.prng),
+            Answer::Done(..) | Answer::Unknown => {
+                self.is_woken = true;
+                return self.wait(now_ms);
             }
+            Answer::Refused(reason) => return self.effects.push(Effect::GiveUp(reason)),
         };
         match seen {
             Ok(seen) => self.see(seen),
-            Err(damaged) => self.over = Some(damaged.to_string()),
+            Err(damaged) => self.effects.push(Effect::GiveUp(damaged.to_string())),
+        }
+    }
+
+    /// Fails the runs of workers that say nothing: a task that is held here goes to no other worker of this crew.
+    fn stop_late_runs(&mut self, now_ms: u64) {
+        let timeout_ms = self.known.job.rules.timeout_ms;
+        let mut late = Vec::new();
+        for held in self.held.values_mut().filter(|held| held.end.is_none()) {
+            if now_ms.saturating_sub(*held.noticed_ms.get_or_insert(now_ms) + LATE_GRACE_MS) >= timeout_ms {
+                held.is_stopping = true;
+                late.push((held.run.index, held.run.token));
+            }
+        }
+        for (index, token) in late {
+            self.effects.push(Effect::Stop(index, token, Why::Late));
+            self.finished(index, token, End::late(Duration::from_millis(timeout_ms)));
+        }
+    }
+
+    /// Stops the runs whose tasks are in the queue again: somebody has taken them back.
+    fn stop_lost_runs(&mut self, queued: &[Idle]) {
+        for idle in queued {
+            let Some(held) = self.held.get_mut(&idle.index) else { continue };
+            if idle.changed > held.run.token && held.end.is_none() && !held.is_stopping {
+                held.is_stopping = true;
+                self.effects.push(Effect::Stop(idle.index, held.run.token, Why::Lost));
+            }
         }
     }
 
@@ -431,12 +499,13 @@ impl Crew {
         self.known = job;
         match self.known.job.state {
             JobState::Ended | JobState::Removing => {
-                self.over = Some("all tasks are done".to_owned());
+                self.over = Some(self.known.job.shortfall().unwrap_or_else(|| "all tasks are done".to_owned()));
                 self.stop_all(Why::Lost);
             }
             JobState::Cancelling if !self.known.job.lets_finish => self.stop_all(Why::Cancelled),
             _ => self.over = None,
         }
+        self.stop_lost_runs(&seen.tasks);
         self.taken.see(&seen, self.known.limit_in(&self.place));
         for held in self.held.values() {
             self.taken.add(held.run.holder.past.key.as_ref(), held.run.holder.slots);
@@ -450,6 +519,7 @@ impl Crew {
         self.has_more = seen.has_more && seen.is_open;
         self.next_due_ms = seen.next_due_ms.filter(|_| seen.is_open);
         self.blocked_from = seen.blocked_from;
+        self.lowest = seen.lowest;
         self.queue.clear();
         if seen.is_open && !self.is_closing {
             let is_new = |idle: &Idle| !self.fresh.contains(&idle.index) && !self.held.contains_key(&idle.index);
@@ -532,22 +602,42 @@ impl Crew {
         true
     }
 
+    fn is_turn_of_lowest(&self) -> bool {
+        self.claims % LOWEST_EVERY == LOWEST_EVERY - 1
+    }
+
+    /// Takes the task whose turn it is out of the queue.
+    fn next_task(&mut self) -> Option<Idle> {
+        if self.is_turn_of_lowest() && !self.queue.is_empty() {
+            self.lowest.retain(|idle| !self.fresh.contains(&idle.index));
+            if let Some(idle) = self.lowest.pop() {
+                self.queue.retain(|other| other.index != idle.index);
+                return Some(idle);
+            }
+        }
+        self.queue.pop_front()
+    }
+
     /// The next task to try, with its slots.
     fn next_claim(&mut self, now_ms: u64) -> Option<CrewStep> {
-        let Session::Open(session) = &self.session else { return None };
+        let Session::Open(session) = self.session.clone() else { return None };
         while self.free() > 0 {
-            let idle = self.queue.pop_front()?;
+            let idle = self.next_task()?;
             if self.held.contains_key(&idle.index) || self.claiming.contains(&idle.index) {
                 continue;
             }
             match self.taken.take(&self.known, &idle, &mut self.prng) {
                 Free::Slots(slots) => {
+                    self.claims += 1;
                     self.claiming.insert(idle.index);
                     self.fresh.insert(idle.index);
-                    let holder = Holder { session: session.clone(), since_ms: now_ms, slots, past: idle.past.clone() };
+                    let holder = Holder { session, since_ms: now_ms, slots, past: idle.past.clone() };
                     return Some(CrewStep::Claim(idle, holder));
                 }
                 Free::JobIsFull => {
+                    if self.is_turn_of_lowest() {
+                        self.lowest.push(idle.clone());
+                    }
                     self.queue.push_front(idle);
                     self.is_full = true;
                     return None;
@@ -583,7 +673,7 @@ impl Crew {
                     End::Lost => {
                         let past = Past { losses: past.losses + 1, error: task::LOST.to_owned(), ..past.clone() };
                         let to = after(&self.known, &past, now_ms, &mut self.prng);
-                        task::put_back(&self.place, run, &to, &past)
+                        task::abandon(&self.place, run, &to, &past)
                     }
                 })
             }

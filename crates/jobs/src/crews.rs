@@ -3,7 +3,7 @@
 //! Invariant: a worker that has nothing to do belongs to no crew until one has a task for it; then [`FairShare`] says
 //! whose turn it is. With one crew all workers are its own, and nothing is decided here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Prng, Revision};
 
@@ -14,6 +14,8 @@ use crate::record::Known;
 
 /// Crews that one host has at most: each may hold a session and looks for itself.
 pub const CREWS_MAX: usize = 64;
+/// Tasks that one worker process may have room for.
+pub const ROOM_MAX: usize = 1000;
 
 /// See the module. Crews are known by their number.
 #[derive(Debug)]
@@ -152,10 +154,13 @@ impl Crews {
                 }
             }
         }
-        if self.ended.len() == self.crews.len()
-            && let Some((number, reason)) = std::mem::take(&mut self.ended).pop_last()
-        {
-            effects.push((number, Effect::Ended(reason)));
+        if self.ended.len() == self.crews.len() {
+            let named = |(number, reason): (usize, String)| match self.jobs.len() {
+                1 => reason,
+                _ => format!("{reason} ({})", self.crews[number].job().name),
+            };
+            let reasons: BTreeSet<_> = std::mem::take(&mut self.ended).into_iter().map(named).collect();
+            effects.push((0, Effect::Ended(Vec::from_iter(reasons).join("; "))));
         }
         effects
     }

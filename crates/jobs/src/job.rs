@@ -111,7 +111,7 @@ fn enter(known: &Known, state: JobState, now_ms: u64) -> Job {
 /// Has the tasks handed out.
 #[must_use]
 pub fn open(known: &Known, now_ms: u64) -> Txn {
-    let job = Job { report: None, reason: None, ..enter(known, JobState::Open, now_ms) };
+    let job = Job { report: None, reason: None, has_begun: true, ..enter(known, JobState::Open, now_ms) };
     change(known, &job, known.places().iter().map(|place| txn::put(place.open(), Bytes::new())).collect())
 }
 
@@ -123,7 +123,7 @@ fn close(known: &Known, job: &Job) -> Txn {
 /// Says that all tasks are there: the job begins, or waits for others.
 #[must_use]
 pub fn loaded(known: &Known, now_ms: u64) -> Txn {
-    if known.job.rules.after.is_empty() {
+    if known.job.rules.after.is_empty() || known.job.has_begun {
         return open(known, now_ms);
     }
     change(known, &enter(known, JobState::Waiting, now_ms), Vec::new())
@@ -145,8 +145,20 @@ pub fn cancel(known: &Known, reason: &str, lets_finish: bool, now_ms: u64) -> Tx
 /// Has failed tasks, or cancelled ones too, made ready again. Somebody has to go on with [`crate::keeper`].
 #[must_use]
 pub fn retry(known: &Known, cancelled: bool, now_ms: u64) -> Txn {
-    let job = Job { retries_cancelled: cancelled, ..enter(known, JobState::Retrying, now_ms) };
+    let state = known.job.state;
+    let stays_paused = state == JobState::Paused || state == JobState::Retrying && known.job.stays_paused;
+    let job = Job { retries_cancelled: cancelled, stays_paused, ..enter(known, JobState::Retrying, now_ms) };
     close(known, &job)
+}
+
+/// Ends a retry: the job is paused if it was, and waits for others if it has never begun.
+#[must_use]
+pub fn retried(known: &Known, now_ms: u64) -> Txn {
+    let mut job = Job { report: None, reason: None, stays_paused: false, ..known.job.clone() };
+    // A deadline that has passed would cancel the tasks again at once.
+    job.rules.deadline_ms.take_if(|deadline| *deadline <= now_ms);
+    let next = Known { job, ..known.clone() };
+    if known.job.stays_paused { pause(&next, now_ms) } else { loaded(&next, now_ms) }
 }
 
 /// Says that all tasks are final. `counts` are of the revision at which the definition was read.

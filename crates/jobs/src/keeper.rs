@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use base::Prng;
+use base::{Prng, Revision};
 use bytes::Bytes;
 use mvcc::{DeleteRange, KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 
@@ -100,7 +100,8 @@ fn look_at(known: &Known, place: &Place, tasks: &Range<u32>, prng: &mut Prng) ->
 struct Seen {
     place: Place,
     counts: Counts,
-    runs: Vec<Run>,
+    /// Each with the revision at which its holder was written.
+    runs: Vec<(Run, Revision)>,
     sessions: BTreeSet<String>,
     /// Tasks to move, or keys to delete.
     rest: Vec<KeyValue>,
@@ -116,7 +117,7 @@ fn read(place: Place, result: TxnResult) -> Result<Seen, Damaged> {
     let mut runs = Vec::new();
     for kv in ranges.next().unwrap_or_default() {
         if let Some(Entry::State(State::Running, index)) = place.read(&kv.key) {
-            runs.push(Run::read(index, &kv)?);
+            runs.push((Run::read(index, &kv)?, kv.mod_revision));
         }
     }
     let sessions = ranges.next().unwrap_or_default();
@@ -124,8 +125,8 @@ fn read(place: Place, result: TxnResult) -> Result<Seen, Damaged> {
     Ok(Seen { place, counts, runs, sessions, rest: ranges.flatten().collect() })
 }
 
-/// The steps to take now. If there are any, it is worth looking again at once. `jobs` are those that others may wait
-/// for, read before.
+/// The steps to take now. If there are any, it is worth looking again at once. `jobs` are all jobs, read before; they
+/// matter for one that waits or has ended.
 ///
 /// # Errors
 /// Damaged values: nothing can be done for this job before somebody repairs them.
@@ -153,8 +154,9 @@ pub fn steps(known: &Known, jobs: &Jobs, result: TxnResult, now_ms: u64, prng: &
             steps.extend(lanes.iter().flat_map(|seen| cancelled_runs(known, seen, now_ms, prng)));
             steps
         }
-        JobState::Retrying if lanes.iter().all(|seen| seen.rest.is_empty()) => vec![job::open(known, now_ms)],
+        JobState::Retrying if lanes.iter().all(|seen| seen.rest.is_empty()) => vec![job::retried(known, now_ms)],
         JobState::Retrying => moves(known, &lanes, &|past| State::Ready { priority: past.priority })?,
+        JobState::Ended if is_awaited(known, jobs) => Vec::new(),
         JobState::Ended if known.job.since_ms + known.job.rules.keep_ms <= now_ms => vec![job::remove(known, now_ms)],
         JobState::Ended => Vec::new(),
         JobState::Removing => {
@@ -166,6 +168,12 @@ pub fn steps(known: &Known, jobs: &Jobs, result: TxnResult, now_ms: u64, prng: &
             }
         }
     })
+}
+
+/// Whether another job still has to learn how this one ended.
+fn is_awaited(known: &Known, jobs: &Jobs) -> bool {
+    let mut waiting = jobs.values().filter(|other| !other.job.has_begun && other.job.state != JobState::Ended);
+    waiting.any(|other| other.job.rules.after.contains(&known.name))
 }
 
 /// Has a job begin that waited for others, or says that it never will.
@@ -200,7 +208,7 @@ fn begin(known: &Known, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
 fn lost_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
     let (place, rules) = (&seen.place, &known.job.rules);
     let mut parts = Vec::new();
-    for run in &seen.runs {
+    for (run, changed) in &seen.runs {
         let is_lost = !seen.sessions.contains(&run.holder.session);
         let is_late = run.holder.since_ms + rules.timeout_ms + TIMEOUT_GRACE_MS <= now_ms;
         if !is_lost && !is_late {
@@ -211,7 +219,7 @@ fn lost_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> Vec<Tx
         past.error = if is_lost { task::LOST } else { "no result in time" }.to_owned();
         let to = task::after_failure(&past, rules.tries, rules.pause_ms, now_ms, prng.next_u64());
         parts.push(match is_lost {
-            true => task::take_back(place, run, &to, &past),
+            true => task::take_back(place, run, *changed, &to, &past),
             false => task::put_back(place, run, &to, &past),
         });
     }
@@ -225,7 +233,7 @@ fn cancelled_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> V
         return lost_runs(known, seen, now_ms, prng);
     }
     let place = &seen.place;
-    let part = |run: &Run| {
+    let part = |(run, _): &(Run, Revision)| {
         let mut part = task::put_back(place, run, &State::Cancelled, &run.holder.past);
         part.compares.push(txn::is_absent(place.open()));
         part

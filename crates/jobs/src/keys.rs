@@ -352,6 +352,12 @@ fn read_numbered(rest: &str) -> Option<Entry> {
     Some(Entry::State(state, index))
 }
 
+/// What the definitions of all jobs and schedules begin with.
+#[must_use]
+pub fn definitions() -> Bytes {
+    Bytes::from(format!("{ROOT}-/"))
+}
+
 /// The definition of a job.
 #[must_use]
 pub fn job(name: &str) -> Bytes {
@@ -428,6 +434,17 @@ pub fn check_name(name: &str) -> Result<(), String> {
         return Err(format!("the name {name:?} must begin with a letter or a digit"));
     }
     Ok(())
+}
+
+/// Whether a job may have a task for each key that begins like this.
+///
+/// # Errors
+/// The keys of jobs would be among them.
+pub fn check_prefix(prefix: &str) -> Result<(), String> {
+    match prefix.starts_with(ROOT) || ROOT.starts_with(prefix) {
+        true => Err(format!("--from-keys {prefix:?}: name a prefix, and none that has the jobs in it")),
+        false => Ok(()),
+    }
 }
 
 /// A text as one part of a key.

@@ -20,8 +20,6 @@ pub const WINDOW: usize = 1024;
 const WINDOW_OF_OTHERS: usize = 128;
 /// Slots seen at a time; more tasks than this never run in one lane.
 const SLOTS_MAX: usize = 10_000;
-/// One of so many tasks comes from the lowest priority that has any.
-const LOWEST_EVERY: usize = 16;
 
 /// One look at the queue of a job in one of its lanes.
 #[derive(Debug, Clone)]
@@ -42,6 +40,8 @@ pub struct Seen {
     pub is_open: bool,
     /// Tasks to try, in this order.
     pub tasks: Vec<Idle>,
+    /// Ready tasks of the lowest priority that has any, unless that is the first one.
+    pub lowest: Vec<Idle>,
     /// Whether there were more ready tasks than fit.
     pub has_more: bool,
     /// When the next repetition is due.
@@ -144,7 +144,8 @@ impl Look {
                 lowest = seen.idle(place, &found);
             }
         }
-        seen.tasks = ordered(ready, due, blocked, lowest, prng);
+        seen.tasks = ordered(ready, due, blocked, prng);
+        seen.lowest = shuffled(lowest, prng);
         Ok(seen)
     }
 }
@@ -170,26 +171,17 @@ fn slot(place: &Place, kv: &KeyValue) -> Option<u32> {
 }
 
 /// What is tried first. Ready tasks by priority, and in random order within one, so that workers do not all try the
-/// same. Tasks that waited for a slot first; repetitions at most every second; the lowest priority now and then.
-fn ordered(ready: Vec<Idle>, due: Vec<Idle>, blocked: Vec<Idle>, lowest: Vec<Idle>, prng: &mut Prng) -> Vec<Idle> {
+/// same. Tasks that waited for a slot first; repetitions at most every second.
+fn ordered(ready: Vec<Idle>, due: Vec<Idle>, blocked: Vec<Idle>, prng: &mut Prng) -> Vec<Idle> {
     let mut ready: Vec<_> = ready.into_iter().map(|idle| ((idle.past.priority, prng.next_u64()), idle)).collect();
     ready.sort_by_key(|(order, _)| *order);
-    let (mut due, mut lowest) = (shuffled(due, prng).into_iter(), shuffled(lowest, prng).into_iter());
+    let mut due = shuffled(due, prng).into_iter();
     let mut tasks = shuffled(blocked, prng);
-    let mut chosen: BTreeSet<u32> = BTreeSet::new();
-    let mut take = |idle: Idle, tasks: &mut Vec<Idle>| {
-        if chosen.insert(idle.index) {
-            tasks.push(idle);
-        }
-    };
-    for (at, (_, idle)) in ready.into_iter().enumerate() {
-        if at % LOWEST_EVERY == LOWEST_EVERY - 1 {
-            lowest.next().into_iter().for_each(|idle| take(idle, &mut tasks));
-        }
-        due.next().into_iter().for_each(|idle| take(idle, &mut tasks));
-        take(idle, &mut tasks);
+    for (_, idle) in ready {
+        tasks.extend(due.next());
+        tasks.push(idle);
     }
-    due.for_each(|idle| take(idle, &mut tasks));
+    tasks.extend(due);
     tasks
 }
 
@@ -283,12 +275,10 @@ mod tests {
     }
 
     #[test]
-    fn high_priorities_come_first_and_the_lowest_now_and_then() {
+    fn high_priorities_come_first() {
         let ready = (0..64).map(|index| idle(index, u8::from(index >= 60))).collect();
-        let lowest = (100..110).map(|index| idle(index, 9)).collect();
-        let tasks = ordered(ready, Vec::new(), Vec::new(), lowest, &mut Prng::new(1));
-        assert_eq!(tasks.iter().filter(|idle| idle.past.priority == 9).count(), 4);
-        let plain: Vec<_> = tasks.iter().map(|idle| idle.past.priority).filter(|priority| *priority < 9).collect();
+        let tasks = ordered(ready, Vec::new(), Vec::new(), &mut Prng::new(1));
+        let plain: Vec<_> = tasks.iter().map(|idle| idle.past.priority).collect();
         assert!(plain.is_sorted(), "{plain:?}");
         assert_ne!(tasks[0].index, 0, "in random order");
     }
@@ -297,7 +287,7 @@ mod tests {
     fn repetitions_take_every_second_turn_at_most() {
         let ready = (0..10).map(|index| idle(index, 0)).collect();
         let due = (100..120).map(|index| idle(index, 0)).collect();
-        let tasks = ordered(ready, due, Vec::new(), Vec::new(), &mut Prng::new(1));
+        let tasks = ordered(ready, due, Vec::new(), &mut Prng::new(1));
         assert_eq!(tasks[..20].iter().filter(|idle| idle.index >= 100).count(), 10);
         assert_eq!(tasks.len(), 30);
     }

@@ -174,6 +174,15 @@ pub struct Job {
     /// Cancelled tasks are to be retried as well.
     #[serde(default)]
     pub retries_cancelled: bool,
+    /// It was paused when the retry began, and is to be so again.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    pub stays_paused: bool,
+    /// It has been open, so it waits for no other job any more.
+    #[serde(default)]
+    pub has_begun: bool,
+    /// How far away its deadline was when it was made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_ms: Option<u64>,
     /// The schedule that made it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
@@ -199,12 +208,32 @@ impl Job {
             list: String::new(),
             priorities: Vec::new(),
             has_keys: false,
+            allowed_ms: rules.deadline_ms.map(|deadline| deadline.saturating_sub(now_ms)),
             rules,
             reason: None,
             lets_finish: false,
             retries_cancelled: false,
+            stays_paused: false,
+            has_begun: false,
             schedule: None,
             report: None,
+        }
+    }
+
+    /// Whether both were submitted with the same rules, at whatever times.
+    #[must_use]
+    pub fn has_rules_of(&self, other: &Self) -> bool {
+        let asked = |job: &Self| Rules { deadline_ms: job.allowed_ms, ..job.rules.clone() };
+        asked(self) == asked(other)
+    }
+
+    /// For a job that has ended: why it was no success, if it was none.
+    #[must_use]
+    pub fn shortfall(&self) -> Option<String> {
+        let Counts { failed, cancelled, .. } = self.report.unwrap_or_default();
+        match &self.reason {
+            Some(reason) => Some(format!("cancelled because {reason}")),
+            None => (failed + cancelled > 0).then(|| format!("{failed} tasks failed, {cancelled} were cancelled")),
         }
     }
 

@@ -5,9 +5,10 @@
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{KeyValue, Txn};
+use mvcc::{KeyValue, RangeRequest, Txn};
 use serde::{Deserialize, Serialize};
 
+use crate::crews::CREWS_MAX;
 use crate::cron::{Cron, stamp};
 use crate::job;
 use crate::keys;
@@ -27,7 +28,7 @@ pub enum Missed {
     /// One job, for the last of them.
     #[default]
     Last,
-    /// A job for each, at most a hundred.
+    /// A job for each of the last hundred: one after the other, unless they may overlap.
     All,
     /// Nothing.
     None,
@@ -144,6 +145,22 @@ pub fn read(kvs: &[KeyValue]) -> (Vec<Planned>, Vec<Damaged>) {
     (found, damaged)
 }
 
+/// Reads the jobs that a schedule may have made.
+#[must_use]
+pub fn jobs_of(name: &str) -> RangeRequest {
+    txn::first_of(keys::job(&format!("{name}-")), 0)
+}
+
+/// Those of them that need workers, the oldest first.
+#[must_use]
+pub fn unfinished(name: &str, kvs: &[KeyValue]) -> Vec<Known> {
+    let needs_workers = |job: &Job| !matches!(job.state, JobState::Loading | JobState::Ended | JobState::Removing);
+    let jobs = kvs.iter().filter_map(|kv| Known::read(kv).ok());
+    jobs.filter(|known| known.job.schedule.as_deref() == Some(name) && needs_workers(&known.job))
+        .take(CREWS_MAX)
+        .collect()
+}
+
 impl Planned {
     /// The next step, if a planned time has come. `running` is the job it started last, as it was read.
     ///
@@ -157,7 +174,7 @@ impl Planned {
         let mut times = Vec::new();
         let mut time = self.last.time_ms;
         // The next time follows from the last one, not from now: a clock that is set back repeats nothing.
-        while let Some(next) = cron.next(time).filter(|&next| next <= now_ms && times.len() < MISSED_MAX) {
+        while let Some(next) = cron.next(time).filter(|&next| next <= now_ms && times.len() < 2 * MISSED_MAX) {
             times.push(next);
             time = next;
         }
@@ -165,6 +182,12 @@ impl Planned {
         // A long absence is dealt with in several steps, of which only the last one may make a job.
         let is_last = cron.next(latest).is_none_or(|next| next > now_ms);
         let (time_ms, begins, skipped) = match self.schedule.missed {
+            Missed::All if times.len() > MISSED_MAX => {
+                let too_old = times.len() - MISSED_MAX;
+                (times[too_old - 1], false, too_old)
+            }
+            // The time stays due until the job before it has ended.
+            Missed::All if running.is_some() && self.schedule.overlap != Overlap::Allow => return Ok(None),
             Missed::All => (first, true, 0),
             Missed::Last => (latest, is_last, times.len() - usize::from(is_last)),
             Missed::None => {
@@ -281,6 +304,7 @@ mod tests {
             (Missed::Last, 11, Some((11, 2, true))),
             (Missed::Last, 15, Some((15, 6, true))),
             (Missed::All, 15, Some((11, 2, true))),
+            (Missed::All, 115, Some((15, 7, false))),
             (Missed::None, 15, Some((15, 6, true))),
         ];
         for (missed, now, expected) in cases {
@@ -290,6 +314,13 @@ mod tests {
         }
         let late = planned(Missed::None, Overlap::Skip, None).tick(None, 15 * HOUR + LATE_MS).unwrap().unwrap();
         assert_eq!((written(&late).1, written(&late).2), (7, None));
+    }
+
+    #[test]
+    fn all_missed_times_wait_for_their_turn() {
+        let planned = planned(Missed::All, Overlap::Wait, Some("s-1"));
+        let running = Known { name: "s-1".into(), job: planned.job("s-1", Rules::default(), 0), changed: Revision(7) };
+        assert_eq!(planned.tick(Some(&running), 15 * HOUR), Ok(None));
     }
 
     #[test]

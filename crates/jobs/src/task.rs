@@ -14,6 +14,8 @@ use crate::txn;
 
 /// Changes that a task may make in the transaction of its result, and conditions.
 pub const CHANGES_MAX: usize = 60;
+/// Bytes of a result.
+pub const RESULT_BYTES_MAX: usize = 1_000_000;
 
 /// A task that nobody works on, as it was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -228,8 +230,8 @@ pub enum Outcome {
     Done(Option<Idle>),
     /// The task is no longer this worker's; nothing was written.
     Lost,
-    /// A condition did not hold; nothing was written, and the task is still held.
-    ConditionFailed,
+    /// A condition did not hold, or a change is not allowed; nothing was written, and the task is still held.
+    Refused,
 }
 
 /// The answer to [`commit`].
@@ -244,7 +246,7 @@ pub fn committed(place: &Place, run: &Run, result: &TxnResult) -> Result<Outcome
         return Ok(if head.token == run.token.0 { Outcome::Done(None) } else { Outcome::Lost });
     }
     match result.responses.first().map(|response| &response.result) {
-        Some(OpResult::Txn(inner)) if !inner.succeeded => Ok(Outcome::ConditionFailed),
+        Some(OpResult::Txn(inner)) if !inner.succeeded => Ok(Outcome::Refused),
         Some(OpResult::Txn(inner)) => next_in_line(place, inner).map(Outcome::Done),
         _ => next_in_line(place, result).map(Outcome::Done),
     }
@@ -279,11 +281,20 @@ pub fn was_put_back(place: &Place, result: &TxnResult) -> Result<Outcome, Damage
     if result.succeeded { next_in_line(place, result).map(Outcome::Done) } else { Ok(Outcome::Lost) }
 }
 
-/// The same for a run whose worker is gone, unless it comes back before.
+/// The same for a run whose worker is gone, unless it has come back since `r/I` was `changed`.
 #[must_use]
-pub fn take_back(place: &Place, run: &Run, to: &State, past: &Past) -> Txn {
+pub fn take_back(place: &Place, run: &Run, changed: Revision, to: &State, past: &Past) -> Txn {
     let mut txn = put_back(place, run, to, past);
+    txn.compares.push(txn::is_changed_at(run.key(place), changed));
     txn.compares.push(txn::is_absent(place.session(&run.holder.session)));
+    txn
+}
+
+/// The same for a run whose worker has left its crew, unless another crew has adopted it: that keeps the token.
+#[must_use]
+pub fn abandon(place: &Place, run: &Run, to: &State, past: &Past) -> Txn {
+    let mut txn = put_back(place, run, to, past);
+    txn.compares.push(txn::has_value(run.key(place), encode(&run.holder)));
     txn
 }
 

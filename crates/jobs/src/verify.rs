@@ -32,7 +32,9 @@ pub struct Check {
     /// Slots that there are, with the task in their value.
     slots: BTreeMap<Bytes, Bytes>,
     /// Runs by the key of their session.
-    sessions: BTreeMap<Bytes, u32>,
+    sessions: BTreeMap<Bytes, Vec<KeyValue>>,
+    /// How many tasks run with each key.
+    keys: BTreeMap<String, u32>,
     alive: BTreeSet<Bytes>,
     problems: Vec<String>,
     more: usize,
@@ -48,7 +50,7 @@ pub struct Verdict {
     /// Problems that are not listed.
     pub more: usize,
     /// Runs whose worker is gone. Somebody will take them back, or should have.
-    pub lost_runs: u32,
+    pub lost_runs: Vec<KeyValue>,
 }
 
 impl Check {
@@ -65,6 +67,7 @@ impl Check {
             held: BTreeMap::new(),
             slots: BTreeMap::new(),
             sessions: BTreeMap::new(),
+            keys: BTreeMap::new(),
             alive: BTreeSet::new(),
             problems: Vec::new(),
             more: 0,
@@ -152,7 +155,10 @@ impl Check {
                 self.complain(format!("tasks {other:08x} and {index:08x} both hold the slot {slot}"));
             }
         }
-        *self.sessions.entry(place.session(&holder.session)).or_default() += 1;
+        self.sessions.entry(place.session(&holder.session)).or_default().push(kv.clone());
+        if let Some(key) = holder.past.key {
+            *self.keys.entry(key).or_default() += 1;
+        }
     }
 
     /// The verdict, when all was seen.
@@ -176,6 +182,10 @@ impl Check {
         if self.known.job.rules.limit.is_some_and(|limit| self.counts.running > u64::from(limit)) {
             self.complain(format!("{} tasks run, which is above the limit", self.counts.running));
         }
+        let key_limit = self.known.job.rules.key_limit;
+        for (key, count) in std::mem::take(&mut self.keys).into_iter().filter(|(_, count)| *count > key_limit) {
+            self.complain(format!("{count} tasks with the key {key:?} run, which is above its limit"));
+        }
         if self.known.job.state == JobState::Ended {
             if self.counts.left() > 0 {
                 self.complain(format!("the job has ended, and {} tasks are not final", self.counts.left()));
@@ -185,7 +195,7 @@ impl Check {
             }
         }
         let lost = self.sessions.iter().filter(|(session, _)| !self.alive.contains(*session));
-        let lost_runs = lost.map(|(_, runs)| runs).sum();
+        let lost_runs = lost.flat_map(|(_, runs)| runs).cloned().collect();
         Verdict { counts: self.counts, problems: self.problems, more: self.more, lost_runs }
     }
 }

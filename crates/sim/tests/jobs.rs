@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sim::{Config, Counter, Counters, FailureKind, JobWork, Profile, Verdict};
+use sim::{Config, Counter, Counters, FailureKind, Fault, FaultKind, JobWork, Profile, Verdict};
 
 fn config(seed: u64, profile: Profile, ignores_tokens: bool) -> Config {
     let job = Some(JobWork { tasks: 100, ignores_tokens });
@@ -20,6 +20,22 @@ fn each_task_counts_once_whatever_happens_to_members_and_workers() {
     }
     let (lost, told) = (counters.get(Counter::TasksLost), counters.get(Counter::TaskReports));
     assert!(lost > 20, "only {lost} runs were lost, of {told} that were reported");
+}
+
+#[test]
+fn each_task_counts_once_when_the_partition_of_a_lane_has_no_majority() {
+    let spread = |seed| Config { spread: false, ..config(seed, Profile::Swarm, false) }.with_partitions(2);
+    // The two lanes and the keys that tasks change lie in groups 1 and 2.
+    let is_silence =
+        |fault: &Fault| matches!(fault, Fault::Silence { group, for_us } if group.0 > 0 && *for_us > 2_000_000);
+    let has_silence = |config: &Config| sim::plan(config).faults.iter().any(|planned| is_silence(&planned.fault));
+    let mut silenced = 0;
+    for config in (0..2000).map(spread).filter(has_silence).take(4) {
+        let report = sim::run(&config);
+        assert_eq!(report.verdict, Verdict::Passed, "seed {}", config.seed);
+        silenced += report.effects[&FaultKind::Silence].1;
+    }
+    assert!(silenced > 0, "no partition was silent");
 }
 
 #[test]

@@ -45,12 +45,15 @@ impl Crew {
             CrewStep::Claim(idle, holder) => {
                 self.claiming.remove(&idle.index);
                 self.taken.give(idle.past.key.as_ref(), holder.slots);
-                self.over = Some(format!("task {:08x} cannot be claimed: {reason}", idle.index));
+                self.effects.push(Effect::GiveUp(format!("task {:08x} cannot be claimed: {reason}", idle.index)));
             }
             CrewStep::Report(index) => {
                 let Some(held) = self.held.get_mut(&index) else { return };
                 if matches!(held.end, Some(End::Done(..))) {
                     held.end = Some(End::Failed(format!("the result was refused: {reason}"), false));
+                    self.effects.push(Effect::Told(index, held.run.token, Outcome::Refused));
+                    self.effects
+                        .push(Effect::Complain(format!("the result of task {index:08x} was refused: {reason}")));
                     self.push(CrewStep::Report(index));
                 } else {
                     self.drop_run(index);
@@ -102,7 +105,7 @@ impl Crew {
         };
         let (index, token) = (run.index, run.token);
         let is_wanted = self.room > 0;
-        self.held.insert(index, Held { run: run.clone(), end: None, is_stopping: false });
+        self.held.insert(index, Held::new(run.clone()));
         if !is_wanted {
             return self.finished(index, token, End::Released);
         }
@@ -117,6 +120,13 @@ impl Crew {
 
     fn settle_report(&mut self, index: u32, result: &TxnResult) {
         let Some(held) = self.held.get_mut(&index) else { return };
+        if let (Some(End::Lost), false, Session::Open(id)) = (&held.end, result.succeeded, &self.session)
+            && *id != held.run.holder.session
+        {
+            // The session that has it now may be this crew's own, by an adoption that was not answered in time.
+            held.run.holder.session.clone_from(id);
+            return self.push(CrewStep::Report(index));
+        }
         let outcome = match &held.end {
             Some(End::Done(..)) => task::committed(&self.place, &held.run, result),
             _ => task::was_put_back(&self.place, result),
@@ -128,7 +138,7 @@ impl Crew {
         let token = held.run.token;
         self.effects.push(Effect::Told(index, token, outcome.clone()));
         match outcome {
-            Outcome::ConditionFailed => {
+            Outcome::Refused => {
                 let error = "a condition of its changes did not hold: what it is about was changed meanwhile";
                 held.end = Some(End::Failed(error.to_owned(), false));
                 self.push(CrewStep::Report(index));
@@ -138,7 +148,11 @@ impl Crew {
                 // Its slot is free now.
                 next.into_iter().for_each(|idle| self.queue.push_front(idle));
             }
-            Outcome::Lost => drop(self.drop_run(index)),
+            Outcome::Lost => {
+                self.drop_run(index);
+                // Looks have passed over the task while it was held.
+                self.is_woken = true;
+            }
         }
     }
 }

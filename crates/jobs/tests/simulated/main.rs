@@ -1,5 +1,6 @@
 //! Jobs under faults, in virtual time: whatever happens to workers and messages, each task counts once.
 
+mod scenarios;
 mod schedules;
 mod store;
 mod world;
@@ -73,7 +74,8 @@ fn each_planned_time_makes_one_job_whatever_clocks_say() {
     for seed in seeds(40) {
         Planner::new(seed, Fault::Nothing).run().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
-    for (fault, word) in [(Fault::OwnClock, "early"), (Fault::FromNow, "was")] {
+    // A clock that is far ahead makes jobs early, or leaves their times out as too old.
+    for (fault, word) in [(Fault::OwnClock, "made"), (Fault::FromNow, "was")] {
         let error = seeds(20).find_map(|seed| Planner::new(seed, fault).run().err());
         let error = error.unwrap_or_else(|| panic!("{fault:?} was not noticed"));
         assert!(error.contains(word), "{fault:?}: {error}");

@@ -255,7 +255,7 @@ impl World {
             }
             Effect::Stop(index, token, _) => self.at(1, Event::Work(id, index, token, End::Released)),
             Effect::Told(..) | Effect::Ended(_) => {}
-            Effect::Complain(text) => panic!("{text}"),
+            Effect::Complain(text) | Effect::GiveUp(text) => panic!("{text}"),
         }
     }
 

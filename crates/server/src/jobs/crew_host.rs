@@ -1,7 +1,8 @@
 //! The workers of one job, or of several together, that are connected to one client thread.
 //!
 //! Invariant: a worker that goes away keeps its tasks for a while, because it may come back by another stream. Then its
-//! runs count as lost.
+//! runs count as lost, unless another crew has adopted them. A host that cannot go on ends its streams with the reason
+//! and lets its sessions run out, so that the workers can take their runs elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,16 +12,15 @@ use api::sinew::v1 as pb;
 use api::sinew::v1::work_response::Is;
 use base::Revision;
 use bytes::Bytes;
-use jobs::keys::State;
-use jobs::record::Past;
-use jobs::{Answer, Crews, Effect, End, Known, Outcome, Place, Run, Task};
-use mvcc::RangeRequest;
-use tokio::sync::mpsc;
+use jobs::{Answer, Crews, Effect, End, Known, Outcome, Run, Why, keys};
+use mvcc::{RangeRequest, Reject, Txn};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::{range, send, session, unix_ms};
+use super::hello::{Fate, Fates};
+use super::{answer_of, range, session, unix_ms};
 use crate::gateway::Gateway;
 use crate::shared::key_waits::On;
 
@@ -34,15 +34,19 @@ pub(super) type Answers = mpsc::Sender<Result<pb::WorkResponse, Status>>;
 /// What happened.
 pub(super) enum Event {
     /// A worker is there, with what it holds.
-    Joined(u64, Answers, Arc<Gateway>, Vec<pb::Run>),
+    Joined(u64, Answers, Arc<Gateway>, Fates),
     /// It has room for more tasks.
     Ready(u64, usize),
     /// It has ended a run.
     Finished(u64, u32, Revision, End),
     /// It is gone.
     Left(u64),
-    /// A run that a worker brought along, if it is still that one.
-    Brought(u64, pb::Run, Option<(usize, Box<Run>)>),
+    /// It has reported a result that cannot be written, and why not.
+    Unfit(u64, u32, Revision, String),
+    /// The target of the task that it was to get cannot be read.
+    Unread(u64, Box<Run>, Status),
+    /// The token of the workers is no longer valid.
+    SignedOut,
     /// A task of a crew can begin, with the value of its target.
     Begin(u64, usize, Box<Run>, Option<(Bytes, Revision)>),
     /// What a crew hears.
@@ -56,10 +60,15 @@ pub(super) enum Event {
 struct Worker {
     answers: Answers,
     room: usize,
+    /// It has said nothing since one of its runs took too long.
+    is_silent: bool,
+    /// Runs that were committed when it named them. It has been told, and may still repeat its report.
+    counted: BTreeSet<(u32, Revision)>,
 }
 
 pub(super) struct CrewHost {
-    gateway: Arc<Gateway>,
+    /// That of the newest worker, which has the newest token.
+    gateway: watch::Sender<Arc<Gateway>>,
     crews: Crews,
     events: mpsc::UnboundedSender<Event>,
     workers: BTreeMap<u64, Worker>,
@@ -67,8 +76,8 @@ pub(super) struct CrewHost {
     had_workers: bool,
     /// Who has which run.
     runs: BTreeMap<(u32, Revision), u64>,
-    /// Runs of which is not known yet whether the worker that names them still has them, with its report.
-    brought: BTreeMap<(u32, Revision), Option<End>>,
+    /// Why it cannot go on.
+    given_up: Option<Status>,
     /// Runs whose worker is gone, and until when they wait for it.
     orphans: BTreeMap<(u32, Revision), u64>,
     /// By crew.
@@ -87,13 +96,13 @@ impl CrewHost {
         let seed = unix_ms() ^ u64::from_le_bytes(gateway.context.lease_ids.next().0.to_le_bytes());
         let crews = Crews::new(jobs, seed, PATIENCE_MS);
         Self {
-            gateway,
+            gateway: watch::Sender::new(gateway),
             crews,
             events,
             workers: BTreeMap::new(),
             had_workers: false,
             runs: BTreeMap::new(),
-            brought: BTreeMap::new(),
+            given_up: None,
             orphans: BTreeMap::new(),
             sessions: BTreeMap::new(),
             background: Vec::new(),
@@ -107,7 +116,7 @@ impl CrewHost {
             self.lose_orphans();
             let effects = self.crews.poll(unix_ms());
             effects.into_iter().for_each(|(crew, effect)| self.carry_out(crew, effect));
-            if self.had_workers && self.workers.is_empty() && self.crews.is_done() {
+            if self.given_up.is_some() || self.had_workers && self.workers.is_empty() && self.crews.is_done() {
                 // Who joins at this moment is to come again, and finds another crew.
                 happened.close();
                 while let Ok(event) = happened.try_recv() {
@@ -130,15 +139,26 @@ impl CrewHost {
                 () = sleep_until(Instant::now() + Duration::from_millis(wake)) => {}
             }
         }
+        if let Some(status) = self.given_up.take() {
+            return self.workers.values().for_each(|worker| drop(worker.answers.try_send(Err(status.clone()))));
+        }
         for id in std::mem::take(&mut self.sessions).into_values() {
-            session::close(&self.gateway, &id).await;
+            session::close(&self.gateway(), &id).await;
         }
     }
 
-    /// Hears of changes of the jobs.
+    fn gateway(&self) -> Arc<Gateway> {
+        Arc::clone(&self.gateway.borrow())
+    }
+
+    /// Hears of changes of the jobs, and of the slots that other jobs in their lanes free.
     fn listen(&mut self) {
-        for (crew, place) in self.crews.places().enumerate() {
-            let wait = self.gateway.context.key_waits.register(On::Prefix(place.all()));
+        let signs = self.crews.places().enumerate().flat_map(|(crew, place)| {
+            let signs = [On::Prefix(place.all()), On::Key(keys::job(place.job())), On::Prefix(place.key_slots())];
+            signs.map(|sign| (crew, sign))
+        });
+        for (crew, sign) in signs {
+            let wait = self.gateway.borrow().context.key_waits.register(sign);
             let events = self.events.clone();
             match wait {
                 Ok(wait) => self.background.push(tokio::spawn(async move {
@@ -157,22 +177,25 @@ impl CrewHost {
     fn take(&mut self, event: Event) {
         match event {
             Event::Joined(id, answers, gateway, held) => {
-                // The newest worker has the newest token.
-                (self.gateway, self.had_workers) = (gateway, true);
-                self.workers.insert(id, Worker { answers, room: 0 });
-                held.into_iter().for_each(|run| self.welcome(id, run));
+                self.gateway.send_replace(gateway);
+                self.had_workers = true;
+                self.workers.insert(id, Worker { answers, room: 0, is_silent: false, counted: BTreeSet::new() });
+                held.into_iter().for_each(|(run, fate)| self.welcome(id, run, fate));
             }
             Event::Ready(id, more) => {
                 if let Some(worker) = self.workers.get_mut(&id) {
                     worker.room += more;
+                    worker.is_silent = false;
                     self.crews.ready(more);
                 }
             }
-            Event::Finished(id, index, token, end) => match self.brought.get_mut(&(index, token)) {
-                Some(waiting) => *waiting = Some(end),
-                None if self.runs.get(&(index, token)) == Some(&id) => self.crews.finished(index, token, end),
-                None => self.tell(id, outcome(index, token, false)),
-            },
+            Event::Finished(id, index, token, end) => self.on_finished(id, (index, token), end),
+            Event::Unfit(id, index, token, error) => {
+                self.take_away(id, (index, token), End::Failed(error, true));
+                self.tell(id, outcome(index, token, false));
+            }
+            Event::Unread(id, run, status) => self.on_unread(id, &run, &status),
+            Event::SignedOut => self.given_up = Some(Status::unavailable("the token has expired: sign in again")),
             Event::Left(id) => {
                 if let Some(worker) = self.workers.remove(&id) {
                     self.crews.left(worker.room);
@@ -184,35 +207,19 @@ impl CrewHost {
                     self.orphans.insert(run, until);
                 }
             }
-            Event::Brought(id, run, found) => {
-                let (index, token) = (run.task, Revision(run.token));
-                let end = self.brought.remove(&(index, token)).flatten();
-                match found {
-                    Some((crew, found)) if self.workers.contains_key(&id) => {
-                        self.runs.insert((index, token), id);
-                        self.crews.at(crew).bring(*found);
-                        end.into_iter().for_each(|end| self.crews.finished(index, token, end));
-                    }
-                    Some(_) => {}
-                    None => self.tell(id, Is::Stop(run)),
-                }
-            }
             Event::Begin(id, crew, run, target) => self.begin(id, crew, &run, target),
             Event::Looked(crew, answer) => self.crews.at(crew).looked(answer, unix_ms()),
             Event::Answered(crew, number, answer) => self.crews.at(crew).answered(number, answer, unix_ms()),
             Event::Opened(crew, Ok(id)) => {
                 self.sessions.insert(crew, id.clone());
                 self.crews.at(crew).session_opened(&id);
-                let (gateway, events) = (Arc::clone(&self.gateway), self.events.clone());
+                let (gateway, events) = (self.gateway.subscribe(), self.events.clone());
                 self.background.push(tokio::spawn(async move {
                     session::keep(gateway, id.clone()).await;
                     let _ = events.send(Event::SessionEnded(crew, id));
                 }));
             }
-            Event::Opened(crew, Err(status)) => {
-                tracing::debug!(%status, "a crew has no session");
-                self.crews.at(crew).session_lost(unix_ms());
-            }
+            Event::Opened(crew, Err(status)) => self.on_no_session(crew, status),
             Event::SessionEnded(crew, id) if self.sessions.get(&crew) == Some(&id) => {
                 self.sessions.remove(&crew);
                 self.crews.at(crew).session_lost(unix_ms());
@@ -223,24 +230,72 @@ impl CrewHost {
         self.background.retain(|task| !task.is_finished());
     }
 
+    fn on_finished(&mut self, id: u64, run: (u32, Revision), end: End) {
+        if self.runs.get(&run) == Some(&id) {
+            self.crews.finished(run.0, run.1, end);
+        } else if !self.workers.get_mut(&id).is_some_and(|worker| worker.counted.remove(&run)) {
+            self.tell(id, outcome(run.0, run.1, false));
+        }
+    }
+
+    /// Ends a run of this worker, which is told no outcome.
+    fn take_away(&mut self, id: u64, run: (u32, Revision), end: End) {
+        if self.runs.get(&run) == Some(&id) {
+            self.runs.remove(&run);
+            self.crews.finished(run.0, run.1, end);
+        }
+    }
+
+    /// The task has not begun, so this costs it no try.
+    fn on_unread(&mut self, id: u64, run: &Run, status: &Status) {
+        self.runs.remove(&(run.index, run.token));
+        self.orphans.remove(&(run.index, run.token));
+        self.crews.finished(run.index, run.token, End::Released);
+        if status.code() != Code::PermissionDenied {
+            return self.take(Event::Ready(id, 1));
+        }
+        if let Some(worker) = self.workers.get(&id) {
+            let target = run.task.target.as_deref().unwrap_or_default();
+            let reason = format!("{}: a worker must be allowed to read its target {target}", status.message());
+            let _ = worker.answers.try_send(Err(Status::permission_denied(reason)));
+        }
+        self.take(Event::Left(id));
+    }
+
+    fn on_no_session(&mut self, crew: usize, status: Status) {
+        tracing::debug!(%status, "a crew has no session");
+        self.crews.at(crew).session_lost(unix_ms());
+        if is_about_token(&status) {
+            self.take(Event::SignedOut);
+        } else if status.code() == Code::PermissionDenied {
+            let reason = format!("{}: a worker must be allowed to write {}", status.message(), keys::ROOT);
+            self.given_up = Some(Status::permission_denied(reason));
+        } else if self.gateway().context.node_status.look(|status| status.leader.is_none()) {
+            self.given_up = Some(Status::unavailable("this member has no leader: try another one"));
+        }
+    }
+
     /// A worker says that it holds a run: it was here before, or at another member.
-    fn welcome(&mut self, id: u64, run: pb::Run) {
-        let (index, token) = (run.task, Revision(run.token));
-        if self.crews.holds(index, token) {
+    fn welcome(&mut self, id: u64, (index, token): (u32, Revision), fate: Fate) {
+        let goes_on = match fate {
+            Fate::Running(place, run) => {
+                let crew = self.crews.places().position(|other| *other == place);
+                crew.is_some_and(|crew| self.crews.at(crew).bring(*run))
+            }
+            Fate::Committed => {
+                if let Some(worker) = self.workers.get_mut(&id) {
+                    worker.counted.insert((index, token));
+                }
+                return self.tell(id, outcome(index, token, true));
+            }
+            Fate::Lost => false,
+        };
+        if goes_on {
             self.orphans.remove(&(index, token));
             self.runs.insert((index, token), id);
-            return;
+        } else {
+            self.tell(id, Is::Stop(pb::Run { task: index, token: token.0 }));
         }
-        self.brought.insert((index, token), None);
-        let (gateway, places) = (Arc::clone(&self.gateway), self.crews.places().cloned().collect::<Vec<_>>());
-        self.spawn(async move {
-            for (crew, place) in places.iter().enumerate() {
-                if let Some(found) = held(&gateway, place, index, token).await {
-                    return Event::Brought(id, run, Some((crew, Box::new(found))));
-                }
-            }
-            Event::Brought(id, run, None)
-        });
     }
 
     fn lose_orphans(&mut self) {
@@ -253,12 +308,10 @@ impl CrewHost {
     }
 
     fn carry_out(&mut self, crew: usize, effect: Effect) {
-        let gateway = Arc::clone(&self.gateway);
+        let gateway = self.gateway();
         match effect {
-            Effect::Look(txn) => self.spawn(async move { Event::Looked(crew, send(&gateway, txn).await) }),
-            Effect::Write(number, txn) => {
-                self.spawn(async move { Event::Answered(crew, number, send(&gateway, txn).await) });
-            }
+            Effect::Look(txn) => self.ask(txn, move |answer| Event::Looked(crew, answer)),
+            Effect::Write(number, txn) => self.ask(txn, move |answer| Event::Answered(crew, number, answer)),
             Effect::OpenSession => {
                 let place = self.crews.at(crew).place().clone();
                 self.spawn(async move { Event::Opened(crew, session::open(&gateway, &place).await) });
@@ -268,8 +321,9 @@ impl CrewHost {
                 tokio::spawn(async move { session::close(&gateway, &id).await });
             }
             Effect::Start(run) => self.start(crew, run),
-            Effect::Stop(index, token, _) => {
+            Effect::Stop(index, token, why) => {
                 if let Some(id) = self.runs.remove(&(index, token)) {
+                    self.workers.entry(id).and_modify(|worker| worker.is_silent |= why == Why::Late);
                     self.tell(id, Is::Stop(pb::Run { task: index, token: token.0 }));
                 }
                 self.crews.finished(index, token, End::Released);
@@ -281,6 +335,7 @@ impl CrewHost {
                 }
             }
             Effect::Complain(text) => tracing::warn!(job = self.crews.job(crew).name, text, "a job has a problem"),
+            Effect::GiveUp(reason) => self.given_up = Some(Status::failed_precondition(reason)),
             Effect::Ended(reason) => {
                 let workers = std::mem::take(&mut self.workers);
                 for worker in workers.into_values() {
@@ -293,17 +348,17 @@ impl CrewHost {
         }
     }
 
-    /// Gives a task to the worker with the most room.
+    /// Gives a task to the worker with the most room; to a silent one only if no other has any.
     fn start(&mut self, crew: usize, run: Box<Run>) {
-        let chosen =
-            self.workers.iter_mut().filter(|(_, worker)| worker.room > 0).max_by_key(|(_, worker)| worker.room);
+        let free = self.workers.iter_mut().filter(|(_, worker)| worker.room > 0);
+        let chosen = free.max_by_key(|(_, worker)| (!worker.is_silent, worker.room));
         let Some((&id, worker)) = chosen else {
             return self.crews.finished(run.index, run.token, End::Released);
         };
         worker.room -= 1;
         self.runs.insert((run.index, run.token), id);
         let Some(target) = run.task.target.clone() else { return self.begin(id, crew, &run, None) };
-        let gateway = Arc::clone(&self.gateway);
+        let gateway = self.gateway();
         self.spawn(async move {
             let read = range(&gateway, RangeRequest { key: target.into(), ..RangeRequest::default() }).await;
             match read {
@@ -311,10 +366,7 @@ impl CrewHost {
                     let value = found.pop().map_or_else(Default::default, |kv| (kv.value, kv.mod_revision));
                     Event::Begin(id, crew, run, Some(value))
                 }
-                Err(status) => {
-                    let error = format!("its target cannot be read: {}", status.message());
-                    Event::Finished(id, run.index, run.token, End::Failed(error, false))
-                }
+                Err(status) => Event::Unread(id, run, status),
             }
         });
     }
@@ -343,6 +395,16 @@ impl CrewHost {
         }
     }
 
+    fn ask(&self, txn: Txn, heard: impl FnOnce(Answer) -> Event + Send + 'static) {
+        let gateway = self.gateway();
+        self.spawn(async move {
+            match gateway.txn(txn).await {
+                Err(status) if is_about_token(&status) => Event::SignedOut,
+                told => heard(answer_of(told)),
+            }
+        });
+    }
+
     fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
         let events = self.events.clone();
         tokio::spawn(async move {
@@ -351,14 +413,9 @@ impl CrewHost {
     }
 }
 
-/// A run that somebody says it has, if it is still that one.
-async fn held(gateway: &Gateway, place: &Place, index: u32, token: Revision) -> Option<Run> {
-    let get = |key| RangeRequest { key, ..RangeRequest::default() };
-    let running = range(gateway, get(place.state(&State::Running, index))).await.ok()?.pop()?;
-    let mut found = Run::read(index, &running).ok().filter(|found| found.token == token)?;
-    let task = range(gateway, get(place.task(index))).await.ok()?.pop()?;
-    found.task = Task::decode(&task, &Past::default()).ok()?;
-    Some(found)
+/// Whether a request would be allowed after signing in again.
+fn is_about_token(status: &Status) -> bool {
+    status.code() == Code::Unauthenticated || status.message() == Reject::OldAuthRevision.to_string()
 }
 
 fn outcome(index: u32, token: Revision, counts: bool) -> Is {

@@ -3,6 +3,9 @@
 //! Invariant: it remembers nothing that matters. A new leader goes on with what it reads, and two that lead for a
 //! moment do no harm. Where there are no jobs it reads one key a second from its own state, and writes nothing. Its
 //! time is that of most members.
+//!
+//! It acts as root on definitions that users write. All its steps stay below `sinew-jobs/`; the one read elsewhere, of
+//! the keys that a schedule makes tasks of, has to pass [`check_listing`].
 
 use std::time::Duration;
 
@@ -11,10 +14,10 @@ use bytes::Bytes;
 use jobs::job::{List, Loaded};
 use jobs::schedule::{self, Planned};
 use jobs::{Answer, Clock, JobState, Known, Place, Task, input, job, keeper, keys, txn};
-use mvcc::{KeyValue, RangeRequest};
+use mvcc::{KeyValue, RangeRequest, Right, Span, User};
 use placement::Reach;
 use tokio::sync::watch;
-use tonic::Status;
+use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use super::member_clocks::MemberClocks;
@@ -29,6 +32,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const IN_A_ROW: usize = 20;
 /// Bytes of one task of a schedule; its file was checked when it was made.
 const TASK_BYTES_MAX: usize = 1_000_000;
+/// Where users count, schedules may list the keys that this role may read.
+const SCHEDULES_ROLE: &str = "sinew-schedules";
 
 /// Runs until `stop` changes.
 pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
@@ -148,17 +153,46 @@ async fn fire(gateway: &Gateway, planned: &Planned, jobs: &keeper::Jobs, time: C
 /// Writes the tasks of a job that a schedule has made, from where an earlier leader stopped.
 async fn load(gateway: &Gateway, known: &Known, schedule: &str, time: Clock) -> Result<(), Status> {
     let Some(found) = get(gateway, keys::job(&known.name)).await? else { return Ok(()) };
-    let tasks = tasks(gateway, schedule, found.create_revision).await?;
+    let (tasks, list) = match admitted(gateway, known, schedule, found.create_revision).await {
+        // A job that stayed loading would hold up its schedule, and say why only in the log.
+        Err(refusal) if refusal.code() == Code::FailedPrecondition => {
+            return gateway.txn(job::cancel(known, refusal.message(), false, now(time))).await.map(drop);
+        }
+        admitted => admitted?,
+    };
     // It was made before its tasks were counted, so it has one lane.
     for place in known.places() {
         write(gateway, &place, &tasks).await?;
     }
-    let job = known.job.clone().with(&List::of(&tasks));
+    let job = known.job.clone().with(&list);
     let known = Known { job, name: known.name.clone(), changed: found.mod_revision };
     info!(job = known.name, tasks = tasks.len(), "a schedule has made a job");
     match send(gateway, job::loaded(&known, now(time))).await {
         Answer::Refused(reason) => Err(Status::internal(reason)),
         Answer::Done(..) | Answer::Unknown => Ok(()),
+    }
+}
+
+/// The tasks of such a job, or `FailedPrecondition` if it must not have them.
+async fn admitted(gateway: &Gateway, known: &Known, schedule: &str, at: Revision) -> Result<(Vec<Task>, List), Status> {
+    let tasks = tasks(gateway, schedule, at).await?;
+    let list = List::of(&tasks);
+    if get(gateway, known.place_of(0).load()).await?.is_none() {
+        let quota = u64::try_from(gateway.context.quota.quota_for_etcd()).unwrap_or(0);
+        list.check_room(gateway.context.stored_bytes(), quota).map_err(Status::failed_precondition)?;
+    }
+    Ok((tasks, list))
+}
+
+/// Whether a schedule may learn the names of these keys. It is an ordinary key, so who wrote it is not known.
+fn check_listing(gateway: &Gateway, prefix: &str) -> Result<(), String> {
+    keys::check_prefix(prefix)?;
+    let (_, auth) = gateway.context.access.state.get();
+    let schedules = User { roles: [SCHEDULES_ROLE.to_owned()].into(), ..User::default() };
+    let first = Bytes::from(prefix.to_owned());
+    match !auth.is_enabled() || auth.may(&schedules, Right::Read, &Span::new(&first, &txn::end_of(&first))) {
+        true => Ok(()),
+        false => Err(format!("the role {SCHEDULES_ROLE} may not read the keys that begin with {prefix:?}")),
     }
 }
 
@@ -187,6 +221,7 @@ async fn tasks(gateway: &Gateway, schedule: &str, at: Revision) -> Result<Vec<Ta
         let tasks = input::read(&planned.tasks, TASK_BYTES_MAX);
         return tasks.map_err(|errors| Status::data_loss(errors.join("; ")));
     };
+    check_listing(gateway, prefix).map_err(Status::failed_precondition)?;
     let request = RangeRequest { keys_only: true, revision: at, ..txn::first_of(prefix.clone().into(), 0) };
     let keys = range(gateway, request).await?;
     let target = |kv: KeyValue| String::from_utf8(kv.key.to_vec()).ok();

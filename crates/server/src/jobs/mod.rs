@@ -7,6 +7,7 @@
 //! ```text
 //! service ── what clients can ask
 //!   submit, answers ── lists of tasks that come, and what is told about jobs
+//!   hello ── the jobs and runs that a worker names when it comes
 //!   crew_host ── the workers of one job on one client thread: carries out what `jobs::Crew` wants
 //!   session ── the lease that their tasks hang on, while they have any
 //! keeper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
@@ -15,6 +16,7 @@
 
 mod answers;
 mod crew_host;
+mod hello;
 pub(crate) mod keeper;
 mod member_clocks;
 mod service;
@@ -23,9 +25,10 @@ mod submit;
 
 pub(crate) use service::JobsService;
 
+use base::Revision;
 use bytes::Bytes;
 use jobs::{Answer, Damaged, Known, keys, txn};
-use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn};
+use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 use tonic::{Code, Status};
 
 use crate::clock::unix_ms;
@@ -33,7 +36,11 @@ use crate::gateway::Gateway;
 
 /// Sends a transaction once.
 async fn send(gateway: &Gateway, txn: Txn) -> Answer {
-    match gateway.txn(txn).await {
+    answer_of(gateway.txn(txn).await)
+}
+
+fn answer_of(told: Result<(Revision, TxnResult), Status>) -> Answer {
+    match told {
         Ok((revision, result)) => Answer::Done(revision, result),
         Err(status) if is_lasting(&status) => Answer::Refused(status.message().to_owned()),
         Err(status) => {

@@ -1,6 +1,6 @@
 //! `sinew.v1.Jobs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,8 @@ use api::etcdserverpb as etcd;
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is;
 use base::Revision;
-use jobs::crews::CREWS_MAX;
+use jobs::crews::ROOM_MAX;
+use jobs::task::RESULT_BYTES_MAX;
 use jobs::{Changes, Control, End, Known};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
@@ -18,14 +19,14 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::crew_host::{CrewHost, Event};
 use super::submit::submit;
-use super::{answers, find, unix_ms};
+use super::{answers, find, hello, unix_ms};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::grpc::convert;
 use crate::mutex::Locked;
 
-/// Tasks that one worker may have room for.
-const ROOM_MAX: usize = 1000;
+/// Runs that one worker may name: those under way, and as many whose report was not answered.
+const HELD_MAX: usize = 2 * ROOM_MAX;
 /// Messages that wait for one worker: a task, its outcome and a stop for each.
 const ANSWERS_MAX: usize = 3 * ROOM_MAX;
 
@@ -70,22 +71,15 @@ impl pb::jobs_server::Jobs for JobsService {
         let Some(Is::Hello(hello)) = first else {
             return Err(Status::invalid_argument("a worker says hello first, with the name of its job"));
         };
-        if hello.held.len() > ROOM_MAX {
-            return Err(Status::invalid_argument(format!("a worker holds at most {ROOM_MAX} tasks")));
+        if hello.held.len() > HELD_MAX {
+            return Err(Status::invalid_argument(format!("a worker holds at most {HELD_MAX} tasks")));
         }
-        let mut jobs = Vec::new();
-        for name in hello.job.split(',').collect::<BTreeSet<_>>() {
-            jobs.push(find(&gateway, name).await?);
-        }
-        if jobs.iter().map(|known| known.places().len()).sum::<usize>() > CREWS_MAX {
-            return Err(Status::invalid_argument(format!(
-                "a worker works for at most {CREWS_MAX} jobs, or their lanes"
-            )));
-        }
+        let jobs = hello::jobs(&gateway, &hello.job).await?;
+        let fates = hello::fates(&gateway, &jobs, &hello.held).await?;
         let crew = self.crew(&gateway, &jobs)?;
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (answers, stream) = mpsc::channel(ANSWERS_MAX);
-        let joined = Event::Joined(id, answers.clone(), gateway, hello.held);
+        let joined = Event::Joined(id, answers.clone(), gateway, fates);
         crew.send(joined).map_err(|_| Status::unavailable("the job has just ended for this member: try again"))?;
         tokio::spawn(async move {
             let refused = listen(id, &crew, requests).await.err();
@@ -185,11 +179,15 @@ async fn listen(
             }
             Some(Is::Done(done)) => {
                 let run = done.run.ok_or_else(without_run)?;
-                let end = match changes(done.conditions, done.changes) {
-                    Ok(changes) => End::Done(done.result, changes),
-                    Err(error) => End::Failed(error, true),
-                };
-                Event::Finished(id, run.task, Revision(run.token), end)
+                let (index, token) = (run.task, Revision(run.token));
+                match changes(done.conditions, done.changes) {
+                    _ if done.result.len() > RESULT_BYTES_MAX => {
+                        let error = format!("the result has more than {RESULT_BYTES_MAX} bytes: store it elsewhere");
+                        Event::Unfit(id, index, token, error)
+                    }
+                    Ok(changes) => Event::Finished(id, index, token, End::Done(done.result, changes)),
+                    Err(error) => Event::Unfit(id, index, token, error),
+                }
             }
             Some(Is::Failed(failed)) => {
                 let run = failed.run.ok_or_else(without_run)?;

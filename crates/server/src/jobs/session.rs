@@ -7,6 +7,7 @@ use base::LeaseId;
 use jobs::{Place, txn};
 use mvcc::{Command, LeaseGrant, LeaseRevoke};
 use node::LeaseAsk;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -27,13 +28,14 @@ pub(super) async fn open(gateway: &Gateway, place: &Place) -> Result<String, Sta
     Ok(name)
 }
 
-/// Renews it until that fails for as long as it lives.
-pub(super) async fn keep(gateway: Arc<Gateway>, session: String) {
+/// Renews it until that fails for as long as it lives, each time with the token of the newest worker.
+pub(super) async fn keep(newest: watch::Receiver<Arc<Gateway>>, session: String) {
     let Some(id) = lease(&session) else { return };
     let life = Duration::from_secs(TTL_S.unsigned_abs());
     let mut renewed = Instant::now();
     while renewed.elapsed() < life {
         sleep(life / 4).await;
+        let gateway = Arc::clone(&newest.borrow());
         let asked = Instant::now();
         match gateway.lease(id, LeaseAsk::KeepAlive).await {
             Ok(Some(_)) => renewed = asked,

@@ -54,19 +54,19 @@ pub(super) async fn submit(gateway: &Gateway, mut requests: Streaming<pb::Submit
     done
 }
 
-fn rules(definition: &pb::Definition) -> Result<Rules, Status> {
+fn rules(definition: &pb::Definition, now_ms: u64) -> Result<Rules, Status> {
     let given = definition.clone();
     let usual = Rules::default();
     let or = |given: u32, usual| if given == 0 { usual } else { given };
-    let or_ms = |given: u64, usual| if given == 0 { usual } else { given };
+    let or_ms = |given: u64, usual| if given == 0 { usual } else { given.min(u64::MAX / 4) };
     let rules = Rules {
         tries: or(given.tries, usual.tries),
         pause_ms: or_ms(given.pause_ms, usual.pause_ms),
         timeout_ms: or_ms(given.timeout_ms, usual.timeout_ms),
-        deadline_ms: (given.deadline_ms > 0).then(|| unix_ms().saturating_add(given.deadline_ms)),
+        deadline_ms: (given.deadline_ms > 0).then(|| now_ms + or_ms(given.deadline_ms, 0)),
         limit: (given.limit > 0).then_some(given.limit),
         key_limit: or(given.key_limit, usual.key_limit),
-        keep_ms: or_ms(given.keep_ms, usual.keep_ms).min(u64::MAX / 4),
+        keep_ms: or_ms(given.keep_ms, usual.keep_ms),
         after: given.after,
         after_any: given.after_any,
         share: or(given.share, usual.share),
@@ -106,17 +106,21 @@ impl<'a> Submission<'a> {
     async fn begin(gateway: &'a Gateway, definition: &pb::Definition) -> Result<Self, Status> {
         let name = &definition.name;
         keys::check_name(name).map_err(Status::invalid_argument)?;
-        let rules = rules(definition)?;
+        let now_ms = unix_ms();
+        let rules = rules(definition, now_ms)?;
         for other in &rules.after {
             find(gateway, other).await?;
         }
         // The tasks are counted when all are there; until then each lane but the last ends where the next begins.
-        let job = Job { tasks: definition.tasks, ..Job::new(lanes(definition)?, rules, unix_ms()) };
+        let job = Job { tasks: definition.tasks, ..Job::new(lanes(definition)?, rules, now_ms) };
         let found = get(gateway, keys::job(name)).await?;
         let known = match &found {
             Some(kv) => Known::read(kv).map_err(|damaged| data_loss(&damaged))?,
-            None => Known { name: name.clone(), job, changed: Revision(0) },
+            None => Known { name: name.clone(), job: job.clone(), changed: Revision(0) },
         };
+        if !known.job.has_rules_of(&job) {
+            return Err(Status::already_exists(format!("there is a job {name:?} with other rules: remove it first")));
+        }
         let mut submission = Self {
             gateway,
             known,

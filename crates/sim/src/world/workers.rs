@@ -10,7 +10,7 @@ use base::{GroupId, LeaseId, NodeId, Prng, Revision};
 use bytes::Bytes;
 use jobs::crew::Answer;
 use jobs::{Changes, Crews, Effect, End, Job, JobState, Known, Rules, Task, job, keeper, keys, lanes, txn, verify};
-use mvcc::{Command, Engine, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
+use mvcc::{Command, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
 
 use super::clients::{Call, Caller};
 use super::{Happening, World};
@@ -25,6 +25,8 @@ const PROCESSES: usize = 3;
 /// Tasks at a time of one process.
 const WORKERS: usize = 4;
 const LANES: usize = 2;
+/// Tasks that a submitter writes in one step.
+const LOADED_MAX: u32 = 20;
 /// How long a process waits for an answer.
 const PATIENCE_US: u64 = 2_000_000;
 const SESSION_TTL_S: i64 = 4;
@@ -72,7 +74,10 @@ pub(crate) enum JobStep {
 
 /// What a request is for.
 enum Errand {
+    /// One step of a submission.
     Submit,
+    /// How far each lane is loaded.
+    Loaded(Box<Known>),
     Find,
     Look(usize),
     Write(usize, u64),
@@ -123,23 +128,28 @@ impl Work {
     }
 }
 
-/// The job with all its tasks, in one transaction.
+fn task(index: u32) -> Task {
+    Task { payload: index.to_string().into(), ..Task::default() }
+}
+
+/// The first step of a submission.
 fn submission(tasks: u32) -> Txn {
-    let task = |index: u32| Task { payload: index.to_string().into(), ..Task::default() };
-    let tasks: Vec<Task> = (0..tasks).map(task).collect();
-    let list = job::List::of(&tasks);
+    let list = job::List::of(&(0..tasks).map(task).collect::<Vec<_>>());
     let rules = Rules { tries: 1000, pause_ms: 200, limit: Some(9), ..Rules::default() };
-    let job = Job { state: JobState::Open, ..Job::new(lanes::spread(NAME, list.count(), LANES), rules, 0).with(&list) };
-    let known = Known { name: NAME.to_owned(), job, changed: Revision(0) };
-    let mut txn = job::create(NAME, &known.job);
-    for (place, range) in known.lanes() {
-        let nothing = job::Loaded::read(None, range.start).expect("nothing is there");
-        let tasks = &tasks[range.start as usize..range.end as usize];
-        txn.success.push(Op::Txn(job::load(&place, &nothing, tasks, None)));
-        txn.success.push(txn::put(place.open(), Bytes::new()));
+    job::create(NAME, &Job::new(lanes::spread(NAME, tasks, LANES), rules, 0).with(&list))
+}
+
+/// Its next step, from wherever any submitter has stopped.
+fn next_submission(known: &Known, loaded: &TxnResult, now_ms: u64) -> Txn {
+    for ((place, range), response) in known.lanes().into_iter().zip(&loaded.responses) {
+        let OpResult::Range(found) = &response.result else { unreachable!("only reads were asked for") };
+        let loaded = job::Loaded::read(found.kvs.first(), range.start).expect("written by a submitter");
+        let tasks: Vec<_> = (loaded.next..range.end.min(loaded.next + LOADED_MAX)).map(task).collect();
+        if !tasks.is_empty() {
+            return job::load(&place, &loaded, &tasks, None);
+        }
     }
-    txn.failure.clear();
-    txn
+    job::loaded(known, now_ms)
 }
 
 /// A key that a task writes with its result.
@@ -238,7 +248,8 @@ impl World<'_> {
         if state.process.is_none() {
             return self.answer_job(ticket, Told::NotDone);
         }
-        let call = Call { caller: Caller::Job, machine, life: state.life, group: ONLY, read: None };
+        let group = self.routes.group_of(&asked).unwrap_or(GroupId(0));
+        let call = Call { caller: Caller::Job, machine, life: state.life, group, read: None };
         self.submit(machine, ticket, call, asked);
     }
 
@@ -269,10 +280,22 @@ impl World<'_> {
             Errand::Submit if done(&told).is_none() => {
                 self.schedule.after(100_000, Happening::Job(JobStep::Begin { process, life }));
             }
+            Errand::Submit if !self.healed && work.prng.below(4) == 0 => self.kill_worker(process),
+            Errand::Loaded(known) => match done(&told) {
+                Some((_, loaded)) => {
+                    let step = next_submission(&known, &loaded, now_ms);
+                    self.ask_for_job(process, Errand::Submit, Asked::Write(Command::Txn(step)));
+                }
+                None => self.schedule.after(100_000, Happening::Job(JobStep::Begin { process, life })),
+            },
             Errand::Submit => {
                 self.ask_for_job(process, Errand::Find, Asked::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])));
             }
             Errand::Find => match found(&told) {
+                Some(known) if known.job.state == JobState::Loading => {
+                    let reads = txn::always(known.places().iter().map(|place| txn::get(place.load())).collect());
+                    self.ask_for_job(process, Errand::Loaded(Box::new(known)), Asked::ReadTxn(reads));
+                }
                 Some(known) => {
                     let mut crews = Crews::new(&[known], work.prng.next_u64(), 1000);
                     crews.ready(WORKERS);
@@ -412,7 +435,7 @@ impl World<'_> {
                 self.schedule.after(1, Happening::Job(JobStep::Worked { process, life, run, end }));
             }
             Effect::Told(..) => self.counters.count(Counter::TaskReports),
-            Effect::Complain(text) => self.fail(FailureKind::Jobs, text),
+            Effect::Complain(text) | Effect::GiveUp(text) => self.fail(FailureKind::Jobs, text),
             Effect::Ended(_) => work.processes[process].is_over = true,
         }
     }
@@ -424,17 +447,31 @@ impl World<'_> {
         let now = self.now();
         let Some(work) = &mut self.jobs else { return };
         let process = work.prng.below(PROCESSES as u64) as usize;
-        let state = &mut work.processes[process];
-        if work.prng.below(2) == 0 {
-            // Its requests arrive all the same.
-            *state = Process { life: state.life + 1, ..Process::default() };
-            let life = state.life;
-            self.schedule.after(50_000, Happening::Job(JobStep::Begin { process, life }));
-        } else {
-            state.paused_until = now + work.prng.below(3 * SESSION_TTL_S as u64 * 1_000_000);
-        }
         let delay = between(&mut work.prng, 500_000, 4_000_000);
+        if work.prng.below(2) == 0 {
+            self.kill_worker(process);
+        } else {
+            work.processes[process].paused_until = now + work.prng.below(3 * SESSION_TTL_S as u64 * 1_000_000);
+        }
         self.schedule.after(delay, Happening::Job(JobStep::Hurt));
+    }
+
+    /// Another process takes its place. Its requests arrive all the same.
+    fn kill_worker(&mut self, process: usize) {
+        let Some(work) = &mut self.jobs else { return };
+        let life = work.processes[process].life + 1;
+        work.processes[process] = Process { life, ..Process::default() };
+        self.schedule.after(50_000, Happening::Job(JobStep::Begin { process, life }));
+    }
+
+    /// Reads each partition at the node that has most of it.
+    fn read_for_job(&self, request: &RangeRequest) -> Vec<mvcc::KeyValue> {
+        let request = RangeRequest { limit: 0, ..request.clone() };
+        let read = |group| {
+            let machine = self.running().max_by_key(|machine| Self::applied(machine, group))?;
+            mvcc::range(&*machine.view(group), &request).ok().map(|found| found.result.kvs)
+        };
+        self.routes.groups_of(&Asked::Read(request.clone())).into_iter().filter_map(read).flatten().collect()
     }
 
     /// Whether workers still have something to do.
@@ -446,13 +483,7 @@ impl World<'_> {
     pub(super) fn judge_job(&mut self) {
         let Some(work) = &self.jobs else { return };
         let tasks = work.plan.tasks;
-        let Some(machine) = self.running().max_by_key(|machine| Self::applied(machine, ONLY)) else { return };
-        let view = machine.engine.view();
-        let read = |request: &RangeRequest| {
-            mvcc::range(&*view, &RangeRequest { limit: 0, ..request.clone() })
-                .map(|found| found.result.kvs)
-                .unwrap_or_default()
-        };
+        let read = |request: &RangeRequest| self.read_for_job(request);
         let definition = read(&RangeRequest { key: keys::job(NAME), ..RangeRequest::default() });
         let judged = match definition.first().map(Known::read) {
             Some(Ok(known)) => {
@@ -514,5 +545,3 @@ fn found(told: &Told) -> Option<Known> {
         _ => None,
     }
 }
-/// A job changes keys in many directories, so there is one partition.
-const ONLY: GroupId = GroupId(0);

@@ -50,8 +50,10 @@ pub(super) async fn retry(
 ) -> Result<(), Failure> {
     let link = Link::new(settings);
     change(&link, &arguments.job, &Control::Retry { cancelled: arguments.cancelled }).await?;
-    keep::until(&link, &arguments.job, |state| state != JobState::Retrying).await?;
-    Ok(writeln!(streams.out, "{}: its failed tasks are ready again", arguments.job)?)
+    let known = keep::until(&link, &arguments.job, |state| state != JobState::Retrying).await?;
+    let state = known.map_or(JobState::Removing, |known| known.job.state);
+    let which = if arguments.cancelled { "failed and cancelled" } else { "failed" };
+    Ok(writeln!(streams.out, "{}: its {which} tasks are ready again, and it is {state}", arguments.job)?)
 }
 
 /// Runs `job cancel`.

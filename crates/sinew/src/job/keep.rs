@@ -30,7 +30,7 @@ pub(super) async fn round(link: &Link, known: &Known, prng: &mut Prng) -> Result
     }
     let (_, result) = link.ask(&keeper::look(known, prng)).await?;
     let jobs = match known.job.state {
-        JobState::Waiting => others(link).await?,
+        JobState::Waiting | JobState::Ended => others(link).await?,
         _ => keeper::Jobs::new(),
     };
     let steps = keeper::steps(known, &jobs, result, now_ms(), prng);

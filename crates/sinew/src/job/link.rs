@@ -178,6 +178,11 @@ impl Link {
     }
 }
 
+/// Whether a request failed because the user may not do that.
+pub(super) fn is_denied(reason: &str) -> bool {
+    reason.starts_with("etcdserver: permission denied")
+}
+
 /// Whether a request would be refused again. A token that has become old is renewed with the next connection.
 fn is_lasting(status: &Status) -> bool {
     let is_about_token = status.message().contains("auth token") || status.message().contains("revision of auth store");

@@ -9,6 +9,7 @@ mod link;
 mod result;
 mod rules;
 mod schedule;
+mod scheduled;
 mod status;
 mod stream;
 mod submit;
@@ -42,7 +43,7 @@ enum JobVerb {
     Submit(Box<submit::SubmitArgs>),
     /// Run a command for task after task
     Work(Box<work::WorkArgs>),
-    /// How far is a job? Exit code 1 if it has ended and a task failed
+    /// How far is a job? Exit code 1 if it has ended and a task failed or was cancelled
     Status(status::StatusArgs),
     /// All jobs
     List,

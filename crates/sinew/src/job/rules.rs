@@ -130,9 +130,7 @@ impl SourceArgs {
 
 /// A task for each key that begins like this.
 pub(super) async fn of_keys(link: &Link, prefix: &str) -> Result<Vec<Task>, Failure> {
-    if prefix.is_empty() || prefix.starts_with(keys::ROOT) || keys::ROOT.starts_with(prefix) {
-        return Err(Failure::Usage(format!("--from-keys {prefix:?}: name a prefix, and none that has the jobs in it")));
-    }
+    keys::check_prefix(prefix).map_err(Failure::Usage)?;
     let mut tasks = Vec::new();
     let request = RangeRequest { keys_only: true, limit: PAGE, ..txn::first_of(prefix.to_owned().into(), 0) };
     link.pages(request, |kv| {
@@ -145,8 +143,5 @@ pub(super) async fn of_keys(link: &Link, prefix: &str) -> Result<Vec<Task>, Fail
     })
     .await
     .map(|_: Revision| ())?;
-    if tasks.is_empty() {
-        return Err(Failure::Request(format!("no key begins with {prefix:?}, and nothing was submitted")));
-    }
     Ok(tasks)
 }

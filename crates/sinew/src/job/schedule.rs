@@ -1,14 +1,15 @@
 //! `job schedule`: jobs that begin by themselves.
 
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use jobs::cron::{self, Cron};
+use jobs::job::List;
 use jobs::schedule::{self, Missed, Overlap, Planned, Schedule};
 use jobs::{keys, txn};
 use mvcc::RangeRequest;
 
 use super::link::Link;
-use super::now_ms;
-use super::rules::{RulesArgs, SourceArgs};
+use super::rules::{RulesArgs, SourceArgs, of_keys};
+use super::{now_ms, submit};
 use crate::ctl::{Failure, Settings, Streams};
 
 /// Bytes of the tasks of a schedule, which are written again for each job.
@@ -23,7 +24,12 @@ const SHOWN: usize = 5;
 Examples:
   sinew job schedule nightly --cron '30 2 * * *' --zone Europe/Berlin -f tasks.jsonl
   sinew job schedule hourly --cron @hourly --from-keys /machines/ --overlap wait
+  sinew job work nightly -- ./backup
   sinew job schedule nightly --remove")]
+#[command(group(ArgGroup::new("definition").multiple(true).requires("cron").conflicts_with("remove").args([
+    "zone", "missed", "overlap", "file", "from_keys", "tries", "pause", "timeout", "deadline", "limit", "key_limit",
+    "share", "keep", "after", "after_any", "task_bytes",
+])))]
 pub(crate) struct ScheduleArgs {
     /// What it is to be called; its jobs are called NAME-TIME
     name: Option<String>,
@@ -36,9 +42,9 @@ pub(crate) struct ScheduleArgs {
     /// What to do about planned times at which no server was there
     #[arg(long, value_enum, default_value_t = MissedArg::Last)]
     missed: MissedArg,
-    /// What to do while an earlier job still runs
-    #[arg(long, value_enum, default_value_t = OverlapArg::Skip)]
-    overlap: OverlapArg,
+    /// What to do while an earlier job still runs [default: skip; wait with `--missed all`]
+    #[arg(long, value_enum)]
+    overlap: Option<OverlapArg>,
     /// End the schedule; its jobs stay
     #[arg(long, requires = "name", conflicts_with = "cron")]
     remove: bool,
@@ -91,13 +97,14 @@ pub(super) async fn run(
         return Err(Failure::Usage(format!("{name:?} is too long: its jobs get the time behind their names")));
     }
     Cron::read(plan, &arguments.zone).map_err(Failure::Usage)?;
-    let text = match &arguments.source.file {
+    let overlap = arguments.overlap()?;
+    let (tasks, text) = match &arguments.source.file {
         Some(file) => {
             let bytes = SourceArgs::bytes(file, streams)?;
-            arguments.rules.read(&bytes, &file.display().to_string())?;
-            jobs::input::text(&bytes).map_err(Failure::Usage)?
+            let tasks = arguments.rules.read(&bytes, &file.display().to_string())?;
+            (tasks, jobs::input::text(&bytes).map_err(Failure::Usage)?)
         }
-        None => String::new(),
+        None => (of_keys(&link, arguments.source.from_keys.as_deref().unwrap_or_default()).await?, String::new()),
     };
     if text.len() > TASKS_BYTES_MAX {
         let kib = TASKS_BYTES_MAX / 1024;
@@ -111,18 +118,28 @@ pub(super) async fn run(
             MissedArg::All => Missed::All,
             MissedArg::None => Missed::None,
         },
-        overlap: match arguments.overlap {
-            OverlapArg::Skip => Overlap::Skip,
-            OverlapArg::Wait => Overlap::Wait,
-            OverlapArg::Replace => Overlap::Replace,
-            OverlapArg::Allow => Overlap::Allow,
-        },
+        overlap,
         // The deadline counts from each planned time.
         rules: arguments.rules.rules(0)?,
         from_keys: arguments.source.from_keys.clone(),
     };
+    submit::check(&link, &schedule.rules, &List::of(&tasks)).await?;
     link.ask(&schedule::save(name, &schedule, text.as_bytes())).await?;
     list(&link, Some(name), streams).await
+}
+
+impl ScheduleArgs {
+    fn overlap(&self) -> Result<Overlap, Failure> {
+        match (self.overlap, self.missed == MissedArg::All) {
+            (Some(OverlapArg::Skip | OverlapArg::Replace), true) => {
+                Err(Failure::Usage("--missed all runs every planned time: use --overlap wait or allow".to_owned()))
+            }
+            (Some(OverlapArg::Wait), _) | (None, true) => Ok(Overlap::Wait),
+            (Some(OverlapArg::Skip) | None, false) => Ok(Overlap::Skip),
+            (Some(OverlapArg::Replace), false) => Ok(Overlap::Replace),
+            (Some(OverlapArg::Allow), _) => Ok(Overlap::Allow),
+        }
+    }
 }
 
 /// Shows schedules with their next times.

@@ -75,7 +75,7 @@ pub(super) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &m
         }
         streams.out.flush()?;
         if is_over {
-            return if counts.failed > 0 { Err(Failure::Silent) } else { Ok(()) };
+            return if known.job.shortfall().is_some() { Err(Failure::Silent) } else { Ok(()) };
         }
         if !arguments.watch {
             return Ok(());
@@ -155,6 +155,9 @@ async fn summary(link: &Link, known: &Known, counts: Counts) -> Result<String, F
         text += &format!("Cancelled because {reason}\n");
     }
     text += &repeated(counts);
+    if failed == 0 && cancelled > 0 {
+        return Ok(text + &format!("Next      sinew job retry {name} --cancelled\n"));
+    }
     if failed == 0 {
         return Ok(text + &format!("Next      sinew job result {name}\n"));
     }
@@ -228,8 +231,10 @@ pub(super) async fn list(settings: &Settings, streams: &mut Streams<'_>) -> Resu
             continue;
         }
         let since = spoken(Duration::from_millis(now_ms().saturating_sub(known.job.since_ms)));
-        let (done, total) = (grouped(counts.ended()), grouped(counts.total()));
-        writeln!(streams.out, "{:<32} {done} of {total}, {} since {since}", known.name, known.job.state)?;
+        let (done, total, state) = (grouped(counts.committed), grouped(counts.total()), known.job.state);
+        let shortfall = known.job.shortfall().filter(|_| state == JobState::Ended);
+        let shortfall = shortfall.map_or_else(String::new, |shortfall| format!(": {shortfall}"));
+        writeln!(streams.out, "{:<32} {done} of {total}, {state} since {since}{shortfall}", known.name)?;
     }
     if jobs.is_empty() && settings.style.format != Format::Json {
         writeln!(streams.err, "there are no jobs; `sinew job submit` makes one")?;

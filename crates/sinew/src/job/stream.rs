@@ -52,6 +52,13 @@ struct Worker<'a> {
     is_closing: bool,
 }
 
+impl Drop for Worker<'_> {
+    /// No command goes on without a worker to report for it.
+    fn drop(&mut self) {
+        self.runs.values().for_each(|running| running.stop.now(End::Released));
+    }
+}
+
 /// Works until the job has ended, or somebody wants to stop. None if the server has no such service.
 pub(super) async fn run(
     link: &Link,
@@ -72,6 +79,7 @@ pub(super) async fn run(
     };
     let mut worker = Worker { link, jobs, parallel, tasks, runs: Runs::new(), tally, is_closing: false };
     let mut stopped = std::pin::pin!(stop());
+    let mut complaint = String::new();
     loop {
         match worker.connect().await {
             Ok((says, told)) => match worker.serve(&says, told, &mut finished, stopped.as_mut()).await {
@@ -84,24 +92,31 @@ pub(super) async fn run(
                     return Some(Err(Failure::Request(crate::ctl::client::describe(&status))));
                 }
                 Err(_) if worker.is_closing => return Some(Ok(())),
-                Err(_) => {}
+                Err(_) => {
+                    complaint.clear();
+                    link.client.turn_away();
+                }
             },
+            Err(Failure::Request(reason)) if reason == complaint => {}
             Err(Failure::Request(reason)) => {
                 if let Err(failure) = writeln!(streams.err, "{reason}; trying again") {
                     return Some(Err(failure.into()));
                 }
+                complaint = reason;
             }
             Err(other) => return Some(Err(other)),
         }
         tokio::select! {
-            () = sleep(PAUSE) => {}
+            () = sleep(PAUSE) => worker.stop_late_ones(),
             () = &mut stopped => return Some(Ok(())),
         }
     }
 }
 
 fn is_lasting(status: &Status) -> bool {
-    [Code::NotFound, Code::PermissionDenied, Code::InvalidArgument, Code::DataLoss].contains(&status.code())
+    use Code::{DataLoss, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unauthenticated};
+    [NotFound, PermissionDenied, Unauthenticated, InvalidArgument, FailedPrecondition, DataLoss]
+        .contains(&status.code())
 }
 
 type Says = mpsc::UnboundedSender<pb::WorkRequest>;
@@ -186,7 +201,7 @@ impl Worker<'_> {
                 let Some(running) = key.and_then(|key| self.runs.remove(&key)) else { return };
                 let is_result = matches!(running.end, Some(End::Done(..)));
                 self.tally.committed += u64::from(outcome.counts && is_result);
-                self.tally.lost += u64::from(!outcome.counts);
+                self.tally.lost += u64::from(!outcome.counts && running.end != Some(End::Released));
             }
             Told::Stop(run) => {
                 let key = (run.task, Revision(run.token));
@@ -207,12 +222,7 @@ impl Worker<'_> {
         let Some(running) = self.runs.get_mut(&key) else { return };
         self.tally.failed += u64::from(matches!(end, End::Failed(..)));
         report(says, key, &end);
-        if end == End::Released {
-            // Nobody answers to that.
-            self.runs.remove(&key);
-        } else {
-            running.end = Some(end);
-        }
+        running.end = Some(end);
         if !self.is_closing {
             say(says, Say::Ready(pb::Ready { more: 1 }));
         }
@@ -221,7 +231,7 @@ impl Worker<'_> {
     fn stop_late_ones(&self) {
         let is_late = |running: &&Running| running.end.is_none() && running.since.elapsed() > running.timeout;
         for running in self.runs.values().filter(is_late) {
-            running.stop.now(End::Failed(format!("no result within {:?}", running.timeout), false));
+            running.stop.now(End::late(running.timeout));
         }
     }
 }

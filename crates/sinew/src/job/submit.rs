@@ -1,11 +1,12 @@
 //! `job submit`: writes a list of tasks. Nothing can run before all of it is there.
 //!
-//! Invariant: the same command goes on where an earlier one stopped. Another list under the same name is refused.
+//! Invariant: the same command goes on where an earlier one stopped. Another list, or other rules, under the same name
+//! are refused.
 
 use api::etcdserverpb::StatusResponse;
 use clap::Args;
 use jobs::job::{List, Loaded};
-use jobs::{Answer, Job, JobState, Known, Place, Task, job, keys, lanes};
+use jobs::{Answer, Job, JobState, Known, Place, Rules, Task, job, keys, lanes};
 
 use super::link::Link;
 use super::rules::{RulesArgs, SourceArgs, of_keys};
@@ -47,16 +48,17 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
         (None, Some(prefix)) => of_keys(&link, prefix).await?,
         (None, None) => return Err(Failure::Usage("say what to do: -f FILE or --from-keys PREFIX".to_owned())),
     };
+    if let (true, Some(prefix)) = (tasks.is_empty(), &arguments.source.from_keys) {
+        return Err(Failure::Request(format!("no key begins with {prefix:?}, and nothing was submitted")));
+    }
     if tasks.len() > job::TASKS_MAX {
         let (count, most) = (tasks.len(), job::TASKS_MAX);
         return Err(Failure::Usage(format!("{count} tasks are more than a job may have ({most}): make several jobs")));
     }
     let list = List::of(&tasks);
-    let rules = arguments.rules.rules(now_ms())?;
-    for other in &rules.after {
-        keep::job(&link, other).await?;
-    }
-    check_room(&link, &list).await?;
+    let now_ms = now_ms();
+    let rules = arguments.rules.rules(now_ms)?;
+    check(&link, &rules, &list).await?;
     // Each lane needs a part of the limit.
     let lanes_max = rules.limit.map_or(lanes::LANES_MAX, |limit| limit as usize);
     let lanes = match &arguments.source.from_keys {
@@ -67,10 +69,12 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
         }
         None => lanes::spread(&name, list.count(), usize::from(arguments.lanes).min(lanes_max)),
     };
-    let job = Job::new(lanes, rules, now_ms()).with(&list);
+    let job = Job::new(lanes, rules, now_ms).with(&list);
     let known = create(&link, &name, &job).await?;
     if known.job.state == JobState::Loading {
         load(&link, &known, &tasks).await?;
+    } else {
+        writeln!(streams.err, "{name} was submitted before, and is {}; nothing was added", known.job.state)?;
     }
     writeln!(streams.out, "{name}: {} tasks", tasks.len())?;
     Ok(())
@@ -90,8 +94,11 @@ impl SubmitArgs {
     }
 }
 
-/// Refuses what would leave too little room for everything else.
-async fn check_room(link: &Link, list: &List) -> Result<(), Failure> {
+/// Refuses what would wait for a job that is not there, or leave too little room for everything else.
+pub(super) async fn check(link: &Link, rules: &Rules, list: &List) -> Result<(), Failure> {
+    for other in &rules.after {
+        keep::job(link, other).await?;
+    }
     let StatusResponse { db_size, db_size_quota, .. } = link.client.status().await?;
     // Older versions of etcd do not tell their quota.
     let [stored, quota] = [db_size, db_size_quota].map(|bytes| u64::try_from(bytes).unwrap_or(0));
@@ -102,13 +109,16 @@ async fn check_room(link: &Link, list: &List) -> Result<(), Failure> {
 async fn create(link: &Link, name: &str, job: &Job) -> Result<Known, Failure> {
     link.ask(&job::create(name, job)).await?;
     let known = keep::job(link, name).await?;
-    if known.job.list != job.list || (&known.job.lane, &known.job.more_lanes) != (&job.lane, &job.more_lanes) {
-        return Err(Failure::Request(format!(
-            "there is a job {name:?} with other tasks, which is {}; choose another name, or `sinew job remove {name}`",
-            known.job.state
-        )));
-    }
-    Ok(known)
+    let has_lanes = (&known.job.lane, &known.job.more_lanes) == (&job.lane, &job.more_lanes);
+    let other = match known.job.list == job.list {
+        true if has_lanes && known.job.has_rules_of(job) => return Ok(known),
+        true => "rules",
+        false => "tasks",
+    };
+    Err(Failure::Request(format!(
+        "there is a job {name:?} with other {other}, which is {}; choose another name, or `sinew job remove {name}`",
+        known.job.state
+    )))
 }
 
 /// Writes the tasks that are not there yet, and has the job begin.

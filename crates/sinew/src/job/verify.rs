@@ -1,16 +1,23 @@
 //! `job verify`: every task accounted for exactly once, or the list of what is not.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use clap::Args;
 use jobs::keys::{Entry, Group, State};
-use jobs::record::Past;
+use jobs::record::{Holder, Past, decode};
 use jobs::{Task, txn, verify};
-use mvcc::RangeRequest;
+use mvcc::{KeyValue, RangeRequest};
 
-use super::keep;
 use super::link::Link;
+use super::{keep, now_ms};
 use crate::bench::grouped;
 use crate::ctl::{Failure, Settings, Streams};
+
+/// A run without a session is suspect if it began longer ago than this.
+const SUSPECT_MS: u64 = 60_000;
+/// How long keepers get to take such a run back: several of their rounds.
+const TAKE_BACK: Duration = Duration::from_secs(5);
 
 /// Arguments of `job verify`.
 #[derive(Debug, Args)]
@@ -55,8 +62,11 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
             writeln!(streams.out, "{} targets were changed again after their task", grouped(later))?;
         }
     }
-    if verdict.lost_runs > 0 {
-        let lost = verdict.lost_runs;
+    let forgotten = forgotten(&link, &verdict.lost_runs).await?;
+    if let Some(first) = forgotten.first() {
+        let (count, key) = (forgotten.len(), first.escape_ascii());
+        verdict.problems.push(format!("{count} runs have no worker, and nobody takes them back; the first is {key}"));
+    } else if let lost @ 1.. = verdict.lost_runs.len() {
         writeln!(streams.out, "{lost} running tasks have lost their worker and are about to be taken back")?;
     }
     if verdict.problems.is_empty() {
@@ -71,6 +81,22 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
         writeln!(streams.out, "and {} more", verdict.more)?;
     }
     Err(Failure::Request(format!("the job {:?} is not consistent at revision {}", known.name, revision.0)))
+}
+
+/// The keys of the old runs among these that stay as they are. When a session ended is stored nowhere, so it waits.
+async fn forgotten(link: &Link, lost: &[KeyValue]) -> Result<Vec<Bytes>, Failure> {
+    let is_old =
+        |kv: &&KeyValue| decode::<Holder>(kv).is_ok_and(|run| now_ms().saturating_sub(run.since_ms) > SUSPECT_MS);
+    let old: Vec<_> = lost.iter().filter(is_old).collect();
+    if !old.is_empty() {
+        tokio::time::sleep(TAKE_BACK).await;
+    }
+    let mut keys = Vec::new();
+    for run in old {
+        let found = link.get(run.key.clone()).await?;
+        keys.extend(found.filter(|now| now.mod_revision == run.mod_revision).map(|kv| kv.key));
+    }
+    Ok(keys)
 }
 
 /// Committed tasks whose target was not written with them, and how many targets were changed later.

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use base::{LeaseId, Prng, Revision};
 use clap::Args;
-use jobs::{Answer, Crews, Effect, End, Known, Outcome, Place, Run, Why, crews, txn};
+use jobs::{Answer, Crews, Effect, End, Known, Outcome, Place, Run, Why, crews, keys, txn};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::link::Link;
+use super::link::{Link, is_denied};
 use super::worker::{self, Assignment, Orders, Stop, Tally};
-use super::{keep, now_ms, stream};
+use super::{keep, now_ms, scheduled, stream};
 use crate::ctl::lock::stop;
 use crate::ctl::session::Session;
 use crate::ctl::{Failure, Settings, Streams};
@@ -27,7 +27,7 @@ const PATIENCE_MS: u64 = 5_000;
 /// How long a worker that is told to stop tries to give its tasks back.
 const CLOSING_MAX: Duration = Duration::from_secs(5);
 /// Most tasks at a time.
-const PARALLEL_MAX: u64 = 1024;
+const PARALLEL_MAX: u64 = crews::ROOM_MAX as u64;
 
 /// Arguments of `job work`.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ Examples:
   sinew job work rollout --update -- sed s/1.0/2.0/
   sinew job work words --parallel 64 --lines -- ./count-words")]
 pub(crate) struct WorkArgs {
-    /// The job, or several: they get workers by their shares
+    /// The job, or several: they get workers by their shares. Or one schedule: all its jobs, as they come
     #[arg(value_name = "JOB,...")]
     jobs: String,
     /// A command; what follows its first word is its own, flags too
@@ -57,15 +57,15 @@ pub(crate) struct WorkArgs {
     /// Standard output is the new value of the target, if nobody changed it since
     #[arg(long)]
     update: bool,
-    /// Keep the command running: it reads a task a line and answers with a line
+    /// Keep the command running: it reads a task a line and answers with a line; no placeholders, no SINEW_ variables
     #[arg(long)]
     lines: bool,
-    /// Seconds after which others get the tasks if this program dies
+    /// With --direct: seconds after which others get the tasks if this program dies
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(i64).range(1..=3600))]
     ttl: i64,
-    /// Get tasks by Sinew's own service: an idle worker costs one stream
+    /// Claim tasks by plain transactions, as against etcd, instead of getting them from the server
     #[arg(long)]
-    service: bool,
+    direct: bool,
     /// Largest result
     #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     result_bytes: u64,
@@ -108,13 +108,14 @@ struct Work {
     hint: Arc<Notify>,
     tally: Tally,
     ended: Option<String>,
+    /// Why it cannot go on.
+    given_up: Option<String>,
     complaints: Vec<String>,
 }
 
 /// Runs `job work`.
 pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let link = Link::new(settings);
-    let jobs = find(&link, &arguments.jobs).await?;
     let orders = Orders {
         command: arguments.command.clone(),
         updates: arguments.update,
@@ -122,14 +123,42 @@ pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut
         result_bytes_max: usize::try_from(arguments.result_bytes).unwrap_or(usize::MAX),
     };
     orders.check()?;
+    let name = &arguments.jobs;
+    if !scheduled::is_schedule(&link, name).await? {
+        return work_for(&find(&link, name).await?, arguments, &link, &orders, streams).await;
+    }
+    // It also hears the signal that ends the work for a job.
+    let mut stopped = std::pin::pin!(stop());
+    writeln!(streams.err, "{name}: waiting for the jobs of this schedule")?;
+    loop {
+        let jobs = tokio::select! {
+            biased;
+            () = &mut stopped => return Ok(()),
+            jobs = scheduled::next(&link, name, streams) => jobs?,
+        };
+        if jobs.is_empty() {
+            return Ok(writeln!(streams.err, "{name}: the schedule was removed")?);
+        }
+        work_for(&jobs, arguments, &link, &orders, streams).await?;
+    }
+}
+
+/// Works until these jobs have ended, or somebody wants to stop.
+async fn work_for(
+    jobs: &[Known],
+    arguments: &WorkArgs,
+    link: &Link,
+    orders: &Orders,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
     let mut tally = Tally::default();
-    let by_service = match arguments.service {
-        false => None,
-        true => stream::run(&link, &jobs, &orders, arguments.parallel, &mut tally, streams).await,
+    let by_service = match arguments.direct {
+        true => None,
+        false => stream::run(link, jobs, orders, arguments.parallel, &mut tally, streams).await,
     };
     let result = match by_service {
         Some(result) => result,
-        None => by_transactions(arguments, link, &jobs, &orders, &mut tally, streams).await,
+        None => by_transactions(arguments, link.clone(), jobs, orders, &mut tally, streams).await,
     };
     writeln!(streams.err, "{tally}")?;
     result
@@ -186,13 +215,14 @@ async fn by_transactions(
         hint,
         tally: Tally::default(),
         ended: None,
+        given_up: None,
         complaints: Vec::new(),
     };
     let result = work.go_on(happened, streams).await;
-    keepers.iter().for_each(JoinHandle::abort);
+    keepers.iter().chain(work.watches.values()).for_each(JoinHandle::abort);
     work.end_sessions().await;
     *tally = work.tally;
-    result
+    work.given_up.map_or(result, |reason| Err(Failure::Request(reason)))
 }
 
 /// A number that other workers do not have.
@@ -236,6 +266,11 @@ impl Work {
                 writeln!(streams.err, "{}: {reason}", names.into_iter().collect::<Vec<_>>().join(", "))?;
                 return Ok(());
             }
+            if self.given_up.is_some() && give_up.is_none() {
+                give_up = Some(Instant::now() + CLOSING_MAX);
+                self.crews.close();
+                continue;
+            }
             if give_up.is_some_and(|give_up| self.crews.is_done() || Instant::now() >= give_up) {
                 return Ok(());
             }
@@ -276,6 +311,9 @@ impl Work {
                     let _ = events.send(Event::SessionEnded(crew, id));
                 });
             }
+            Event::Opened(_, Err(Failure::Request(reason))) if is_denied(&reason) => {
+                self.given_up = Some(format!("{reason}: a worker must be allowed to write {}", keys::ROOT));
+            }
             Event::Opened(crew, Err(failure)) => {
                 if let Failure::Request(reason) | Failure::Usage(reason) = failure {
                     self.complaints.push(format!("no session: {reason}"));
@@ -305,8 +343,13 @@ impl Work {
         let Some(running) = self.running.get(&key) else { return };
         let target = match target {
             Ok(target) => target,
-            Err(_) => {
-                // The store does not answer: somebody else is to try.
+            Err(failure) => {
+                if let (Failure::Request(reason), Some(target)) = (failure, &run.task.target)
+                    && is_denied(&reason)
+                {
+                    self.given_up = Some(format!("{reason}: a worker must be allowed to read its target {target}"));
+                }
+                // Somebody else is to try.
                 return self.take(Event::Finished(key.0, key.1, End::Released));
             }
         };
@@ -355,12 +398,13 @@ impl Work {
                     self.results.remove(&(index, token));
                     self.tally.lost += 1;
                 }
-                Outcome::ConditionFailed => {
+                Outcome::Refused => {
                     self.results.remove(&(index, token));
                     self.tally.failed += 1;
                 }
             },
             Effect::Complain(text) => self.complaints.push(text),
+            Effect::GiveUp(reason) => self.given_up = Some(reason),
             Effect::Ended(reason) => self.ended = Some(reason),
         }
     }
@@ -368,7 +412,7 @@ impl Work {
     /// Ends what takes longer than allowed. The crew has this called every second while there are tasks.
     fn stop_late_ones(&mut self) {
         for running in self.running.values().filter(|running| running.since.elapsed() > running.timeout) {
-            running.stop.now(End::Failed(format!("no result within {:?}", running.timeout), false));
+            running.stop.now(End::late(running.timeout));
         }
     }
 

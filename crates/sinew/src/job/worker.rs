@@ -24,6 +24,10 @@ use crate::ctl::txn::changes_of;
 const IN_VAIN: i32 = 65;
 /// Bytes of standard error that are looked through for the reason of a failure.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
+/// Bytes that every pipe takes without a reader.
+const PIPE_BYTES_MIN: usize = 4096;
+/// What is replaced in the words of a command.
+const PLACEHOLDERS: [&str; 3] = ["{target}", "{task}", "{payload}"];
 
 /// How tasks are run.
 #[derive(Debug, Clone)]
@@ -38,8 +42,12 @@ pub(super) struct Orders {
 }
 
 impl Orders {
-    /// Whether there is a program to run: every task would fail for want of it.
+    /// Whether the command can run: every task would fail otherwise.
     pub(super) fn check(&self) -> Result<(), Failure> {
+        let is_used = |name: &&str| self.command.iter().any(|word| word.to_string_lossy().contains(name));
+        if let Some(name) = PLACEHOLDERS.into_iter().find(is_used).filter(|_| self.by_line) {
+            return Err(Failure::Usage(format!("with --lines one command runs many tasks, so it cannot have {name}")));
+        }
         let name = Path::new(&self.command[0]);
         // What stands in the task is known only then.
         if name.as_os_str().as_encoded_bytes().contains(&b'{') {
@@ -87,7 +95,7 @@ pub(super) struct Tally {
 impl std::fmt::Display for Tally {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { committed, failed, lost } = self;
-        write!(out, "{committed} tasks committed, {failed} runs failed, {lost} lost to others")
+        write!(out, "{committed} tasks committed, {failed} runs failed, {lost} lost or refused")
     }
 }
 
@@ -154,6 +162,9 @@ fn work(orders: &Orders, tasks: &Mutex<mpsc::Receiver<Assignment>>, report: impl
         let next = tasks.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok(task) = next else { break };
         let end = match orders.by_line {
+            _ if orders.updates && matches!(task.target, Some((_, base::Revision(0)))) => {
+                Ok(End::Failed("its target does not exist, so it cannot be updated".to_owned(), true))
+            }
             true => converse(orders, &task, &mut partner),
             false => execute(orders, &task),
         };
@@ -198,16 +209,18 @@ fn execute(orders: &Orders, task: &Assignment) -> Result<End, String> {
     let output = output.map_err(|error| format!("cannot read what the command says: {error}"))?;
     match status.code() {
         // It may have ended because nobody read on.
-        _ if output.len() > orders.result_bytes_max => {
-            let most = orders.result_bytes_max;
-            Ok(End::Failed(format!("the result has more than {most} bytes: store it elsewhere and name it"), true))
-        }
+        _ if output.len() > orders.result_bytes_max => Ok(too_large(orders)),
         Some(0) => {
             let text = std::fs::read_to_string(&changes.0).map_err(|error| format!("$SINEW_CHANGES: {error}"))?;
             done(orders, task, output, &text)
         }
         _ => Ok(End::Failed(explained(status, &said), status.code() == Some(IN_VAIN))),
     }
+}
+
+fn too_large(orders: &Orders) -> End {
+    let most = orders.result_bytes_max;
+    End::Failed(format!("the result has more than {most} bytes: store it elsewhere and name it"), true)
 }
 
 /// The result and what changes with it.
@@ -316,11 +329,10 @@ fn replaced(word: &OsString, Assignment { run, place, .. }: &Assignment) -> OsSt
     let mut bytes = word.as_bytes().to_vec();
     let task = format!("{}/{:08x}", place.job(), run.index);
     let target = run.task.target.as_deref().unwrap_or_default();
-    let values: [(&[u8], &[u8]); 3] =
-        [(b"{target}", target.as_bytes()), (b"{task}", task.as_bytes()), (b"{payload}", &run.task.payload)];
+    let values = [target.as_bytes(), task.as_bytes(), &run.task.payload];
     let mut at = 0;
     while at < bytes.len() {
-        match values.iter().find(|(name, _)| bytes[at..].starts_with(name)) {
+        match PLACEHOLDERS.iter().zip(values).find(|(name, _)| bytes[at..].starts_with(name.as_bytes())) {
             Some((name, value)) => {
                 bytes.splice(at..at + name.len(), value.iter().copied());
                 at += value.len();
@@ -338,6 +350,32 @@ struct Partner {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
+}
+
+impl Partner {
+    /// Writes a line, and returns the answer: with its line break, unless it is broken off or too long.
+    fn exchange(&mut self, line: &[u8], bytes_max: usize) -> Vec<u8> {
+        let Self { child, input, output } = self;
+        let mut answer = Vec::new();
+        let mut hear = || {
+            Read::take(&mut *output, bytes_max as u64 + 1).read_until(b'\n', &mut answer).is_ok()
+                && answer.ends_with(b"\n")
+        };
+        if line.len() <= PIPE_BYTES_MIN {
+            if input.write_all(line).is_ok() {
+                hear();
+            }
+            return answer;
+        }
+        // A command that answers while it reads stops reading when nobody hears it.
+        std::thread::scope(|scope| {
+            scope.spawn(|| input.write_all(line));
+            if !hear() {
+                let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
+            }
+        });
+        answer
+    }
 }
 
 /// Says a line and hears one.
@@ -358,12 +396,8 @@ fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -
         }
     };
     task.stop.begins(&with.child);
-    let mut answer = Vec::new();
-    let heard = with.input.write_all(&line).and_then(|()| {
-        let mut limited = Read::take(&mut with.output, orders.result_bytes_max as u64 + 1);
-        limited.read_until(b'\n', &mut answer)
-    });
-    if heard.is_ok() && answer.pop() == Some(b'\n') {
+    let mut answer = with.exchange(&line, orders.result_bytes_max);
+    if answer.pop_if(|last| *last == b'\n').is_some() {
         task.stop.ends();
         if task.stop.reason().is_none() {
             *partner = Some(with);
@@ -373,5 +407,8 @@ fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -
     // Killed, dead, or not a line: the next task gets another one.
     let _ = kill_process_group(Pid::from_child(&with.child), Signal::KILL);
     let status = finish(&mut with.child, &task.stop)?;
+    if answer.len() > orders.result_bytes_max {
+        return Ok(too_large(orders));
+    }
     Ok(End::Failed(format!("the command did not answer with a line ({status})"), false))
 }

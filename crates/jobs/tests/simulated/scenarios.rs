@@ -1,0 +1,179 @@
+//! Single stories, step by step, on a store that loses nothing.
+
+use base::Prng;
+use jobs::keys::State;
+use jobs::{Answer, Changes, Control, Counts, Crew, Effect, End, Job, JobState, Known, Rules, Run, Task, Why};
+use jobs::{count, job, keeper, keys, lanes, txn};
+
+use crate::store::{Planted, Store};
+
+struct Stage {
+    store: Store,
+    now_ms: u64,
+}
+
+impl Stage {
+    fn new() -> Self {
+        Self { store: Store::new(vec![jobs::Place::new("none", "0000")], Planted::Nothing), now_ms: 1000 }
+    }
+
+    fn known(&self, name: &str) -> Known {
+        Known::read(&self.store.get(keys::job(name)).expect("the job is there")).expect("readable")
+    }
+
+    fn counts(&mut self, name: &str) -> Counts {
+        count::read(&self.store.apply(count::request(&self.known(name))).1)
+    }
+
+    /// A job with a task for each of these priorities.
+    fn submit(&mut self, name: &str, rules: Rules, priorities: &[u8]) {
+        let tasks: Vec<_> = priorities.iter().map(|&priority| Task { priority, ..Task::default() }).collect();
+        let job = Job::new(lanes::spread(name, 1, 1), rules, self.now_ms).with(&job::List::of(&tasks));
+        self.store.apply(job::create(name, &job));
+        let (known, nothing) = (self.known(name), job::Loaded::read(None, 0).expect("nothing is there"));
+        self.store.apply(job::load(&known.place_of(0), &nothing, &tasks, None));
+        self.store.apply(job::loaded(&known, self.now_ms));
+    }
+
+    fn crew(&self, name: &str) -> Crew {
+        Crew::new(self.known(name), self.known(name).place_of(0), 1, 1000)
+    }
+
+    /// A second passes. Returns what the crew has for its workers.
+    fn turn(&mut self, crew: &mut Crew) -> Vec<Effect> {
+        self.now_ms += 1000;
+        let mut rest = Vec::new();
+        for _ in 0..6 {
+            for effect in crew.poll(self.now_ms) {
+                match effect {
+                    Effect::Look(look) => crew.looked(self.answer(look), self.now_ms),
+                    Effect::Write(number, write) => crew.answered(number, self.answer(write), self.now_ms),
+                    Effect::OpenSession => {
+                        let id = self.now_ms.to_string();
+                        self.store.apply(txn::always(vec![txn::put(crew.place().session(&id), "".into())]));
+                        crew.session_opened(&id);
+                    }
+                    other => rest.push(other),
+                }
+            }
+        }
+        rest
+    }
+
+    fn answer(&mut self, request: mvcc::Txn) -> Answer {
+        let (revision, result) = self.store.apply(request);
+        Answer::Done(revision, result)
+    }
+
+    fn start(&mut self, crew: &mut Crew) -> Run {
+        crew.ready(1);
+        match self.turn(crew).pop() {
+            Some(Effect::Start(run)) => *run,
+            other => panic!("no task was started: {other:?}"),
+        }
+    }
+
+    /// Does one task, and returns its priority.
+    fn work(&mut self, crew: &mut Crew) -> u8 {
+        let run = self.start(crew);
+        crew.finished(run.index, run.token, End::Done("".into(), Changes::default()));
+        self.turn(crew);
+        run.task.priority
+    }
+
+    /// A keeper does all there is to do.
+    fn keep(&mut self) {
+        let mut prng = Prng::new(1);
+        for _ in 0..8 {
+            let (jobs, _) = keeper::listed(&self.store.range(&keeper::list()));
+            for known in jobs.values() {
+                let (_, seen) = self.store.apply(keeper::look(known, &mut prng));
+                for step in keeper::steps(known, &jobs, seen, self.now_ms, &mut prng).expect("readable") {
+                    self.store.apply(step);
+                }
+            }
+        }
+    }
+
+    fn control(&mut self, name: &str, control: &Control) -> JobState {
+        self.store.apply(control.step(&self.known(name), self.now_ms).expect("allowed"));
+        self.keep();
+        self.known(name).job.state
+    }
+}
+
+fn after(names: &[&str]) -> Rules {
+    Rules { after: names.iter().map(ToString::to_string).collect(), ..Rules::default() }
+}
+
+#[test]
+fn only_the_crew_that_a_worker_came_to_last_can_call_it_lost() {
+    for comes_back in [false, true] {
+        let mut stage = Stage::new();
+        stage.submit("a", Rules::default(), &[0]);
+        let (mut left, mut last) = (stage.crew("a"), stage.crew("a"));
+        let run = stage.start(&mut left);
+        assert!(last.bring(run.clone()));
+        stage.turn(&mut last);
+        if comes_back {
+            std::mem::swap(&mut left, &mut last);
+            let stored = stage.store.get(last.place().state(&State::Running, 0)).unwrap();
+            assert!(last.bring(Run::read(0, &stored).unwrap()));
+            stage.turn(&mut last);
+        }
+        for (mut crew, running) in [(left, 1), (last, 0)] {
+            crew.finished(0, run.token, End::Lost);
+            stage.turn(&mut crew);
+            assert_eq!((stage.counts("a").running, crew.is_done()), (running, true));
+        }
+    }
+}
+
+#[test]
+fn a_silent_worker_is_stopped_and_another_gets_its_task() {
+    let mut stage = Stage::new();
+    stage.submit("a", Rules { timeout_ms: 1000, ..Rules::default() }, &[0]);
+    let mut crew = stage.crew("a");
+    let run = stage.start(&mut crew);
+    let told: Vec<_> = (0..5).flat_map(|_| stage.turn(&mut crew)).collect();
+    assert!(told.contains(&Effect::Stop(0, run.token, Why::Late)), "{told:?}");
+    assert_eq!(stage.start(&mut crew).holder.past.error, "no result within 1s");
+}
+
+#[test]
+fn the_lowest_priority_gets_every_sixteenth_turn_however_slow_tasks_are() {
+    let mut stage = Stage::new();
+    stage.submit("a", Rules::default(), &[0, 5, 9].repeat(40));
+    let mut crew = stage.crew("a");
+    for turn in 1..=33 {
+        assert_eq!(stage.work(&mut crew), if turn % 16 == 0 { 9 } else { 0 }, "turn {turn}");
+    }
+}
+
+#[test]
+fn a_retry_keeps_a_pause_and_the_order_of_jobs_and_drops_a_past_deadline() {
+    let (mut stage, retry) = (Stage::new(), Control::Retry { cancelled: true });
+    stage.submit("a", Rules::default(), &[0]);
+    stage.submit("b", after(&["a"]), &[0]);
+    stage.submit("late", Rules { deadline_ms: Some(1), ..Rules::default() }, &[0]);
+    stage.control("a", &Control::Pause);
+    assert_eq!(stage.control("a", &retry), JobState::Paused);
+    stage.control("b", &Control::Cancel { reason: "a test".into(), lets_finish: false });
+    assert_eq!(stage.control("b", &retry), JobState::Waiting);
+    assert_eq!(stage.counts("late").cancelled, 1);
+    assert_eq!(stage.control("late", &retry), JobState::Open);
+}
+
+#[test]
+fn a_job_is_kept_as_long_as_another_waits_for_it() {
+    let mut stage = Stage::new();
+    stage.submit("brief", Rules { keep_ms: 0, ..Rules::default() }, &[0]);
+    stage.submit("slow", Rules::default(), &[0]);
+    stage.submit("next", after(&["slow", "brief"]), &[0]);
+    for name in ["brief", "slow"] {
+        stage.work(&mut stage.crew(name));
+        stage.keep();
+    }
+    assert_eq!(stage.known("next").job.state, JobState::Open);
+    assert_eq!(stage.store.get(keys::job("brief")), None);
+}

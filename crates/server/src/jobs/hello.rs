@@ -1,0 +1,99 @@
+//! What a worker names when it opens a stream: its jobs, and the runs that it holds.
+//!
+//! Invariant: a run is called lost only on the word of the store. If that does not answer, the call fails, and the
+//! worker names its runs again elsewhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::sinew::v1 as pb;
+use base::Revision;
+use jobs::crews::CREWS_MAX;
+use jobs::keys::{self, Entry, State};
+use jobs::record::{Committed, split_body};
+use jobs::{Known, Place, Run, schedule, txn};
+use mvcc::{KeyValue, OpOutcome, OpResult};
+use tonic::{Code, Status};
+
+use super::{find, get, range};
+use crate::gateway::Gateway;
+use crate::shared::key_waits::On;
+
+/// Runs that one read asks about; each may have a result of a megabyte.
+const READ_RUNS_MAX: usize = 32;
+
+/// What has become of a run.
+pub(super) enum Fate {
+    Running(Place, Box<Run>),
+    Committed,
+    Lost,
+}
+
+/// Runs by task and token.
+pub(super) type Fates = BTreeMap<(u32, Revision), Fate>;
+
+/// The jobs of these names, or those of the schedule of this name.
+pub(super) async fn jobs(gateway: &Gateway, names: &str) -> Result<Vec<Known>, Status> {
+    let mut jobs = Vec::new();
+    for name in names.split(',').collect::<BTreeSet<_>>() {
+        match find(gateway, name).await {
+            Err(none) if none.code() == Code::NotFound && name == names => {
+                jobs = scheduled(gateway, name).await?.ok_or(none)?;
+            }
+            found => jobs.push(found?),
+        }
+    }
+    if jobs.iter().map(|known| known.places().len()).sum::<usize>() > CREWS_MAX {
+        return Err(Status::invalid_argument(format!("a worker works for at most {CREWS_MAX} jobs, or their lanes")));
+    }
+    Ok(jobs)
+}
+
+/// Waits until a schedule has unfinished jobs; none if there is no such schedule.
+async fn scheduled(gateway: &Gateway, name: &str) -> Result<Option<Vec<Known>>, Status> {
+    let wait = gateway.context.key_waits.register(On::Prefix(keys::definitions()))?;
+    while get(gateway, keys::schedule(name)).await?.is_some() {
+        let jobs = schedule::unfinished(name, &range(gateway, schedule::jobs_of(name)).await?);
+        if !jobs.is_empty() {
+            return Ok(Some(jobs));
+        }
+        wait.changed().await;
+    }
+    Ok(None)
+}
+
+/// What has become of these runs, each of one of the jobs.
+pub(super) async fn fates(gateway: &Gateway, jobs: &[Known], held: &[pb::Run]) -> Result<Fates, Status> {
+    let mut fates: Fates = held.iter().map(|run| ((run.task, Revision(run.token)), Fate::Lost)).collect();
+    for known in jobs {
+        for runs in held.chunks(READ_RUNS_MAX) {
+            for (run, fate) in read(gateway, known, runs).await? {
+                fates.entry(run).and_modify(|named| *named = fate);
+            }
+        }
+    }
+    Ok(fates)
+}
+
+/// The runs that the store has for the tasks of these, whatever their tokens.
+async fn read(gateway: &Gateway, known: &Known, runs: &[pb::Run]) -> Result<Fates, Status> {
+    let reads = |run: &pb::Run| {
+        [State::Running, State::Committed].map(|state| txn::get(known.place_of(run.task).state(&state, run.task)))
+    };
+    let (_, result) = gateway.txn(txn::always(runs.iter().flat_map(reads).collect())).await?;
+    let fate = |response: OpOutcome| match response.result {
+        OpResult::Range(found) => fate_in(known, found.kvs.first()?),
+        OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
+    };
+    Ok(result.responses.into_iter().filter_map(fate).collect())
+}
+
+/// The run that a state key is about, and its fate.
+fn fate_in(known: &Known, kv: &KeyValue) -> Option<((u32, Revision), Fate)> {
+    let Entry::State(state, index) = known.places().iter().find_map(|place| place.read(&kv.key))? else { return None };
+    if state == State::Running {
+        let run = Run::read(index, kv).ok()?;
+        return Some(((index, run.token), Fate::Running(known.place_of(index), Box::new(run))));
+    }
+    let (head, _) = split_body::<Committed>(kv).ok()?;
+    Some(((index, Revision(head.token)), Fate::Committed))
+}

@@ -1,0 +1,186 @@
+//! Jobs at their edges: odd commands, schedules, missing permissions, and workers that come back by another stream.
+
+use std::process::Command;
+
+use api::sinew::v1 as pb;
+use api::sinew::v1::jobs_client::JobsClient;
+use api::sinew::v1::work_request::Is as Say;
+use api::sinew::v1::work_response::Is as Told;
+use tokio_stream::StreamExt as _;
+
+use crate::cluster::{Cluster, is_reference, run_to_end};
+use crate::jobs::{MODES, done, file, job, path, refused, start};
+use crate::{eventually, run};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// Runs `sinew LINE` and expects it to succeed.
+fn sinew(cluster: &Cluster, line: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_sinew"));
+    command.args(words(line)).env("SINEW_ENDPOINTS", cluster.endpoints().join(","));
+    let ended = run_to_end(command);
+    assert!(ended.status.success(), "{line}: {}", ended.output);
+}
+
+/// Expects `sinew job LINE` to fail for this reason.
+fn check_refused(cluster: &Cluster, line: &str, reason: &str) {
+    let output = refused(cluster, &words(line));
+    assert!(output.contains(reason), "{line}: {output}");
+}
+
+/// The command that has a schedule miss the last three hours.
+fn miss_three_hours(schedule: &str) -> String {
+    let now_ms = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_millis();
+    format!("put sinew-jobs/-/cron/{schedule}/last {{\"time_ms\":{}}}", now_ms - 3 * 3_600_000)
+}
+
+async fn wait_for_list(cluster: &Cluster, text: &str, count: usize) {
+    eventually(text, || async {
+        let list = done(cluster, &["list", "--user=root:pw"]);
+        if list.matches(text).count() >= count { Ok(()) } else { Err(list) }
+    })
+    .await;
+}
+
+/// The user `ann` may read and write the keys of jobs, `bob` may read them.
+fn enable_users(cluster: &Cluster) {
+    for user in ["root", "ann", "bob"] {
+        sinew(cluster, &format!("user add {user}:pw"));
+        sinew(cluster, &format!("role add {user}"));
+        sinew(cluster, &format!("user grant-role {user} {user}"));
+    }
+    sinew(cluster, "role grant-permission ann readwrite sinew-jobs/ --prefix");
+    sinew(cluster, "role grant-permission bob read sinew-jobs/ --prefix");
+    sinew(cluster, "auth enable");
+}
+
+/// Opens a stream for the job `a`, says one thing, and leaves with the first answer.
+async fn visit(cluster: &Cluster, held: Option<pb::Run>, say: Say) -> Told {
+    let hello = Say::Hello(pb::Hello { job: "a".to_owned(), held: held.into_iter().collect() });
+    let says = tokio_stream::iter([hello, say].map(|is| pb::WorkRequest { is: Some(is) }));
+    let told = JobsClient::new(cluster.client(0).channel()).work(says.chain(tokio_stream::pending())).await;
+    told.expect("a stream").into_inner().message().await.expect("an answer").and_then(|told| told.is).expect("a word")
+}
+
+#[test]
+fn a_repeated_report_learns_that_it_counted_and_a_huge_one_does_not_count() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start(1).await;
+        done(&cluster, &["submit", "a", "-f", path(&file("1\n2"))]);
+        for (bytes, times, counts) in [(1_200_000, 1, false), (1, 2, true)] {
+            let told = visit(&cluster, None, Say::Ready(pb::Ready { more: 1 })).await;
+            let Told::Task(pb::Task { run, .. }) = told else { panic!("{told:?}") };
+            for _ in 0..times {
+                let report = Say::Done(pb::Done { run, result: vec![0; bytes].into(), ..Default::default() });
+                assert_eq!(visit(&cluster, run, report).await, Told::Outcome(pb::Outcome { run, counts }));
+            }
+        }
+    });
+}
+
+#[test]
+fn long_lines_pass_and_deleted_targets_stay_deleted() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let long = file(format!("\"{}\"", "x".repeat(300_000)));
+        done(&cluster, &["submit", "a", "--task-bytes=400000", "-f", path(&long)]);
+        check_refused(&cluster, "work a --lines -- echo {task}", "cannot have {task}");
+        done(&cluster, &words("work a --lines -- cat"));
+        check_refused(&cluster, "status a", "more than 65536 bytes");
+        done(&cluster, &["retry", "a"]);
+        done(&cluster, &words("work a --lines --result-bytes=400000 -- cat"));
+        assert_eq!(done(&cluster, &["result", "a"]).len(), 300_001);
+        for line in ["put d/1 a", "job submit d --from-keys d/", "del d/1", "job work d --update -- echo b"] {
+            sinew(&cluster, line);
+        }
+        check_refused(&cluster, "status d", "its target does not exist");
+    });
+}
+
+#[test]
+fn a_worker_waits_for_a_schedule_and_gets_every_missed_time() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--quota-backend-bytes", "20000000"]).await;
+        let many = file("1\n".repeat(50_000));
+        for (flags, reason) in [
+            ("--zone Asia/Tokyo", "--cron"),
+            ("--from-keys m/", "--cron"),
+            ("--cron @daily --from-keys=", "name a prefix"),
+            ("--cron @daily --from-keys sinew-jobs/", "name a prefix"),
+            ("--cron @daily --from-keys m/ --after nope", "there is no job"),
+            ("--cron @daily --from-keys m/ --missed all --overlap skip", "wait or allow"),
+            (&format!("--cron @daily -f {}", path(&many)), "more than half"),
+        ] {
+            check_refused(&cluster, &format!("schedule s {flags}"), reason);
+        }
+        sinew(&cluster, "job schedule s --cron @hourly --from-keys m/ --missed all");
+        sinew(&cluster, "put m/1 a");
+        let mut worker = start(job(&cluster, &words("work s -- cat")));
+        sinew(&cluster, &miss_three_hours("s"));
+        wait_for_list(&cluster, "1 of 1, ended", 3).await;
+        sinew(&cluster, "job schedule s --remove");
+        assert!(worker.wait().expect("it ends with its schedule").success());
+    });
+}
+
+#[test]
+fn a_worker_without_a_permission_says_which_and_ends() {
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost", "4"]).await;
+        sinew(&cluster, "put m/1 a");
+        sinew(&cluster, "job submit a --from-keys m/ --tries 1");
+        enable_users(&cluster);
+        for mode in MODES {
+            check_refused(&cluster, &format!("work a {mode} --user=bob:pw -- cat"), "to write sinew-jobs/");
+            check_refused(&cluster, &format!("work a {mode} --user=ann:pw -- cat"), "to read its target m/1");
+        }
+    });
+}
+
+#[test]
+fn a_schedule_lists_only_the_keys_that_its_role_may_read() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost", "4"]).await;
+        sinew(&cluster, "role add sinew-schedules");
+        sinew(&cluster, "role grant-permission sinew-schedules read open/ --prefix");
+        enable_users(&cluster);
+        check_refused(&cluster, "schedule s --cron @hourly --from-keys secret/ --user=ann:pw", "permission denied");
+        for name in ["open", "secret"] {
+            sinew(&cluster, &format!("put {name}/1 a --user=root:pw"));
+            let schedule = format!(r#"{{"cron":"@hourly","zone":"UTC","from_keys":"{name}/"}}"#);
+            sinew(&cluster, &format!("put sinew-jobs/-/cron/{name} {schedule}\n --user=ann:pw"));
+            sinew(&cluster, &format!("{} --user=ann:pw", miss_three_hours(name)));
+        }
+        wait_for_list(&cluster, "0 of 1, running", 1).await;
+        wait_for_list(&cluster, "sinew-schedules may not read the keys that begin with \"secret/\"", 1).await;
+    });
+}
+
+#[test]
+fn verify_finds_forgotten_runs_and_a_key_above_its_limit() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        // Nobody takes back the runs of a job that waits.
+        for line in ["put m/0 a", "put m/1 a", "job submit a --from-keys m/", "job submit b --from-keys m/ --after a"] {
+            sinew(&cluster, line);
+        }
+        let holder = r#"{"session":"1","since_ms":1,"past":{"key":"k"}}"#;
+        for index in 0..2 {
+            sinew(&cluster, &format!("del sinew-jobs/@m%2F/b/q/0/{index:08x}"));
+            sinew(&cluster, &format!("put sinew-jobs/@m%2F/b/r/{index:08x} {holder}"));
+        }
+        let verdict = refused(&cluster, &["verify", "b"]);
+        assert!(verdict.contains("2 runs have no worker") && verdict.contains("2 tasks with the key"), "{verdict}");
+    });
+}
