@@ -16,6 +16,11 @@ pub(super) const NAME: &str = "jobs";
 /// Tasks, more than two workers have room for.
 const TASKS: usize = 500;
 
+/// The same worker, which says when it holds a task and does not finish it.
+const VICTIM: &str = "import sys, time, jobs_worker
+jobs_worker.work = lambda payload: (print('held', flush=True), time.sleep(600))
+jobs_worker.serve(sys.argv[1], 'words', {})";
+
 /// Has a program submit a job and wait for its results, while two workers run of which one is killed on the way.
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
     install(NAME, work, |folder| install_python(folder, &["grpcio-tools==1.66.2", "setuptools<80"]))?;
@@ -59,9 +64,15 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     if !matches!(heard, Some(Ok(_))) || said.trim() != format!("submitted {TASKS}") {
         return Err(format!("a program in Python could not submit a job: {said}"));
     }
-    let worker = || script("jobs_worker.py", &endpoints);
-    let mut victim = worker().spawn().map_err(|cause| format!("starting a worker: {cause}"))?;
-    let mut other = worker().spawn().map_err(|cause| format!("starting a worker: {cause}"))?;
+    let mut victim = Command::new(&python);
+    victim.args(["-B", "-c", VICTIM, first]).current_dir(root.join("tests/conformance"));
+    let victim = victim.env("PYTHONPATH", &stubs).stdout(Stdio::piped()).spawn();
+    let mut victim = victim.map_err(|cause| format!("starting a worker: {cause}"))?;
+    if victim.stdout.take().and_then(|out| BufReader::new(out).lines().next()).is_none() {
+        return Err("a worker in Python ended before it held a task".to_owned());
+    }
+    let other = script("jobs_worker.py", &endpoints).spawn();
+    let mut other = other.map_err(|cause| format!("starting a worker: {cause}"))?;
     let killed = victim.kill().and_then(|()| victim.wait());
     killed.map_err(|cause| format!("killing a worker: {cause}"))?;
     let ended = other.wait().map_err(|cause| format!("waiting for a worker: {cause}"))?;
@@ -69,6 +80,11 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
         return Err(format!("a worker in Python failed: {ended}\n{}", cluster.logs()));
     }
     run_command(&mut sinew(&["verify", "words"]))?;
+    let status = sinew(&["status", "words", "-w", "json"]).output().map_err(|cause| format!("job status: {cause}"))?;
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
+    if status["tasks"]["repeated_after_loss"].as_u64().unwrap_or(0) == 0 {
+        return Err(format!("the killed worker lost no task: {status}"));
+    }
     let submitted = submitter.wait_with_output().map_err(|cause| format!("waiting for the submitter: {cause}"))?;
     let expected: String = (0..TASKS).map(|at| format!("{}\n", at % 7 + 1)).collect();
     match submitted.status.success() && String::from_utf8_lossy(&submitted.stdout) == expected {
