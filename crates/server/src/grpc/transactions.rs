@@ -3,6 +3,7 @@
 //! Invariant: of one transaction, each member says what it knows: the leaders of the partitions who waits and how long
 //! each step took, the coordinator what its client had to wait for. A member that does not answer leaves its part out.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
@@ -21,7 +22,7 @@ use crate::gateway::other_member::OtherMember;
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const METHOD: &str = "/sinew.v1.Partitions/Transactions";
 
-/// The transactions that are asked for. `asks_others`: also what other members know of a single one.
+/// The transactions that are asked for. `asks_others`: also what other members know.
 pub(super) async fn tell(
     gateway: &Gateway,
     request: pb::ListTransactionsRequest,
@@ -35,7 +36,7 @@ pub(super) async fn tell(
     let me = gateway.context.member_list.me().id;
     let views = gateway.transactions(query).await?;
     let mut known: Vec<_> = views.into_iter().map(|view| transaction(view, me)).collect();
-    if asks_others && query != TxnQuery::Open {
+    if asks_others {
         let others = ask_others(gateway, &request, me).await;
         if known.is_empty()
             && matches!(query, TxnQuery::CommittedAt(_))
@@ -45,17 +46,12 @@ pub(super) async fn tell(
             let request = pb::ListTransactionsRequest { id: found.id.clone(), revision: 0 };
             return Box::pin(tell(gateway, request, true)).await;
         }
-        for other in others {
-            match known.first_mut() {
-                Some(transaction) => merge(transaction, other),
-                None => known.push(other),
-            }
-        }
+        merge_all(&mut known, others);
     }
     Ok(known)
 }
 
-/// What other members know of a transaction.
+/// What other members know.
 async fn ask_others(gateway: &Gateway, request: &pb::ListTransactionsRequest, me: NodeId) -> Vec<pb::Transaction> {
     let mut asking = JoinSet::new();
     for member in gateway.context.member_list.members() {
@@ -64,17 +60,28 @@ async fn ask_others(gateway: &Gateway, request: &pb::ListTransactionsRequest, me
             asking.spawn(tokio::time::timeout(ASK_TIMEOUT, async move {
                 let mut other = OtherMember::reach(&gateway.context, member.id).await.ok()?;
                 let answer: pb::ListTransactionsResponse = other.ask(METHOD, request).await.ok()?;
-                answer.transactions.into_iter().next()
+                Some(answer.transactions)
             }));
         }
     }
-    asking.join_all().await.into_iter().filter_map(|answer| answer.ok()?).collect()
+    asking.join_all().await.into_iter().filter_map(|answer| answer.ok()?).flatten().collect()
+}
+
+/// Adds what other members know. A transaction that still waits for its first locks is known to leaders only.
+fn merge_all(known: &mut Vec<pb::Transaction>, others: Vec<pb::Transaction>) {
+    let mut places: BTreeMap<String, usize> = known.iter().map(|txn| txn.id.clone()).zip(0..).collect();
+    for other in others {
+        let place = *places.entry(other.id.clone()).or_insert(known.len());
+        match known.get_mut(place) {
+            Some(transaction) => merge(transaction, other),
+            None => known.push(other),
+        }
+    }
 }
 
 /// Adds what another member knows of the same transaction.
 fn merge(known: &mut pb::Transaction, other: pb::Transaction) {
     known.age_ms = known.age_ms.max(other.age_ms);
-    known.waiting += other.waiting;
     if known.tries == 0 {
         (known.tries, known.rounds, known.took_us) = (other.tries, other.rounds, other.took_us);
     }
@@ -83,6 +90,13 @@ fn merge(known: &mut pb::Transaction, other: pb::Transaction) {
             *known = other;
         }
     }
+    known.waiting = waiting(&known.parts);
+}
+
+/// The requests that wait for a transaction. One that waits in several partitions counts once.
+fn waiting(parts: &[pb::TransactionPart]) -> u64 {
+    let transactions: BTreeSet<&String> = parts.iter().flat_map(|part| &part.waiting).collect();
+    transactions.len() as u64 + parts.iter().map(|part| part.waiting_writes).sum::<u64>()
 }
 
 /// A transaction's name, as clients write it.
@@ -99,7 +113,7 @@ pub(super) fn read_id(text: &str) -> Result<TxnId, Status> {
 }
 
 fn transaction(view: TxnView, me: NodeId) -> pb::Transaction {
-    let waiting = |part: &TxnPartView| part.at_leader.as_ref().map_or(0, |at| at.waiting.len() + at.waiting_writes);
+    let parts: Vec<_> = view.parts.into_iter().map(|view| part(view, me)).collect();
     let (tries, rounds, took) =
         view.course.map_or_else(Default::default, |course| (course.tries, course.rounds, course.took));
     pb::Transaction {
@@ -107,8 +121,8 @@ fn transaction(view: TxnView, me: NodeId) -> pb::Transaction {
         coordinator: view.txn.id.node.0,
         age_ms: view.age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX).max(1)),
         commit_protocol: view.txn.protocol().to_string(),
-        waiting: view.parts.iter().map(waiting).sum::<usize>() as u64,
-        parts: view.parts.into_iter().map(|view| part(view, me)).collect(),
+        waiting: waiting(&parts),
+        parts,
         tries,
         rounds,
         took_us: micros(took),
@@ -154,16 +168,29 @@ mod tests {
         };
         let mut known = pb::Transaction {
             parts: vec![part(1, 7, State::Committed), part(2, 0, State::Prepared), part(3, 0, State::Unknown)],
-            waiting: 1,
             ..Default::default()
         };
         let parts = vec![part(1, 0, State::Prepared), part(2, 8, State::Committed), part(3, 0, State::Aborted)];
-        merge(&mut known, pb::Transaction { parts, waiting: 2, tries: 1, rounds: 2, took_us: 3, ..Default::default() });
+        merge(&mut known, pb::Transaction { parts, tries: 1, rounds: 2, took_us: 3, ..Default::default() });
         assert_eq!(
             known.parts,
             [part(1, 7, State::Committed), part(2, 8, State::Committed), part(3, 0, State::Aborted)]
         );
-        assert_eq!((known.waiting, known.tries, known.rounds, known.took_us), (3, 1, 2, 3));
+        assert_eq!((known.tries, known.rounds, known.took_us), (1, 2, 3));
+    }
+
+    #[test]
+    fn leaders_add_their_waiters_and_each_counts_once() {
+        let txn = |id: &str, leaders: [u64; 2]| {
+            let part = |leader| match leader {
+                0 => pb::TransactionPart::default(),
+                _ => pb::TransactionPart { leader, waiting: vec!["b".into()], waiting_writes: 1, ..Default::default() },
+            };
+            pb::Transaction { id: id.to_owned(), parts: leaders.map(part).into(), ..Default::default() }
+        };
+        let mut known = vec![txn("a", [0, 0])];
+        merge_all(&mut known, vec![txn("b", [0, 0]), txn("a", [7, 0]), txn("a", [0, 8]), txn("b", [0, 0])]);
+        assert_eq!(known.iter().map(|txn| (&*txn.id, txn.waiting)).collect::<Vec<_>>(), [("a", 3), ("b", 0)]);
     }
 
     #[test]
