@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
+use api::etcdserverpb::TxnRequest;
 use api::etcdserverpb::request_op::Request;
-use api::etcdserverpb::{RequestOp, TxnRequest};
 use api::sinew::v1::{ListTransactionsRequest, Transaction, TransactionPart};
 use base::time::micros;
 use bytes::Bytes;
@@ -50,13 +50,22 @@ pub(super) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
         return Ok(write!(streams.out, "{shown}")?);
     }
     let request = txn::read(streams)?;
-    let keys = keys(&request);
+    let mut touched = Touched::default();
+    touched.add(&request);
+    let writes = txn::may_write(&request);
+    let before = client.txn(TxnRequest::default()).await?.header.unwrap_or_default().revision;
     let begun = Instant::now();
     let answer = client.txn(request).await?;
     let took = begun.elapsed();
-    let revision = answer.header.unwrap_or_default().revision;
+    let header = answer.header.unwrap_or_default();
+    let revision = header.revision;
     let branch = if answer.succeeded { "success" } else { "failure" };
-    match committed_at(&client, revision).await? {
+    let partitions = partitions_of(&client, touched.keys).await?;
+    // A read, or a request to one partition that changes nothing, is answered with the revision of another one.
+    let may_span = partitions.len() > 1 || touched.has_ranges;
+    let may_be_own = writes && may_span && revision > before;
+    let found = if may_be_own { committed_at(&client, revision).await? } else { None };
+    match found.filter(|found| found.coordinator == header.member_id) {
         Some(found) if is_json => {
             let mut json = open_txns::as_json(&found);
             json["branch"] = branch.into();
@@ -69,7 +78,6 @@ pub(super) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
         }
         // No transaction over several partitions was needed.
         None => {
-            let partitions = partitions_of(&client, keys).await?;
             if is_json {
                 let client_us = micros(took);
                 let json = json!({
@@ -77,7 +85,7 @@ pub(super) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
                 });
                 writeln!(streams.out, "{json}")?;
             } else {
-                write!(streams.out, "{}", alone(branch, took, revision, &partitions))?;
+                write!(streams.out, "{}", alone(branch, took, revision, &partitions, may_span && !writes))?;
             }
         }
     }
@@ -104,17 +112,31 @@ async fn partitions_of(client: &Client, keys: Vec<Bytes>) -> Result<BTreeSet<u32
     Ok(located.into_iter().map(|location| location.partition).collect())
 }
 
-/// The keys that a transaction names, or the first ones of its ranges.
-fn keys(request: &TxnRequest) -> Vec<Bytes> {
-    let of_op = |op: &RequestOp| match &op.request {
-        Some(Request::RequestRange(range)) => vec![range.key.clone()],
-        Some(Request::RequestPut(put)) => vec![put.key.clone()],
-        Some(Request::RequestDeleteRange(delete)) => vec![delete.key.clone()],
-        Some(Request::RequestTxn(txn)) => keys(txn),
-        None => Vec::new(),
-    };
-    let compared = request.compare.iter().map(|compare| compare.key.clone());
-    compared.chain(request.success.iter().chain(&request.failure).flat_map(of_op)).collect()
+/// What a transaction is about, in both branches.
+#[derive(Default)]
+struct Touched {
+    /// The keys that it names, or the first ones of its ranges.
+    keys: Vec<Bytes>,
+    has_ranges: bool,
+}
+
+impl Touched {
+    fn add(&mut self, request: &TxnRequest) {
+        request.compare.iter().for_each(|compare| self.add_span(&compare.key, &compare.range_end));
+        for op in request.success.iter().chain(&request.failure).filter_map(|op| op.request.as_ref()) {
+            match op {
+                Request::RequestRange(range) => self.add_span(&range.key, &range.range_end),
+                Request::RequestPut(put) => self.add_span(&put.key, &[]),
+                Request::RequestDeleteRange(delete) => self.add_span(&delete.key, &delete.range_end),
+                Request::RequestTxn(nested) => self.add(nested),
+            }
+        }
+    }
+
+    fn add_span(&mut self, key: &Bytes, range_end: &[u8]) {
+        self.keys.push(key.clone());
+        self.has_ranges |= !range_end.is_empty();
+    }
 }
 
 fn ms(micros: u64) -> String {
@@ -122,13 +144,14 @@ fn ms(micros: u64) -> String {
 }
 
 /// What one took that needed no agreement between partitions.
-fn alone(branch: &str, took: Duration, revision: i64, partitions: &BTreeSet<u32>) -> String {
+fn alone(branch: &str, took: Duration, revision: i64, partitions: &BTreeSet<u32>, reads_across: bool) -> String {
     let took = ms(micros(took));
     let what = match *partitions.iter().collect::<Vec<_>>() {
         [] => "it names no key".to_owned(),
         [0] => "the cluster has one partition, which needs nobody else".to_owned(),
+        _ if reads_across => "it only reads: all partitions at one revision, and no locks".to_owned(),
         [partition] => format!("all of it lies in partition {partition}, which needs nobody else"),
-        _ => "it only reads: all partitions at one revision, and no locks".to_owned(),
+        _ => "it ran over several partitions, and no member tells what that took".to_owned(),
     };
     format!("the {branch} requests ran, {took} until the answer was here\nrevision {revision}: {what}\n")
 }
@@ -215,8 +238,9 @@ mod tests {
 
     #[test]
     fn one_partition_needs_nobody_else() {
-        let shown =
-            |partitions: &[u32]| alone("success", Duration::from_millis(2), 9, &partitions.iter().copied().collect());
+        let shown = |partitions: &[u32]| {
+            alone("success", Duration::from_millis(2), 9, &partitions.iter().copied().collect(), partitions.len() > 1)
+        };
         assert!(shown(&[4]).ends_with("revision 9: all of it lies in partition 4, which needs nobody else\n"));
         assert!(shown(&[0]).contains("the cluster has one partition"));
         assert!(shown(&[1, 2]).contains("it only reads"));

@@ -200,6 +200,15 @@ pub(super) fn split_words(line: &str) -> Result<Vec<OsString>, String> {
     Ok(words)
 }
 
+/// Whether any branch of a transaction has a put or a delete.
+pub(super) fn may_write(request: &TxnRequest) -> bool {
+    request.success.iter().chain(&request.failure).any(|op| match &op.request {
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => true,
+        Some(Request::RequestTxn(nested)) => may_write(nested),
+        Some(Request::RequestRange(_)) | None => false,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
