@@ -27,6 +27,7 @@ mod handover;
 mod history;
 mod house;
 mod http;
+mod interactive;
 mod jobs;
 mod jobs_edges;
 mod judge;

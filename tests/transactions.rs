@@ -6,13 +6,15 @@ use api::etcdserverpb::response_op::Response as AnyResponse;
 use api::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
+use api::sinew::v1::ListTransactionsRequest;
+use api::sinew::v1::partitions_client::PartitionsClient;
 use tonic::{Code, Request, Status};
 
 use crate::client::{Client, get_request, prefix_request, put_op, put_request, revision};
 use crate::cluster::{Cluster, Ended, binary, run_to_end};
 use crate::lease::fenced;
-use crate::run;
 use crate::watch::{Stream, prefix};
+use crate::{eventually, run};
 
 /// Flags of members that spread each key by itself.
 pub(crate) const SIXTEEN: [&str; 4] = ["--partitions", "16", "--partition-rule", "=keys"];
@@ -26,7 +28,7 @@ fn get_op(key: &str) -> RequestOp {
 }
 
 /// Runs a verb with this text as its input.
-fn typed(cluster: &Cluster, verb: &str, words: &[&str], text: &str) -> Ended {
+pub(crate) fn typed(cluster: &Cluster, verb: &str, words: &[&str], text: &str) -> Ended {
     let mut command = std::process::Command::new(binary());
     command.arg(verb).args(words).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
     let input = tempfile::NamedTempFile::new().expect("a temporary file");
@@ -186,8 +188,46 @@ fn operators_see_transactions_that_are_open() {
         }
         let by_name = explain(&[told["id"].as_str().expect("its name")], "");
         assert!(by_name.contains("to the decision, rounds: 1, tries: 1"), "{by_name}");
+        // These change nothing, so their answers may have the revision of that one.
+        for (text, what) in [
+            ("\nget o/1\nget o/3\n\n\n", "it only reads"),
+            ("\nget o/ --prefix\n\n\n", "it only reads"),
+            ("\nget o/1\n\n\n", "which needs nobody else"),
+            ("value(\"o/1\") = \"other\"\n\nput o/1 3\n\n\n", "which needs nobody else"),
+            ("\ndel none/ --prefix\n\n\n", "parallel commit"),
+        ] {
+            let output = explain(&[], text);
+            assert!(output.contains(what) && !output.contains(told["id"].as_str().expect("its name")), "{output}");
+        }
         let alone = explain(&[], "\nput o/1 3\n\n\n");
         assert!(alone.contains("which needs nobody else"), "{alone}");
+    });
+}
+
+#[test]
+fn every_member_lists_who_waits() {
+    run(async {
+        let cluster = Cluster::start_with(3, &SIXTEEN).await;
+        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
+        let mut load = tokio::task::JoinSet::new();
+        for _ in 0..8 {
+            let (client, both) = (cluster.client(0), both.clone());
+            load.spawn(async move {
+                loop {
+                    drop(client.txn(both.clone()).await);
+                }
+            });
+        }
+        // One of the three leads neither of the two partitions.
+        for client in cluster.clients() {
+            eventually("a waiter in the list", || async {
+                let listed =
+                    PartitionsClient::new(client.channel()).transactions(ListTransactionsRequest::default()).await;
+                let open = listed.map_err(|status| status.to_string())?.into_inner().transactions;
+                if open.iter().any(|txn| txn.waiting > 0) { Ok(()) } else { Err(format!("{open:?}")) }
+            })
+            .await;
+        }
     });
 }
 
@@ -241,13 +281,14 @@ fn applications_read_think_and_write_as_if_they_were_alone() {
         let id = client::TxnId::new("order-17");
         late.set_id(id.clone());
         late.put("late", "1");
-        assert_eq!(clients[1].outcome(&id).await.expect("an answer"), client::Outcome::NotDone);
-        assert_eq!(late.commit().await.expect("an answer"), client::Outcome::NotDone);
+        assert_eq!(clients[1].outcome(&id).await.expect("an answer"), client::Recorded::NotRecently);
+        assert!(matches!(late.commit().await, Err(client::Error::IdClosed(_))));
         let mut soon = clients[0].begin().await.expect("a transaction");
-        let id = soon.id().clone();
+        let id = client::TxnId::random();
+        soon.set_id(id.clone());
         soon.put("soon", "1");
         let client::Outcome::Done(revision) = soon.commit().await.expect("an answer") else { panic!("a conflict") };
-        assert_eq!(clients[2].outcome(&id).await.expect("an answer"), client::Outcome::Done(revision));
+        assert_eq!(clients[2].outcome(&id).await.expect("an answer"), client::Recorded::Done(revision));
     });
 }
 
@@ -279,12 +320,17 @@ fn a_transaction_can_be_typed() {
         assert!(output.contains("a\n1\na\n1\nb\n2\n"), "{output}");
         let Ended { status, output } = typed(&["outcome", "typed"], "");
         assert!(status.success() && output.contains("committed at revision"), "{output}");
+        for (words, text) in [(&["begin", "--id", "reads"][..], "get a\ncommit\n"), (&["outcome", "reads"], "")] {
+            let Ended { status, output } = typed(words, text);
+            assert!(status.success() && output.contains("committed at revision"), "{output}");
+        }
         let many: String = (0..200).map(|key| format!("put many/{key} 1\n")).collect();
         for (words, text, why) in [
             (&["begin"][..], "put a 3\n", "nothing was written"),
             (&["begin"], "put a 3\nput b \"4\ncommit\n", "a quote is not closed"),
             (&["begin", "--id", "typed"], "put a 3\ncommit\n", "the name typed was used before"),
             (&["begin"], &format!("{many}commit\n"), "writes 200 keys, and the server takes fewer"),
+            (&["outcome", "never"], "", "not committed in the last ten minutes"),
             (&["begin"], "put \"\" 3\ncommit\n", "key is not provided"),
         ] {
             let Ended { status, output } = typed(words, text);

@@ -17,11 +17,11 @@
 //!
 //! Invariant: all reads of a transaction show one snapshot, with its own writes on top. It commits only if everything
 //! that it read is unchanged, ranges with their new and deleted keys too; or, under snapshot isolation, everything that
-//! it writes. What became of a commit is done, not done, or unknown, and an unknown one can be asked again by its id.
+//! it writes. What became of a commit is done, not done, or unknown, and can be asked for again if it was given an id.
 //!
 //! It needs nothing but the etcd API, so it works with any such store. On Sinew the keys may lie in any partitions.
 //!
-//! - `store`: what is asked of the cluster.
+//! - `store`: what is asked of the cluster, and the connection to it.
 //! - `transaction`: reads and writes, and the request that commits them.
 //! - `outcome`: ids, and what became of a commit.
 //! - `retry`: runs a transaction again after a conflict.
@@ -33,11 +33,9 @@ mod transaction;
 
 use std::sync::Arc;
 
-use tonic::transport::Channel;
-
-pub use outcome::{Outcome, TxnId};
+pub use outcome::{Outcome, Recorded, TxnId};
 pub use retry::Retries;
-pub use store::{Store, Wire};
+pub use store::{Credentials, Options, Store, Wire};
 pub use transaction::{Isolation, Transaction};
 
 use outcome::Records;
@@ -51,13 +49,21 @@ pub enum Error {
     /// Others were faster every time.
     #[error("the transaction met a conflict {0} times: others change what it reads; try again later")]
     Conflicts(u32),
-    /// It cannot be told whether the transaction was committed; [`Client::outcome`] may tell later.
-    #[error("it is not known whether transaction {0} was committed")]
-    Unknown(TxnId),
+    /// The user lacks a permission, perhaps the one for the record of this id. Nothing was written.
+    #[error(
+        "permission denied: beside the permissions for its own keys, a transaction with a name needs read and write \
+         permission for its record, the key {key}",
+        key = .0.record()
+    )]
+    Denied(TxnId),
+    /// It cannot be told whether the transaction was committed. If it has an id, [`Client::outcome`] may tell later.
+    #[error("it is not known whether the transaction was committed")]
+    Unknown(Option<TxnId>),
     /// It is too large for one request.
     #[error(
-        "the transaction guards {guards} keys and ranges and writes {writes} keys, and the server takes fewer in one \
-         (--max-txn-ops, 128 by default, of which its record needs one): split it, or read less"
+        "the transaction needs {guards} guards and writes {writes} keys, and the server takes fewer in one request \
+         (--max-txn-ops of each, 128 by default). Each key that was read needs a guard, also inside a range, and so do \
+         each range and a name: read or write less, raise the limit, or use snapshot isolation"
     )]
     TooLarge {
         /// Conditions.
@@ -73,6 +79,9 @@ pub enum Error {
         /// When the other one was committed.
         revision: i64,
     },
+    /// The outcome of this id was asked for, so nothing can be committed under it any more. Nothing was written.
+    #[error("the outcome of {0} was asked for before this commit came: nothing was written; use another name")]
+    IdClosed(TxnId),
     /// The address is invalid, or nobody answers there.
     #[error("{0}")]
     Address(String),
@@ -97,9 +106,15 @@ impl Client {
     /// # Errors
     /// It is no address, or nobody answers there.
     pub async fn connect(endpoint: &str) -> Result<Self, Error> {
-        let endpoint = Channel::from_shared(endpoint.to_owned()).map_err(|error| Error::Address(error.to_string()))?;
-        let channel = endpoint.connect().await.map_err(|error| Error::Address(error.to_string()))?;
-        Ok(Self::over(Wire::new(channel)))
+        Self::connect_with(endpoint, Options::default()).await
+    }
+
+    /// The same as a user, or with other deadlines.
+    ///
+    /// # Errors
+    /// As [`Client::connect`], or the password is wrong.
+    pub async fn connect_with(endpoint: &str, options: Options) -> Result<Self, Error> {
+        Wire::connect(endpoint, options).await.map(Self::over)
     }
 }
 

@@ -33,6 +33,9 @@ impl<S: Store> Client<S> {
     /// `body` must do nothing outside the transaction that may not happen twice. Answers with what `body` returned in
     /// the try that counts, and the revision.
     ///
+    /// A lost answer ends it with [`Error::Unknown`], unless `body` gives each try an id, such as
+    /// [`TxnId::random`](crate::TxnId::random): then the record tells whether to try again.
+    ///
     /// # Errors
     /// What `body` says, too many conflicts, or an outcome that nobody can tell.
     pub async fn run<T>(
@@ -44,14 +47,10 @@ impl<S: Store> Client<S> {
         for _ in 0..retries.tries {
             let mut txn = self.begin_with(retries.isolation).await?;
             let value = body(&mut txn).await?;
-            let outcome = match txn.commit().await? {
-                // Asking settles it: a request that is still on its way will not be done.
-                Outcome::Unknown(id) => self.outcome(&id).await.map_err(|_| Error::Unknown(id))?,
-                known => known,
-            };
-            match outcome {
+            let id = txn.id().cloned();
+            match txn.commit().await? {
                 Outcome::Done(revision) => return Ok((value, revision)),
-                Outcome::Unknown(id) => return Err(Error::Unknown(id)),
+                Outcome::Unknown => return Err(Error::Unknown(id)),
                 Outcome::NotDone => {}
             }
             tokio::time::sleep(pause.mul_f64(share())).await;

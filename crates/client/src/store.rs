@@ -1,12 +1,25 @@
 //! What is asked of the cluster: three calls of the etcd API.
 
+use std::fmt;
 use std::future::Future;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
+use api::etcdserverpb::auth_client::AuthClient;
 use api::etcdserverpb::kv_client::KvClient;
 use api::etcdserverpb::lease_client::LeaseClient;
-use api::etcdserverpb::{LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use tonic::Status;
+use api::etcdserverpb::{AuthenticateRequest, LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use crate::Error;
+
+/// How a server refuses a request that needs a new token. It has done nothing then.
+const NEEDS_TOKEN: [&str; 3] =
+    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
+/// How it says that it needs none.
+const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 
 /// A connection to a store with the etcd API.
 pub trait Store: Send + Sync {
@@ -21,31 +34,134 @@ pub trait Store: Send + Sync {
     fn grant(&self, ttl_s: i64) -> impl Future<Output = Result<i64, Status>>;
 }
 
+/// How to connect.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The user, where authentication is enabled.
+    pub credentials: Option<Credentials>,
+    /// How long connecting and signing in may take together: 5 s by default.
+    pub connect_timeout: Duration,
+    /// How long each request may take: 30 s by default.
+    pub request_timeout: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { credentials: None, connect_timeout: Duration::from_secs(5), request_timeout: Duration::from_secs(30) }
+    }
+}
+
+/// A user of the cluster.
+#[derive(Clone)]
+pub struct Credentials {
+    /// The name.
+    pub user: String,
+    /// The password; `Debug` leaves it out.
+    pub password: String,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
 /// A gRPC channel.
 #[derive(Debug)]
-pub struct Wire(Channel);
+pub struct Wire {
+    channel: Channel,
+    credentials: Option<Credentials>,
+    token: Mutex<Option<AsciiMetadataValue>>,
+}
 
 impl Wire {
     /// Uses this channel, with whatever TLS it speaks.
     #[must_use]
     pub const fn new(channel: Channel) -> Self {
-        Self(channel)
+        Self { channel, credentials: None, token: Mutex::new(None) }
+    }
+
+    /// The same as a user. It signs in again whenever its token is no longer valid.
+    ///
+    /// # Errors
+    /// The password is wrong, or nobody answers.
+    pub async fn signed_in(channel: Channel, credentials: Credentials) -> Result<Self, Error> {
+        let wire = Self { credentials: Some(credentials.clone()), ..Self::new(channel) };
+        wire.sign_in(&credentials).await.map_err(Error::Refused)?;
+        Ok(wire)
+    }
+
+    pub(crate) async fn connect(address: &str, options: Options) -> Result<Self, Error> {
+        let Options { credentials, connect_timeout, request_timeout } = options;
+        let failed = |reason: String| Error::Address(format!("cannot connect to {address}: {reason}"));
+        let endpoint = Channel::from_shared(address.to_owned()).map_err(|error| failed(error.to_string()))?;
+        let endpoint = endpoint.connect_timeout(connect_timeout).timeout(request_timeout);
+        let connecting = async {
+            let channel = endpoint.connect().await.map_err(|error| failed(error.to_string()))?;
+            match credentials {
+                Some(credentials) => Self::signed_in(channel, credentials).await,
+                None => Ok(Self::new(channel)),
+            }
+        };
+        let connected = tokio::time::timeout(connect_timeout, connecting).await;
+        connected.map_err(|_| failed(format!("no answer within {connect_timeout:?}")))?
+    }
+
+    async fn sign_in(&self, credentials: &Credentials) -> Result<(), Status> {
+        let request = AuthenticateRequest { name: credentials.user.clone(), password: credentials.password.clone() };
+        let token = match AuthClient::new(self.channel.clone()).authenticate(request).await {
+            Ok(answer) => {
+                let token = answer.into_inner().token.parse::<AsciiMetadataValue>();
+                let mut token = token.map_err(|_| Status::unauthenticated("the server's token is not text"))?;
+                token.set_sensitive(true);
+                Some(token)
+            }
+            Err(status) if status.message() == AUTH_IS_OFF => None,
+            Err(status) => return Err(status),
+        };
+        *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
+        Ok(())
+    }
+
+    fn with_token<M>(&self, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        let token = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(token) = token {
+            request.metadata_mut().insert("token", token);
+        }
+        request
+    }
+
+    /// Sends a message; a second time only if it was refused for its token.
+    async fn call<M: Clone, R, F>(&self, message: M, send: impl Fn(Request<M>) -> F) -> Result<R, Status>
+    where
+        F: Future<Output = Result<Response<R>, Status>>,
+    {
+        if let Some(credentials) = &self.credentials {
+            match send(self.with_token(message.clone())).await {
+                Err(status) if NEEDS_TOKEN.contains(&status.message()) => self.sign_in(credentials).await?,
+                answer => return answer.map(Response::into_inner),
+            }
+        }
+        send(self.with_token(message)).await.map(Response::into_inner)
+    }
+
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
 }
 
 impl Store for Wire {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let mut client = KvClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
-        client.range(request).await.map(tonic::Response::into_inner)
+        self.call(request, |request| async move { self.kv().range(request).await }).await
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let mut client = KvClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
-        client.txn(request).await.map(tonic::Response::into_inner)
+        self.call(request, |request| async move { self.kv().txn(request).await }).await
     }
 
     async fn grant(&self, ttl_s: i64) -> Result<i64, Status> {
-        let request = LeaseGrantRequest { ttl: ttl_s, id: 0 };
-        LeaseClient::new(self.0.clone()).lease_grant(request).await.map(|granted| granted.into_inner().id)
+        let send = |request| async move { LeaseClient::new(self.channel.clone()).lease_grant(request).await };
+        self.call(LeaseGrantRequest { ttl: ttl_s, id: 0 }, send).await.map(|granted| granted.id)
     }
 }

@@ -7,9 +7,8 @@ use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use bytes::Bytes;
-use tonic::Code;
 
-use crate::outcome::{Outcome, TxnId, get_record, is_done, is_open, said};
+use crate::outcome::{Outcome, TxnId, op, pairs};
 use crate::store::Store;
 use crate::{Client, Error};
 
@@ -30,7 +29,7 @@ pub enum Isolation {
 #[derive(Debug)]
 pub struct Transaction<S = crate::Wire> {
     client: Client<S>,
-    id: TxnId,
+    id: Option<TxnId>,
     isolation: Isolation,
     snapshot: i64,
     /// What was read: when each key was last changed, 0 if it does not exist.
@@ -43,24 +42,24 @@ pub struct Transaction<S = crate::Wire> {
 
 impl<S: Store> Transaction<S> {
     pub(crate) async fn begin(client: Client<S>, isolation: Isolation) -> Result<Self, Error> {
-        // Any read tells the present revision.
-        let look = RangeRequest { key: Bytes::from_static(b"\0"), count_only: true, ..Default::default() };
-        let found = client.store.range(look).await.map_err(Error::Refused)?;
+        // It names no key, so it needs no permission. Without the nesting etcd would answer from possibly stale state.
+        let look = TxnRequest { success: vec![op(Request::RequestTxn(TxnRequest::default()))], ..Default::default() };
+        let found = client.store.txn(look).await.map_err(Error::Refused)?;
         let snapshot = found.header.map_or(0, |header| header.revision);
-        let id = client.records.new_id();
         let (seen, ranges, writes) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-        Ok(Self { client, id, isolation, snapshot, seen, ranges, writes })
+        Ok(Self { client, id: None, isolation, snapshot, seen, ranges, writes })
     }
 
     /// Its name, for [`Client::outcome`].
     #[must_use]
-    pub const fn id(&self) -> &TxnId {
-        &self.id
+    pub const fn id(&self) -> Option<&TxnId> {
+        self.id.as_ref()
     }
 
-    /// Gives it a name of the caller's choice, to be kept before it commits.
+    /// Gives it a name, so that its outcome can be found out if the answer is lost. Its commit then leaves a record,
+    /// the key `sinew-txn/ID`, which the user must be allowed to read and write.
     pub fn set_id(&mut self, id: TxnId) {
-        self.id = id;
+        self.id = Some(id);
     }
 
     /// The revision that is read.
@@ -128,38 +127,45 @@ impl<S: Store> Transaction<S> {
         self.writes.insert(key.into(), None);
     }
 
-    /// Does all of it, unless others have changed what it depends on. Sent once.
+    /// Does all of it, unless others have changed what it depends on. It is done at most once.
     ///
     /// # Errors
     /// It was refused, and nothing was done.
-    pub async fn commit(self) -> Result<Outcome, Error> {
-        if self.writes.is_empty() {
-            // What was read is the state at one revision.
-            return Ok(Outcome::Done(self.snapshot));
-        }
-        let compare = self.guards();
-        let (guards, writes) = (compare.len() - 1, self.writes.len());
-        let lease = self.client.record_lease().await?;
-        let ops = self.writes.iter().map(|(key, value)| write(key, value.as_ref()));
-        let request = TxnRequest {
-            compare,
-            success: ops.chain([is_done(&self.id, lease)]).collect(),
-            failure: vec![get_record(&self.id)],
-        };
-        match self.client.store.txn(request).await {
-            Ok(answer) if answer.succeeded => Ok(Outcome::Done(answer.header.map_or(0, |header| header.revision))),
-            Ok(answer) => {
-                let response = answer.responses.first().and_then(|response| response.response.as_ref());
-                match said(response) {
-                    // It was sent once, so that was another one.
-                    Some(Outcome::Done(revision)) => Err(Error::IdUsed { id: self.id, revision }),
-                    _ => Ok(Outcome::NotDone),
-                }
+    pub async fn commit(mut self) -> Result<Outcome, Error> {
+        match self.send().await {
+            Err(Error::Refused(status)) if status.message().contains(TOO_MANY) => {
+                let record = usize::from(self.id.is_some());
+                Err(Error::TooLarge { guards: self.guards().len() + record, writes: self.writes.len() + record })
             }
-            Err(status) if status.message().contains(TOO_MANY) => Err(Error::TooLarge { guards, writes }),
-            Err(status) if is_refusal(status.code()) => Err(Error::Refused(status)),
-            Err(_) => Ok(Outcome::Unknown(self.id)),
+            outcome => outcome,
         }
+    }
+
+    async fn send(&mut self) -> Result<Outcome, Error> {
+        if self.isolation == Isolation::Snapshot {
+            self.read_written_keys().await?;
+        }
+        let success = self.writes.iter().map(|(key, value)| write(key, value.as_ref())).collect();
+        let request = TxnRequest { compare: self.guards(), success, failure: Vec::new() };
+        match &self.id {
+            Some(id) => self.client.commit_named(&request, id).await,
+            None if self.writes.is_empty() => Ok(Outcome::Done(self.snapshot)),
+            None => self.client.commit_unnamed(request).await,
+        }
+    }
+
+    /// Finds out which of the keys that were written unread exist in the snapshot. To a compare, a key that was deleted
+    /// since looks like one that was never there.
+    async fn read_written_keys(&mut self) -> Result<(), Error> {
+        let unread = self.writes.keys().filter(|key| !self.seen.contains_key(*key)).cloned();
+        let read = |key| RangeRequest { key, revision: self.snapshot, keys_only: true, ..Default::default() };
+        let success: Vec<_> = unread.map(|key| op(Request::RequestRange(read(key)))).collect();
+        if !success.is_empty() {
+            let request = TxnRequest { success, ..Default::default() };
+            let found = self.client.store.txn(request).await.map_err(Error::Refused)?;
+            self.seen.extend(pairs(&found).map(|kv| (kv.key.clone(), kv.mod_revision)));
+        }
+        Ok(())
     }
 
     /// What must hold for the transaction to be done.
@@ -172,8 +178,10 @@ impl<S: Store> Transaction<S> {
             target_union: Some(TargetUnion::ModRevision(revision)),
         };
         let newer = self.snapshot + 1;
-        let mut guards = vec![is_open(&self.id)];
+        let mut guards = Vec::new();
         match self.isolation {
+            // What was read is the state at one revision, whatever came later.
+            Isolation::Serializable if self.writes.is_empty() => {}
             Isolation::Serializable => {
                 let seen = self.seen.iter();
                 guards.extend(seen.map(|(key, at)| modified(key, Bytes::new(), CompareResult::Equal, *at)));
@@ -181,29 +189,12 @@ impl<S: Store> Transaction<S> {
                 guards.extend(ranges.map(|(from, end)| modified(from, end.clone(), CompareResult::Less, newer)));
             }
             Isolation::Snapshot => {
-                let written = self.writes.keys();
-                guards.extend(written.map(|key| match self.seen.get(key) {
-                    Some(at) => modified(key, Bytes::new(), CompareResult::Equal, *at),
-                    None => modified(key, Bytes::new(), CompareResult::Less, newer),
-                }));
+                let written = self.writes.keys().map(|key| (key, self.seen.get(key).copied().unwrap_or(0)));
+                guards.extend(written.map(|(key, at)| modified(key, Bytes::new(), CompareResult::Equal, at)));
             }
         }
         guards
     }
-}
-
-/// Whether the server surely has done nothing. Whoever says that he is not available may have lost the connection.
-const fn is_refusal(code: Code) -> bool {
-    matches!(
-        code,
-        Code::InvalidArgument
-            | Code::NotFound
-            | Code::PermissionDenied
-            | Code::Unauthenticated
-            | Code::ResourceExhausted
-            | Code::FailedPrecondition
-            | Code::OutOfRange
-    )
 }
 
 fn write(key: &Bytes, value: Option<&Bytes>) -> RequestOp {
@@ -212,7 +203,7 @@ fn write(key: &Bytes, value: Option<&Bytes>) -> RequestOp {
         Some(value) => Request::RequestPut(PutRequest { key, value: value.clone(), ..Default::default() }),
         None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
     };
-    RequestOp { request: Some(request) }
+    op(request)
 }
 
 /// The first key behind all that begin like this; a single zero byte if there is none.

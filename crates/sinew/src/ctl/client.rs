@@ -181,13 +181,13 @@ impl Client {
 
     /// Runs a transaction.
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
-        self.try_txn(request).await.map_err(Failure::from)
+        self.try_txn(Kind::Write, request).await.map_err(Failure::from)
     }
 
     /// The same for those who must know whether the server has refused it.
-    pub(super) async fn try_txn(&self, request: TxnRequest) -> Result<TxnResponse, Trouble> {
+    pub(super) async fn try_txn(&self, kind: Kind, request: TxnRequest) -> Result<TxnResponse, Trouble> {
         let send = async |channel, request| self.kv(channel).txn(request).await;
-        self.try_call(Kind::Write, request, send).await
+        self.try_call(kind, request, send).await
     }
 
     /// Compacts.

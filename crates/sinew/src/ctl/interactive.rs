@@ -5,11 +5,11 @@ use std::io::{BufRead as _, BufReader};
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use bytes::Bytes;
-use client::{Isolation, Outcome, Store, Transaction, TxnId};
+use client::{Isolation, Outcome, Recorded, Store, Transaction, TxnId};
 use tonic::{Code, Status};
 
-use super::client::{Client, Trouble, describe};
-use super::txn::parse_operation;
+use super::client::{Client, Kind, Trouble, describe};
+use super::txn::{may_write, parse_operation};
 use super::{Failure, Settings, Streams};
 
 /// Marks what this program says itself, in place of a server.
@@ -33,7 +33,8 @@ impl Store for Reached {
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        self.0.try_txn(request).await.map_err(|trouble| match trouble {
+        let kind = if may_write(&request) { Kind::Write } else { Kind::Read };
+        self.0.try_txn(kind, request).await.map_err(|trouble| match trouble {
             Trouble::Refused(status) => status,
             // Nothing was sent. The text says it all.
             Trouble::Unreachable(reason) => Status::failed_precondition(format!("{UNREACHED}{reason}")),
@@ -71,7 +72,7 @@ pub(super) async fn run(
     if let Some(id) = id {
         txn.set_id(TxnId::new(id));
     }
-    writeln!(streams.err, "transaction {} reads revision {}; {HELP}", txn.id(), txn.snapshot())?;
+    writeln!(streams.err, "the transaction reads revision {}; {HELP}", txn.snapshot())?;
     let mut input = BufReader::new(&mut *streams.input);
     loop {
         let mut line = String::new();
@@ -103,39 +104,37 @@ pub(super) async fn run(
         }
         streams.out.flush()?;
     }
-    let snapshot = txn.snapshot();
-    let outcome = match txn.commit().await.map_err(failed)? {
-        Outcome::Unknown(id) => match client.outcome(&id).await {
-            // That was another one, before this one began.
-            Ok(Outcome::Done(revision)) if revision <= snapshot => {
-                return Err(failed(client::Error::IdUsed { id, revision }));
-            }
-            outcome => outcome.unwrap_or(Outcome::Unknown(id)),
-        },
-        known => known,
+    let reason = match (txn.commit().await.map_err(failed)?, id) {
+        (Outcome::Done(revision), _) => return committed(revision, streams),
+        (Outcome::NotDone, _) => {
+            "not committed, and it never will be: others have changed what it depends on, or its request was lost"
+                .into()
+        }
+        (Outcome::Unknown, Some(id)) => {
+            format!("nobody can tell now whether it was committed; ask within ten minutes: txn outcome {id}")
+        }
+        (Outcome::Unknown, None) => {
+            "nobody can tell whether it was committed: read its keys; only with --id does it leave a record".into()
+        }
     };
-    tell(&outcome, streams)
+    Err(Failure::Request(reason))
 }
 
 /// Runs `txn outcome`.
 pub(super) async fn outcome(id: &str, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = client::Client::over(Reached(Client::new(settings)));
-    let outcome = client.outcome(&TxnId::new(id)).await.map_err(failed)?;
-    tell(&outcome, streams)
-}
-
-fn tell(outcome: &Outcome, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    match outcome {
-        Outcome::Done(revision) => Ok(writeln!(streams.out, "committed at revision {revision}")?),
-        Outcome::NotDone => Err(Failure::Request(
-            "not committed, and it never will be: others have changed what it depends on, or somebody asked what became \
-             of it before it came"
+    match client.outcome(&TxnId::new(id)).await.map_err(failed)? {
+        Recorded::Done(revision) => committed(revision, streams),
+        Recorded::NotRecently => Err(Failure::Request(
+            "not committed in the last ten minutes, and a commit that is on its way will be refused; the record of an \
+             older one may have expired"
                 .to_owned(),
         )),
-        Outcome::Unknown(id) => {
-            Err(Failure::Request(format!("nobody can tell now whether it was committed; ask later: txn outcome {id}")))
-        }
     }
+}
+
+fn committed(revision: i64, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    Ok(writeln!(streams.out, "committed at revision {revision}")?)
 }
 
 /// Does what a line says. Answers with what it reads.

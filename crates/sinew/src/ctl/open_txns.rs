@@ -1,6 +1,7 @@
 //! The verbs of `txn`: `begin` and `outcome` for those who type transactions, `list`, `show` and `resolve` for
 //! operators of several partitions.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -27,16 +28,16 @@ pub(super) enum OpenVerb {
         /// Commit unless others have changed what is written; what was read may change
         #[arg(long)]
         snapshot: bool,
-        /// Its name, for `txn outcome`, never used before [default: one is made]
+        /// Its name, for `txn outcome`, never used before; needs read and write permission for the key sinew-txn/ID
         #[arg(long)]
         id: Option<String>,
     },
-    /// Whether a transaction was committed; if it has not come by now it never will be
+    /// Whether a transaction was committed in the last ten minutes; if it has not come by now it never will be
     Outcome {
-        /// Its name, as `txn begin` said it
+        /// Its name, as given to `txn begin --id`
         id: String,
     },
-    /// Transactions over several partitions that are open, as the asked member sees them
+    /// Transactions over several partitions that are open, and who waits for whom
     List,
     /// How far one is in each of its partitions, and who waits for whom; `sinew explain` tells what it took
     Show {
@@ -83,7 +84,10 @@ pub(super) async fn run(verb: &OpenVerb, settings: &Settings, streams: &mut Stre
         true => writeln!(streams.out, "{}", found.iter().map(as_json).collect::<Value>())?,
         false => {
             write!(streams.out, "{}", table(&found))?;
-            found.iter().try_for_each(|txn| write!(streams.out, "{}", who_waits(txn)))?;
+            // Both sides of a wait tell of it.
+            let waits: String = found.iter().map(who_waits).collect();
+            let lines: BTreeSet<&str> = waits.lines().collect();
+            lines.iter().try_for_each(|line| writeln!(streams.out, "{line}"))?;
         }
     }
     Ok(())
