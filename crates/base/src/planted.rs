@@ -185,6 +185,8 @@ defects! {
     SettleAtCommit = "T11",
     /// A read asks the clock and the partitions at the same time.
     ReadInParallel = "T12",
+    /// A read of several partitions does not look at their compaction floors in the view that it reads.
+    FloorUnread = "T13",
     /// A request asks for its revision first, and waits for its locks then.
     RevisionBeforeLocks = "X1",
     /// A range that is read locks its first key alone.
@@ -217,6 +219,10 @@ defects! {
     ReadPastPrepared = "X15",
     /// A watch does not wait for prepared writes.
     WatchPastPrepared = "X16",
+    /// The end of one try of a transaction frees the locks of another try.
+    EndOfAnotherTry = "X17",
+    /// A transaction that begins anew reads again only in the partitions where its first try had not prepared.
+    RetryKeepsReads = "X18",
 }
 
 #[cfg(feature = "planted")]

@@ -17,6 +17,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::planted::{Defect, planted};
 use base::{Fault, Revision};
 use bytes::Bytes;
 
@@ -63,7 +64,9 @@ impl Joined {
         let mut is_past = false;
         for store in &stores {
             let store = state(&**store)?;
-            joined.compacted = joined.compacted.max(store.compacted);
+            if !planted(Defect::FloorUnread) {
+                joined.compacted = joined.compacted.max(store.compacted);
+            }
             joined.keys += store.keys;
             is_past |= store.newest() > revision;
         }

@@ -51,7 +51,12 @@ fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<
     if let Some(answer) = known_vote(store, &part.txn)? {
         return Ok(answer);
     }
-    let vote = Vote { revision, evaluation: store.evaluate(&part.operations)? };
+    let mut vote = Vote { revision, evaluation: store.evaluate(&part.operations)? };
+    if planted(Defect::RetryKeepsReads)
+        && let Some(Record { vote: Some(first), .. }) = store.record(part.txn.age.id)?
+    {
+        vote.evaluation = first.evaluation;
+    }
     let progress = Progress::Open { footprint: part.footprint.clone(), operations: part.operations.clone() };
     let record = Record { txn: part.txn.clone(), vote: Some(vote.clone()), progress };
     store.set_record(part.txn.id, Some(record));

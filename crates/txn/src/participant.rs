@@ -342,6 +342,11 @@ impl<W> Participant<W> {
             (Progress::Open { .. } | Progress::Closed(_), _) => {
                 self.release(id);
                 self.leave((record.txn.age, id));
+                if planted(Defect::EndOfAnotherTry)
+                    && let Some(other) = self.holders.values().find(|holder| holder.txn.age == record.txn.age)
+                {
+                    self.release(other.txn.id);
+                }
             }
         }
     }

@@ -314,3 +314,24 @@ fn a_reader_below_the_floor_has_to_begin_again() {
     assert!(matches!(world.joined(2, Defect::None), Err(Reject::Compacted)));
     assert!(world.joined(3, Defect::None).is_ok());
 }
+
+#[test]
+fn t13_a_reader_that_ignores_the_floor_misses_a_key() {
+    let mut world = World::new(2);
+    world.write(&put("k", "1"), 0..1);
+    let read = |world: &World| {
+        let joined = world.joined(2, Defect::None)?;
+        Ok(mvcc::range(&joined, &span("k", "")).unwrap().result.kvs.len())
+    };
+    assert_eq!(read(&world), Ok(1));
+    // All this happens after the reader got its revision.
+    world.write(&put("k", "2"), 0..1);
+    world.write(&put("k", "3"), 0..1);
+    world.step(&Step::Compact(0)).unwrap();
+    world.step(&Step::Sweep(0)).unwrap();
+    assert_eq!(read(&world), Err(Reject::Compacted));
+    base::planted::plant(Some(base::Defect::FloorUnread));
+    let found = read(&world);
+    base::planted::plant(None);
+    assert_eq!(found, Ok(0));
+}

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use base::planted::{Defect, plant};
 use base::{Ballot, GroupId, NodeId, Revision};
 use bytes::Bytes;
 use txn::participant::Effect;
 use txn::{
-    Age, Answer, CommitProtocol, Entry, Message, Outcome, Participant, Prepare, Role, Span, Txn, TxnId, Work, apply,
+    Age, Answer, CommitProtocol, Entry, Footprint, Message, OPEN_MAX, Outcome, Participant, Prepare, Role, Span, Txn,
+    TxnId, Work, apply,
 };
 
 use crate::store::Memory;
@@ -206,4 +208,71 @@ fn readers_and_watches_wait_for_prepared_writes_and_for_nothing_else() {
     leader.apply(&commit(&holder, 8), 0);
     assert!(settled(&leader, &range, 9));
     assert_eq!(leader.participant.settled(Revision(9)), Revision(9));
+}
+
+#[test]
+fn in_a_full_partition_transactions_wait_for_room_and_writes_do_not() {
+    let mut leader = Leader::new();
+    let numbered = |number: usize| txn(number as u64, CommitProtocol::Parallel);
+    let prepare = |number: usize| {
+        let footprint = Footprint { shared: vec![], exclusive: vec![Span::Key(number.to_string().into())] };
+        Entry::Prepare(Prepare { footprint, ..part(&numbered(number), "") })
+    };
+    let youngest = OPEN_MAX + 1;
+    for number in 2..=youngest {
+        leader.propose(prepare(number));
+        assert_eq!(leader.admitted(), [number.to_string()]);
+    }
+    leader.propose(prepare(youngest + 1));
+    leader.write(i64::MAX, "a");
+    assert_eq!(leader.admitted(), ["a"]);
+    assert_eq!(leader.participant.wounded(), []);
+    leader.propose(prepare(1));
+    assert_eq!(leader.admitted(), [""; 0]);
+    assert_eq!(leader.participant.wounded(), [numbered(youngest)], "an older one needs its room");
+    leader.apply(&Entry::Finish(numbered(youngest), Outcome::Aborted), 0);
+    assert_eq!(leader.admitted(), ["1"]);
+    assert_eq!(leader.participant.waiting(), 1);
+}
+
+/// A rule holds in a written order of events, and is broken there with the defect.
+#[track_caller]
+fn must_show(defect: Defect, holds: impl Fn() -> bool) {
+    assert!(holds(), "the rule is broken without a defect");
+    plant(Some(defect));
+    let still_holds = holds();
+    plant(None);
+    assert!(!still_holds, "{} is not found", defect.id());
+}
+
+/// Two tries of one transaction.
+fn two_tries() -> (Txn, Txn) {
+    let first = txn(5, CommitProtocol::Parallel);
+    let second = first.again(TxnId { number: 6, ..first.id }, Revision(6));
+    (first, second)
+}
+
+#[test]
+fn the_late_end_of_a_first_try_lets_nobody_pass_the_second() {
+    must_show(Defect::EndOfAnotherTry, || {
+        let (first, second) = two_tries();
+        let mut leader = Leader::with_prepared(&second, "a", 7);
+        leader.apply(&Entry::Finish(first, Outcome::Aborted), 0);
+        leader.write(9, "a");
+        leader.admitted().is_empty() && !leader.participant.is_settled(&[Span::Key("a".into())], Revision(8))
+    });
+}
+
+#[test]
+fn a_second_try_sees_what_the_first_one_gave_way_to() {
+    must_show(Defect::RetryKeepsReads, || {
+        let ((first, second), older) = (two_tries(), txn(4, CommitProtocol::Parallel));
+        let mut leader = Leader::with_prepared(&first, "a", 7);
+        leader.apply(&Entry::Finish(first.clone(), Outcome::Aborted), 0);
+        leader.apply(&Entry::Prepare(part(&older, "a")), 8);
+        leader.apply(&commit(&older, 8), 0);
+        leader.apply(&Entry::Prepare(part(&second, "a")), 9);
+        let found = |txn: &Txn| leader.store.records[&txn.id].vote.clone().expect("it has prepared").evaluation;
+        found(&second) != found(&first)
+    });
 }
