@@ -38,6 +38,19 @@ fn small_searches_of_two_phase_commit_are_exhausted_without_a_breach() {
 }
 
 #[test]
+fn small_searches_of_three_phase_commit_are_exhausted_without_a_breach() {
+    must_exhaust(CommitProtocol::ThreePhase);
+}
+
+#[test]
+fn small_searches_of_three_phase_commit_find_a_blind_recovery() {
+    plant(Some(Defect::BlindRecovery));
+    let found = small(CommitProtocol::ThreePhase).iter().find_map(|config| run(config).counterexample);
+    plant(None);
+    assert!(found.is_some_and(|found| found.breach.starts_with("A1:")));
+}
+
+#[test]
 fn walks_with_all_faults_find_no_breach_and_end() {
     for protocol in CommitProtocol::ALL {
         let mut walked = Walked::default();

@@ -53,6 +53,8 @@ pub struct Config {
     logs_lag: bool,
     /// Whether revisions take time to arrive.
     revisions_lag: bool,
+    /// Whether the answers of groups take time to arrive. Messages to groups always do.
+    answers_lag: bool,
     budget: Budget,
     goals: &'static [Sight],
     states_max: usize,

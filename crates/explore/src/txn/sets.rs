@@ -32,6 +32,7 @@ fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Bu
         requests,
         logs_lag: false,
         revisions_lag: false,
+        answers_lag: true,
         budget,
         goals: &[Sight::Committed],
         states_max: usize::MAX,
@@ -39,12 +40,21 @@ fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Bu
 }
 
 /// Small searches that end. Under three-phase commit there are more messages than a small search has room for: there
-/// the walks have to do.
+/// most searches have one node, whose coordinator and recovery race, and answers arrive at once.
 #[must_use]
 pub fn small(protocol: CommitProtocol) -> Vec<Config> {
     use Sight::{Committed, Forgotten, RecoveredAbort, RecoveredCommit};
     let search = |name, requests, budget, goals| Config { goals, ..base(name, protocol, requests, budget) };
     let recovered = &[Committed, RecoveredAbort, RecoveredCommit];
+    if protocol == CommitProtocol::ThreePhase {
+        let prompt = |config| Config { answers_lag: false, nodes: 1, ..config };
+        return vec![
+            prompt(search("recovery", vec![both(0)], Budget { recoveries: 1, ..NOTHING }, recovered)),
+            prompt(search("forgets", vec![both(0)], Budget { forgets: 2, ..NOTHING }, &[Committed, Forgotten])),
+            prompt(search("conflict", vec![both(0), both(0)], NOTHING, &[Committed])),
+            search("crash", vec![both(0)], Budget { crashes: 1, duplicates: 1, ..NOTHING }, &[Committed]),
+        ];
+    }
     vec![
         search("crash", vec![both(0)], Budget { crashes: 1, recoveries: 1, ..NOTHING }, recovered),
         search("duplicates", vec![both(0)], Budget { recoveries: 1, duplicates: 1, ..NOTHING }, recovered),

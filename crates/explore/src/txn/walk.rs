@@ -123,6 +123,7 @@ fn config(protocol: CommitProtocol, random: &mut Prng) -> Config {
         partitions: PARTITIONS,
         requests,
         logs_lag: true,
+        answers_lag: true,
         revisions_lag: true,
         budget: UNBOUNDED,
         goals: &[],

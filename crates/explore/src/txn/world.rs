@@ -415,6 +415,12 @@ impl State {
             {
                 self.ask(node, group);
                 self.stamp(node, group)?;
+            } else if !config.answers_lag
+                && let Some(nth) = self.net.iter().position(|packet| matches!(packet.to, To::Node(_)))
+                && let To::Node(node) = self.net[nth].to
+            {
+                let packet = self.net.remove(nth);
+                self.deliver(index_of_node(node), &packet)?;
             } else {
                 return Ok(());
             }
