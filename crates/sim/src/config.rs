@@ -160,6 +160,8 @@ pub struct Config {
     pub partitions: PartitionCount,
     /// Whether all keys are spread over the partitions, or only those that all reads must see in the same order.
     pub spread: bool,
+    /// Whether most of the load is transactions over several keys. It has no effect with one partition.
+    pub mostly_transactions: bool,
     /// Whether partitions follow the members and the leader of group 0, as they do in the server; else the operator
     /// changes each, and any node may lead it.
     pub follows: bool,
@@ -196,6 +198,7 @@ impl Config {
             nodes: if seed % 4 == 3 { 5 } else { 3 },
             partitions: PartitionCount::ONE,
             spread: stream(seed, 10).below(2) == 0,
+            mostly_transactions: false,
             follows: stream(seed, 14).below(4) > 0,
             commit: None,
             protocol: Protocol::Raft,
@@ -224,6 +227,13 @@ impl Config {
     #[must_use]
     pub fn with_partitions(self, count: u16) -> Self {
         Self { partitions: PartitionCount::new(count).expect("a possible number of partitions"), ..self }
+    }
+
+    /// The same with a load of mostly transactions, whose keys are spread over the partitions. Each is more work, so
+    /// there are half as many operations.
+    #[must_use]
+    pub fn with_mostly_transactions(self) -> Self {
+        Self { mostly_transactions: true, spread: true, operations_per_second: self.operations_per_second / 2, ..self }
     }
 
     /// Whether there are several partitions, which share a clock.

@@ -80,36 +80,40 @@ fn only(reach: Reach) -> Option<GroupId> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
     use std::time::Duration;
 
-    use mvcc::{Need, Put, RangeRequest, Txn};
+    use mvcc::{OutcomeResult, Put, RangeRequest, Txn};
 
     use super::*;
-    use crate::config::Profile;
+    use crate::history::Told;
+    use crate::report::Verdict;
     use crate::run::run;
+    use crate::workload::LISTS_PREFIX;
 
     fn read(key: &'static str, range_end: &'static str) -> Asked {
         Asked::Read(RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() })
     }
 
     #[test]
-    fn most_transactions_are_over_several_partitions() {
-        let usual = Config::new(1).with_profile(Profile::Calm).with_partitions(16);
-        let config = Config { spread: true, duration: Duration::from_secs(5), ..usual };
-        let routes = Routes::new(&config);
-        let keys = |asked: &Asked| match asked {
-            Asked::Write(command @ Command::Txn(_)) => {
-                let keys = |need| if let Need::Keys(_, span) = need { Some(format!("{span:?}")) } else { None };
-                command.needs().into_iter().filter_map(keys).collect::<HashSet<_>>().len()
+    fn in_a_load_of_transactions_seven_in_ten_are_over_several_partitions() {
+        let configs = (0..200).map(|seed| Config::in_turn(seed, Duration::from_secs(15)));
+        let (mut all, mut together, mut appends) = (0, 0, 0);
+        for config in configs.filter(|config| config.mostly_transactions).take(6) {
+            let (routes, report) = (Routes::new(&config), run(&config));
+            assert_eq!(report.verdict, Verdict::Passed, "seed {}", config.seed);
+            for operation in &report.history {
+                let Asked::Write(command @ Command::Txn(txn)) = &operation.asked else { continue };
+                let Told::Outcome(outcome) = &operation.told else { continue };
+                let is_together = mvcc::across::split(command, &|span, _| routes.groups_in(span)).len() > 1;
+                let is_append = txn.compares.iter().any(|compare| compare.key.starts_with(LISTS_PREFIX.as_bytes()));
+                let succeeded = matches!(&outcome.result, OutcomeResult::Txn(result) if result.succeeded);
+                all += 1;
+                together += usize::from(is_together);
+                appends += usize::from(is_together && is_append && succeeded);
             }
-            _ => 0,
-        };
-        let history = run(&config).history;
-        let of_several_keys = || history.iter().filter(|operation| keys(&operation.asked) > 1);
-        let together = of_several_keys().filter(|operation| routes.group_of(&operation.asked).is_none()).count();
-        let all = of_several_keys().count();
-        assert!(all > 20 && together * 10 >= all * 7, "{together} of {all}");
+        }
+        assert!(all > 300 && together * 10 >= all * 7, "{together} of {all}");
+        assert!(appends > 30, "{appends} appends over several partitions");
     }
 
     #[test]

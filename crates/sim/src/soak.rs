@@ -41,13 +41,17 @@ impl Config {
         let protocols = Protocol::ALL.len() as u64;
         let protocol = Protocol::ALL[(seed % protocols) as usize];
         let profile = TURNS[(seed / protocols % TURNS.len() as u64) as usize];
-        let (partitions, share) = match stream(seed, 8).below(100) {
+        let mut prng = stream(seed, 8);
+        let (partitions, share) = match prng.below(100) {
             0..50 => (1, 1),
-            50..95 => (2, 2),
+            50..55 => (2, 2),
+            // Three-phase commit needs three partitions or more.
+            55..95 => (4, 3),
             _ => (16, 6),
         };
         let usual = Self { protocol, duration: duration / share, ..Self::new(seed) };
-        usual.with_profile(profile).with_partitions(partitions)
+        let config = usual.with_profile(profile).with_partitions(partitions);
+        if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config }
     }
 }
 

@@ -78,6 +78,13 @@ pub enum Intent {
         /// The list.
         list: u64,
     },
+    /// Read all lists and append to several of them if those are unchanged.
+    AppendSeveral {
+        /// The first list.
+        first: u64,
+        /// How many, from that one on and around.
+        count: u64,
+    },
     /// Read all accounts and move an amount between two if neither was changed meanwhile.
     Transfer {
         /// Whose balance falls.
@@ -208,7 +215,11 @@ pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
             if percent(&mut prng, 10) {
                 home = NodeId(between(&mut prng, 1, config.nodes));
             }
-            let intent = draw(&mut prng, keys, padding, reads, compactions);
+            let intent = if config.mostly_transactions && config.has_clock() && percent(&mut prng, 75) {
+                draw_transaction(&mut prng, keys)
+            } else {
+                draw(&mut prng, keys, padding, reads, compactions)
+            };
             let patience_us = *pick(&mut prng, &[300_000, 1_500_000, 4_000_000, 9_000_000]);
             all.push(PlannedOperation { at, client, node: home, patience_us, intent });
             at += between(&mut prng, pause / 4, pause * 7 / 4);
@@ -289,16 +300,31 @@ fn draw(prng: &mut Prng, keys: u64, padding: u64, reads: u64, compactions: u64) 
         10 => Intent::DeleteRange { from: key, until: key + 1 + prng.below(3) },
         11..=14 => Intent::Swap { key },
         15..=17 => Intent::Append { list: prng.below(LISTS) },
-        18..=20 => {
-            let (from, step) = (prng.below(ACCOUNTS), 1 + prng.below(ACCOUNTS - 1));
-            Intent::Transfer { from, to: (from + step) % ACCOUNTS, amount: 1 + prng.below(20), serializable }
-        }
+        18..=20 => draw_transfer(prng, serializable),
         21 => Intent::Pair { pair: prng.below(PAIRS_MAX), second: false },
         22 => Intent::Pair { pair: prng.below(PAIRS_MAX), second: true },
         23 => Intent::Unpair { pair: prng.below(PAIRS_MAX) },
         24 => Intent::Fork,
         _ => Intent::PutBoth { first: key, second: prng.below(keys) },
     }
+}
+
+/// A transaction over several keys, or what shows its anomalies.
+fn draw_transaction(prng: &mut Prng, keys: u64) -> Intent {
+    match prng.below(16) {
+        0..=4 => Intent::AppendSeveral { first: prng.below(LISTS), count: 2 + prng.below(2) },
+        5..=7 => draw_transfer(prng, false),
+        8..=9 => Intent::Pair { pair: prng.below(PAIRS_MAX), second: percent(prng, 50) },
+        10 => Intent::Unpair { pair: prng.below(PAIRS_MAX) },
+        11 => Intent::Fork,
+        12 => Intent::Forks { serializable: false },
+        _ => Intent::PutBoth { first: prng.below(keys), second: prng.below(KEYS_MAX) },
+    }
+}
+
+fn draw_transfer(prng: &mut Prng, serializable: bool) -> Intent {
+    let (from, step) = (prng.below(ACCOUNTS), 1 + prng.below(ACCOUNTS - 1));
+    Intent::Transfer { from, to: (from + step) % ACCOUNTS, amount: 1 + prng.below(20), serializable }
 }
 
 /// The bytes of a key.

@@ -24,7 +24,8 @@ fn every_protocol_survives_every_profile() {
 fn a_canary_among_a_hundred_runs_is_heard() {
     let configs = (0..100).map(|seed| {
         let defect = (seed == 42).then_some(Defect::EarlyAppendAck);
-        Config { defect, ..Config::in_turn(seed, Duration::from_secs(8)) }
+        // This is about the runner, for which the cheapest clusters will do.
+        Config { defect, ..Config::in_turn(seed, Duration::from_secs(8)) }.with_partitions(1)
     });
     let tally = sim::soak(configs, 2, |_| true);
     let failed: Vec<u64> = tally.failed.iter().map(|(config, _)| config.seed).collect();

@@ -15,8 +15,8 @@ use super::START_US;
 use crate::history::{Asked, Operation, Told};
 use crate::locks::Errand;
 use crate::workload::{
-    ACCOUNTS, BANK, FORKS, Intent, LEASED, PAIRS, PlannedOperation, TOTAL, account_bytes, key_bytes, list_bytes,
-    prefix_end,
+    ACCOUNTS, BANK, FORKS, Intent, LEASED, LISTS, LISTS_PREFIX, PAIRS, PlannedOperation, TOTAL, account_bytes,
+    key_bytes, list_bytes, prefix_end,
 };
 use locking::{Holding, look_at_fence};
 
@@ -167,7 +167,9 @@ impl Clients {
         }
         self.clients[place].todo.pop_front();
         self.clients[place].then = match planned.intent {
-            Intent::Swap { .. } | Intent::Append { .. } | Intent::Transfer { .. } => Then::Write,
+            Intent::Swap { .. } | Intent::Append { .. } | Intent::AppendSeveral { .. } | Intent::Transfer { .. } => {
+                Then::Write
+            }
             _ => Then::Nothing,
         };
         let asked = self.first_step(client, &planned.intent);
@@ -250,6 +252,7 @@ impl Clients {
             }
             Intent::Swap { key } => Asked::Read(read(key_bytes(key), None, client.is_multiple_of(2))),
             Intent::Append { list } => Asked::Read(read(list_bytes(list), None, false)),
+            Intent::AppendSeveral { .. } => Asked::Read(read_prefix(LISTS_PREFIX, false)),
             Intent::Transfer { serializable, .. } | Intent::Accounts { serializable } => {
                 Asked::Read(read_prefix(BANK, serializable))
             }
@@ -324,21 +327,28 @@ impl Clients {
 
     /// The write of a read-modify-write: nothing happens if a key was changed since it was read.
     fn second_step(&mut self, client: u64, number: usize, found: &[KeyValue]) -> Asked {
-        let (key, value) = match self.plan[number].intent {
+        let writes = match self.plan[number].intent {
             Intent::Transfer { from, to, amount, .. } => return transfer(found, (from, to), amount as i64),
-            Intent::Append { list } => {
-                let mine = self.element(client);
-                let before = found.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
-                (list_bytes(list), before.map_or(mine.clone(), |before| format!("{before},{mine}")))
+            Intent::Append { list } => vec![self.appended(client, list, found)],
+            Intent::AppendSeveral { first, count } => {
+                (first..first + count).map(|list| self.appended(client, list % LISTS, found)).collect()
             }
-            Intent::Swap { key } => (key_bytes(key), self.value(client, 0)),
+            Intent::Swap { key } => vec![(key_bytes(key), self.value(client, 0))],
             _ => unreachable!("only swaps, appends and transfers have a second step"),
         };
-        let failure = vec![Op::Range(read(key.clone(), None, false))];
-        let compares = vec![unchanged(&key, found)];
+        let failure: Vec<Op> = writes.iter().map(|(key, _)| Op::Range(read(key.clone(), None, false))).collect();
+        let compares = writes.iter().map(|(key, _)| unchanged(key, found)).collect();
         // The transaction shows what it read, so that its order among others can be told.
-        let success = vec![Op::Range(read(key.clone(), None, false)), Op::Put(put(key, value))];
+        let puts = writes.into_iter().map(|(key, value)| Op::Put(put(key, value)));
+        let success = failure.iter().cloned().chain(puts).collect();
         Asked::Write(Command::Txn(Txn { compares, success, failure }))
+    }
+
+    /// The key of a list, and the list as it was found with one more element.
+    fn appended(&mut self, client: u64, list: u64, found: &[KeyValue]) -> (String, String) {
+        let (key, mine) = (list_bytes(list), self.element(client));
+        let before = found.iter().find(|kv| kv.key == key.as_bytes()).map(|kv| String::from_utf8_lossy(&kv.value));
+        (key, before.map_or(mine.clone(), |before| format!("{before},{mine}")))
     }
 
     /// An element nobody appends twice: a decimal number.
