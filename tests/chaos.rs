@@ -6,7 +6,7 @@
 
 use std::process::Command;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, is_reference};
 use crate::disk::SmallDisk;
@@ -50,15 +50,32 @@ fn skipped(why: &str) {
 
 #[test]
 fn nodes_killed_and_frozen_at_random_tell_no_lie() {
+    kill_and_freeze(Duration::ZERO);
+}
+
+#[test]
+#[ignore = "takes three minutes"]
+fn transfers_survive_minutes_of_killed_and_frozen_nodes() {
+    kill_and_freeze(Duration::from_secs(180));
+}
+
+/// Four rounds of faults, and more until this time has passed. Each member coordinates by another commit protocol.
+fn kill_and_freeze(at_least: Duration) {
     if is_reference() {
         return;
     }
     run(async {
         let mut prng = seed(31);
         // Here keys lie in several partitions, and most of the load are transactions over them.
-        let mut cluster = Cluster::start_with(3, &["--partitions", "16"]).await;
+        let mut cluster = Cluster::prepare(3, &["--partitions", "16"]);
+        for (at, protocol) in ["parallel", "two-phase", "three-phase"].into_iter().enumerate() {
+            cluster.nodes[at].flags.push(format!("--commit-protocol={protocol}"));
+            cluster.restart(at);
+        }
+        cluster.wait_ready().await;
         let judge = Judge::of_transactions(&cluster.endpoints(), prng.below(1 << 32)).await;
-        for _ in 0..4 {
+        let begun = Instant::now();
+        for _ in (0..).take_while(|round| *round < 4 || begun.elapsed() < at_least) {
             a_moment(&mut prng).await;
             let (killed, frozen) = (prng.below(3) as usize, prng.below(3) as usize);
             if killed == frozen {

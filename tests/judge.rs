@@ -5,6 +5,7 @@
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
+use ::check::history::{Lock, Operation, Request, Response};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -57,21 +58,31 @@ impl Judge {
         fs::read_to_string(self.files.path().join("words")).unwrap_or_default()
     }
 
-    /// Acknowledged writes in the history so far.
-    fn writes(&self) -> usize {
+    /// Whether the history so far has enough writes, and something to judge for every property.
+    fn has_enough(&self) -> Result<(), String> {
         let history = fs::read_to_string(self.files.path().join("history")).unwrap_or_default();
-        let is_write = |line: &&str| line.contains(r#""request":{"put""#) || line.contains(r#""request":{"txn""#);
-        history.lines().filter(is_write).filter(|line| line.contains(r#""outcome":{"done""#)).count()
+        let (mut writes, mut locks, mut events) = (0, 0, 0);
+        // The first line is the header, and the last one may be incomplete.
+        for operation in history.lines().filter_map(|line| serde_json::from_str::<Operation>(line).ok()) {
+            let Some(response) = operation.response() else { continue };
+            writes += usize::from(operation.request.may_write());
+            match (&operation.request, response) {
+                // A lock has a lease, too.
+                (Request::Lock(Lock::Acquire { .. }), Response::Lock { .. }) => locks += 1,
+                (_, Response::Watch { batches }) => events += batches.iter().flat_map(|batch| &batch.events).count(),
+                _ => {}
+            }
+            if writes > WRITES_MIN && locks > 0 && events > 0 {
+                return Ok(());
+            }
+        }
+        Err(format!("{writes} writes, {locks} locks, {events} events: {}", self.words()))
     }
 
-    /// Ends the load once it has written enough. Fails the test unless a correct store could have given all answers.
+    /// Ends the load once it has done enough. Fails the test unless a correct store could have given all answers.
     pub(crate) async fn verdict(mut self) -> Value {
         // Faults that follow each other quickly leave the clients little time between two elections.
-        eventually("the load writes", || async {
-            let writes = self.writes();
-            if writes > WRITES_MIN { Ok(()) } else { Err(format!("{writes} writes: {}", self.words())) }
-        })
-        .await;
+        eventually("the load does enough to be judged", || async { self.has_enough() }).await;
         let process = self.process.take().expect("judged once");
         kill_process(Pid::from_child(&process), Signal::INT).expect("a signal");
         let output = tokio::task::spawn_blocking(|| process.wait_with_output());
