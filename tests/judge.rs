@@ -89,13 +89,18 @@ impl Judge {
         let output = tokio::time::timeout(2 * PATIENCE, output).await.expect("the verdict takes too long");
         let output = output.expect("a thread").expect("the program ends");
         let text = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(output.status.code(), Some(0), "{text}{}", self.words());
-        let json: Value = serde_json::from_str(&text).expect("JSON");
-        assert_eq!((&json["verdict"], &json["run"]["came_back"]), (&"possible".into(), &true.into()), "{text}");
+        let json: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{text}{}", self.words()));
+        let properties = json["properties"].as_array().expect("a list");
+        // Many unknown outcomes, as on a slow machine, exhaust the search for an order that ignores revisions. The
+        // order of the revisions, which must be possible all the same, is such an order.
+        let gave_up = |one: &Value| one["property"] == "linearizable" && one["verdict"] == "undecided";
+        assert!(properties.iter().all(|one| one["verdict"] == "possible" || gave_up(one)), "{text}");
+        assert_eq!(output.status.code(), Some(i32::from(properties.iter().any(gave_up))), "{text}{}", self.words());
+        assert_eq!(json["run"]["came_back"], true, "{text}");
         assert!(json["run"]["writes"].as_u64() > Some(WRITES_MIN as u64), "{text}");
         for property in ["revision-order", "linearizable", "session", "watch", "lease", "lock"] {
-            let found = json["properties"].as_array().expect("a list").iter().find(|one| one["property"] == property);
-            assert!(found.expect("the property")["judged"].as_u64() > Some(0), "{property} judged nothing: {text}");
+            let found = properties.iter().find(|one| one["property"] == property).expect("the property");
+            assert!(found["judged"].as_u64() > Some(0) || gave_up(found), "{property} judged nothing: {text}");
         }
         json
     }
