@@ -98,7 +98,9 @@ async def concurrent_increments(clients):
         await asyncio.gather(*(clients[at % len(clients)].put(b"aio/p/%03d" % at, b"x") for at in range(300)))
         written = list(await clients[1].get_prefix(b"aio/p/"))
     same("300 puts at once", 300, len(written))
-    show("their revisions", sorted(pair.mod_revision for pair in written))
+    revisions = {pair.mod_revision for pair in written}
+    same("each has a revision of its own", 300, len(revisions))
+    show("the first and the last of their revisions", [min(revisions), max(revisions)])
 
 
 async def errors(client):

@@ -187,7 +187,7 @@ def watches(client, peer):
         same("an error", True, next(events))
     except etcd3.exceptions.RevisionCompactedError as error:
         same("compacted history", first + 2, error.compacted_revision)
-        show("watch of what is compacted", error.compacted_revision)
+        show("watch of what is compacted: the revision", error.compacted_revision)
 
 
 def cluster(client):

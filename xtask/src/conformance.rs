@@ -19,7 +19,7 @@ use std::process::Command;
 
 use crate::{say, target};
 use cluster::Cluster;
-use compare::KnownDifferences;
+use compare::{KnownDifferences, without_revisions};
 use security::Security;
 
 /// One client: how to install it and how to drive it.
@@ -94,11 +94,11 @@ pub fn run(root: &Path, only: Option<&str>) -> Result<(), String> {
         let expected = told(client, &work, &scripts, &reference, None)?;
         for &protocol in protocols {
             let found = told(client, &work, &scripts, &binary, Some(protocol))?;
-            if protocol == PARTITIONED {
-                // Its revisions have gaps, and they are in every answer: what the script checks has to do.
-                continue;
-            }
-            match known.compare(client.name, &expected, &found) {
+            let compared = match protocol {
+                PARTITIONED => known.compare(client.name, &without_revisions(&expected), &without_revisions(&found)),
+                _ => known.compare(client.name, &expected, &found),
+            };
+            match compared {
                 Ok(lines) => say(&format!("    {lines} lines as etcd says them")),
                 Err(diff) => differences.push_str(&format!("--- etcd, {0}\n+++ {protocol}, {0}\n{diff}", client.name)),
             }

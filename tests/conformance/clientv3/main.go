@@ -261,7 +261,7 @@ func watches(ctx context.Context, client *clientv3.Client) {
 	late := <-client.Watch(ctx, "go/watch/a", clientv3.WithRev(1))
 	same("watch of what is compacted", rpctypes.ErrCompacted, late.Err())
 	same("compact revision", start.Header.Revision, late.CompactRevision)
-	show("watch of what is compacted", fmt.Sprintf("%v %v %v", late.Canceled, late.CompactRevision, late.Err()))
+	show("watch of what is compacted", fmt.Sprintf("%v revision %v %v", late.Canceled, late.CompactRevision, late.Err()))
 	// Nothing but progress: the filter holds back the put.
 	filtered := client.Watch(watching, "go/filtered", clientv3.WithFilterPut())
 	_, err = client.Put(ctx, "go/filtered", "x")

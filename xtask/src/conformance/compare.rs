@@ -132,6 +132,27 @@ fn show(hunk: &Hunk) -> String {
     out
 }
 
+/// A transcript without the numbers of revisions, which have gaps in a cluster with partitions: those behind a name for
+/// one, and lines of nothing but numbers in a step that is named after them.
+pub(super) fn without_revisions(text: &str) -> String {
+    let is_name = |word: &str| {
+        ["revision", "revisions", "rev", "compaction"].iter().any(|name| word.to_ascii_lowercase().ends_with(name))
+    };
+    let is_gap = |letter: char| !letter.is_ascii_alphanumeric();
+    let (mut out, mut step) = (String::new(), "");
+    for line in text.split_inclusive('\n') {
+        step = line.strip_prefix("== ").map_or(step, str::trim_end);
+        let (is_list, mut before) = (is_name(step) && !line.contains(char::is_alphabetic), "");
+        for piece in line.split_inclusive(is_gap) {
+            let word = piece.trim_end_matches(is_gap);
+            let is_revision = word.parse::<u64>().is_ok_and(|number| number > 0) && (is_list || is_name(before));
+            out.extend([if is_revision { "<revision>" } else { word }, &piece[word.len()..]]);
+            before = if word.is_empty() { before } else { word };
+        }
+    }
+    out
+}
+
 /// The lines with masks where clusters may differ.
 fn masked(text: &str) -> Vec<String> {
     text.lines().map(|line| masked_line(line.trim_end())).collect()
@@ -216,6 +237,13 @@ fn hunks(reference: &[String], ours: &[String]) -> Vec<Hunk> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn with_partitions_revisions_are_masked_and_other_numbers_stay() {
+        let told = "== get --rev=7\n{\"mod_revision\": 12, \"version\": 3, \"Revision\": 0}\n5\n== revisions\n[4, 9]\n";
+        let left = "== get --rev=R\n{\"mod_revision\": R, \"version\": 3, \"Revision\": 0}\n5\n== revisions\n[R, R]\n";
+        assert_eq!(without_revisions(told).replace("<revision>", "R"), left);
+    }
 
     #[test]
     fn what_no_two_clusters_share_is_masked_and_nothing_else() {

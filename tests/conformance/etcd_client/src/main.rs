@@ -211,7 +211,7 @@ async fn elections(client: &mut Client, checks: &mut Checks) -> Result<(), Error
     let leader = won.leader().expect("a leader").clone();
     checks.same("lease of the leader", lease, leader.lease());
     let found = client.leader("rs/election").await?;
-    checks.show("leader", (found.header().map(|header| header.revision()), found.kv().map(KeyValue::create_revision)));
+    checks.show("leader: its revisions", (found.header().map(|header| header.revision()), found.kv().map(KeyValue::create_revision)));
     checks.same("leader", Some(&b"one"[..]), found.kv().map(KeyValue::value));
     let mut observed = client.observe("rs/election").await?;
     let first = observed.message().await?.expect("the observer hears");
