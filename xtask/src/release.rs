@@ -28,6 +28,8 @@ pub fn build(root: &Path, commit: &str) -> Result<PathBuf, String> {
     rename_version(&source.join("Cargo.toml"))?;
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--package", "sinew", "--target-dir"]).arg(target(root)).current_dir(&source);
+    // An upgrade runs neither, and they take long to optimise.
+    cargo.args(["sim", "check"].map(|name| format!("--config=profile.dev.package.{name}.opt-level=0")));
     run(&mut cargo, "the build")?;
     // The next build of today's program takes the place of this one.
     fs::copy(target(root).join("debug/sinew"), &program).map_err(|error| format!("{}: {error}", program.display()))?;
