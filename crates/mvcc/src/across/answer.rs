@@ -122,11 +122,15 @@ fn mark(result: &mut TxnResult, succeeded: &mut impl Iterator<Item = bool>) {
 /// A store with everything that was found, just before the revision.
 fn store(txn: &Txn, evaluations: &[Evaluation], revision: Revision) -> Batch {
     let mut rows = BTreeMap::new();
+    let mut last_seen = BTreeMap::new();
     for (asked, kv) in evaluations.iter().flat_map(|evaluation| &evaluation.past) {
-        let at = kv.mod_revision.0;
-        rows.insert(keys::history(&kv.key, at, Rank::Version), row(kv));
-        // It may have been gone later on. If it was not, another version says so.
-        rows.entry(keys::history(&kv.key, asked.0 + 1, Rank::Tombstone)).or_insert(Bytes::from_static(rows::TOMBSTONE));
+        rows.insert(keys::history(&kv.key, kv.mod_revision.0, Rank::Version), row(kv));
+        let last = last_seen.entry((&kv.key, kv.mod_revision)).or_insert(*asked);
+        *last = *asked.max(last);
+    }
+    for ((key, _), last) in last_seen {
+        // No read found this version later on. If the key was there, another version says so.
+        rows.insert(keys::history(key, last.0 + 1, Rank::Tombstone), Bytes::from_static(rows::TOMBSTONE));
     }
     let pairs: BTreeMap<&Bytes, &KeyValue> =
         evaluations.iter().flat_map(|evaluation| &evaluation.pairs).map(|kv| (&kv.key, kv)).collect();

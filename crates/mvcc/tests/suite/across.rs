@@ -252,3 +252,14 @@ fn revisions_are_counted_without_their_gaps_and_once_for_all_stores() {
     let found = [1, 2, 3].map(|count| mvcc::revision_before_last(&all, count).unwrap());
     assert_eq!(found, [Some(Revision(70_000)), Some(Revision(2)), None]);
 }
+
+#[test]
+fn two_reads_of_the_past_find_the_same_version() {
+    let mut world = World::new(2);
+    let revisions = ["a", "b"].map(|key| {
+        world.across(&success(vec![Op::Put(put_of(key, "1"))]), &[]).unwrap();
+        world.revision
+    });
+    let reads = revisions.map(|revision| Op::Range(crate::store::at(revision, span("a", "z"))));
+    world.across(&success(reads.into()), &[]).unwrap();
+}
