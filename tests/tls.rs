@@ -167,7 +167,10 @@ fn clients_need_a_valid_certificate_and_both_sides_are_told_what_is_wrong() {
             "no authority that is trusted",
             "revocation list",
         ] {
-            assert!(cluster.output(0).contains(expected), "no `{expected}` in the log");
+            // The client may hear of a refusal before the line is written.
+            let is_logged =
+                || async { cluster.output(0).contains(expected).then_some(()).ok_or("not in the log".to_owned()) };
+            eventually(expected, is_logged).await;
         }
         client.put("a", "2").await.expect("a connection outlives what is decided about new ones");
     });

@@ -216,7 +216,13 @@ mod tests {
 
     #[test]
     fn only_a_three_phase_commit_does_without_the_partition_that_keeps_the_decision() {
-        let [parallel, two, three] = CommitProtocol::ALL.map(|one| locked_us(CommitFault::DecisionSilent, one));
+        // The longest of all runs: in some, the first transaction meets the fault when half of it is over.
+        let longest = |protocol| {
+            let rows = (7..11).map(|seed| CommitRow::play(CommitFault::DecisionSilent, protocol, &[seed], || {}));
+            let rows = rows.inspect(|row| assert_eq!(row.failures, [], "{protocol}"));
+            rows.filter_map(|row| row.locked_us).max().expect("the fault meets a transaction")
+        };
+        let [parallel, two, three] = CommitProtocol::ALL.map(longest);
         assert!(three < two && three < parallel, "{parallel} us, {two} us, {three} us");
     }
 
