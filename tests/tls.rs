@@ -443,17 +443,27 @@ fn restored_members_compare_their_data_whatever_clients_need() {
         (0..3).for_each(|at| cluster.restart(at));
         let endpoint = format!("https://{}", cluster.nodes[0].endpoint());
         let verb = |words: &[&str]| certificates.verb(&[words, &["--user=root:root"]].concat(), &endpoint, "client");
-        let put = || async {
-            let output = verb(&["put", "b", "1", "--prev-kv"]);
-            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        // Nothing if the alarm is up already.
+        let done = async |words: &[&str]| {
+            eventually(words[0], || async {
+                let output = verb(words);
+                let is_corrupt = String::from_utf8_lossy(&output.stderr).contains("corrupt cluster");
+                if output.status.success() || is_corrupt {
+                    Ok((!is_corrupt).then_some(output.stdout))
+                } else {
+                    Err(format!("{output:?}"))
+                }
+            })
+            .await
         };
-        eventually("a put", put).await;
-        eventually("another put", put).await;
+        done(&["put", "b", "1", "--prev-kv"]).await;
+        done(&["put", "b", "1", "--prev-kv"]).await;
         // Members with different floors hash different history. The one that lacks something is a revision behind.
-        let found = verb(&["get", "b", "-w", "json"]);
-        let found: serde_json::Value = serde_json::from_slice(&found.stdout).expect("JSON");
-        let revision = found["header"]["revision"].as_i64().expect("a revision");
-        says(&verb(&["compaction", &(revision - 1).to_string()]), 0, "compacted revision");
+        if let Some(found) = done(&["get", "b", "-w", "json"]).await {
+            let found: serde_json::Value = serde_json::from_slice(&found).expect("JSON");
+            let revision = found["header"]["revision"].as_i64().expect("a revision");
+            done(&["compaction", &(revision - 1).to_string()]).await;
+        }
         eventually("an alarm about the member that lacks something", || async {
             let output = certificates.verb(&["alarm", "list", "--user=root:root"], &endpoint, "client");
             let text = String::from_utf8_lossy(&output.stdout).into_owned();

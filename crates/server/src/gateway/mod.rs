@@ -189,8 +189,9 @@ impl Gateway {
         authorized: &Authorized,
         command: &Command,
     ) -> Result<(Revision, OutcomeResult), Status> {
-        // Commands that repair the cluster are still allowed: members are replaced, alarms cleared.
-        if !matches!(command, Command::Alarm(_) | Command::Member(_)) {
+        // Commands that repair the cluster are still allowed: members are replaced, alarms cleared. For that root
+        // has to sign in, which may need a new secret for tokens.
+        if !matches!(command, Command::Alarm(_) | Command::Member(_) | Command::Auth(mvcc::AuthChange::Secret(_))) {
             self.refuse_if_corrupt().map_err(|status| self.refused(Reason::Corrupt, status))?;
         }
         accesses_of(command, &mut |access| self.count(access));
