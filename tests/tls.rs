@@ -64,7 +64,7 @@ impl Certificates {
     fn verb(&self, words: &[&str], endpoint: &str, name: &str) -> Output {
         let Pair { certificate, key } = self.pair(name);
         let mut command = Command::new(binary());
-        command.args(words).env("ETCDCTL_DIAL_TIMEOUT", "300ms").env("ETCDCTL_ENDPOINTS", endpoint);
+        command.args(words).env("ETCDCTL_ENDPOINTS", endpoint);
         command.env("ETCDCTL_CACERT", self.file("ca.crt")).env("ETCDCTL_CERT", certificate).env("ETCDCTL_KEY", key);
         command.output().expect("the program runs")
     }
