@@ -70,7 +70,9 @@ fn a_call_ends_with_the_time_its_client_gives_and_leaves_no_contender_behind() {
         let held = locks.lock(lock(first)).await.expect("the lock").into_inner().key;
         // Given up while it joins the queue, and while it stands there.
         for timeout in ["0m", "1m", "2m", "3m", "4m", "6m", "8m", "200m"] {
-            assert_eq!(ended(port, "/v3lockpb.Lock/Lock", timeout, lock(second)).await, late);
+            // Calls with one lease share a place, which one that is still joining would take away from the next.
+            let lease = if timeout == "200m" { second } else { client.grant(600).await.expect("a lease") };
+            assert_eq!(ended(port, "/v3lockpb.Lock/Lock", timeout, lock(lease)).await, late);
             wait_for_queue(&client, "late/", 1).await;
         }
         let again = tokio::spawn({
