@@ -187,6 +187,12 @@ defects! {
     ReadInParallel = "T12",
     /// A read of several partitions does not look at their compaction floors in the view that it reads.
     FloorUnread = "T13",
+    /// A restored cluster counts on from the revision of its snapshot.
+    RestoreWithoutBump = "T14",
+    /// Quiesced replicas do not wake when their node loses contact with another.
+    QuiescedForEver = "T15",
+    /// A follower that a third node wakes does not tell its quiesced leader.
+    AwakeUnreported = "T16",
     /// A request asks for its revision first, and waits for its locks then.
     RevisionBeforeLocks = "X1",
     /// A range that is read locks its first key alone.

@@ -15,6 +15,8 @@ pub struct Bounds {
     pub step_downs: u8,
     /// Heartbeats.
     pub heartbeats: u8,
+    /// Replicas that quiesce.
+    pub quiescences: u8,
     /// Crashes, each followed by a restart.
     pub crashes: u8,
     /// Messages delivered a second time.

@@ -60,6 +60,10 @@ pub(crate) enum Input {
     /// A leader has not heard a quorum for an election timeout.
     StepDown,
     Heartbeat,
+    /// An offer to quiesce arrives, or all answers to one. They may be late, so this can happen in any state.
+    Quiesce,
+    /// The node wakes its quiesced replica.
+    Wake,
     HandoverExpires,
     /// The oldest batch becomes durable.
     Persist,
@@ -285,6 +289,8 @@ impl Turn<'_> {
                 self.tick(Lapse::Heartbeat);
                 self.transition.sights.add(Sight::Heartbeat);
             }
+            Input::Quiesce => self.quiesce(),
+            Input::Wake => replica.wake(NOW, |_| NOW),
             Input::HandoverExpires => {
                 self.tick(Lapse::Transfer);
                 self.transition.sights.add(Sight::HandoverExpired);
@@ -321,6 +327,18 @@ impl Turn<'_> {
                 }
             }
         }
+    }
+
+    fn quiesce(&mut self) {
+        let replica = &mut self.transition.host.replica;
+        let (ballot, commit) = (replica.ballot(), replica.commit_index());
+        replica.quiesce(NOW, ballot, commit);
+        for node in self.config.hosts() {
+            replica.follower_quiesced(NOW, NodeId(node), ballot, commit);
+        }
+        replica.maybe_quiesce_leader(|_| false);
+        let sight = if replica.is_leader() { Sight::LeaderQuiesced } else { Sight::FollowerQuiesced };
+        self.transition.sights.add_if(replica.is_quiesced(), sight);
     }
 
     /// Grants every pre-vote that was just asked for.

@@ -74,6 +74,10 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
             ..challenged("heartbeats", &[S::Heartbeat])
         },
         Config {
+            bounds: Bounds { campaigns: 1, proposals: 1, reads: 1, quiescences: 1, ..bounds(2) },
+            ..challenged("quiescence", &[S::LeaderQuiesced, S::FollowerQuiesced, S::TwoLeaders, S::ReadConfirmed])
+        },
+        Config {
             slow_disks: true,
             bounds: Bounds { campaigns: 1, proposals: 1, crashes: 1, ..bounds(2) },
             ..led("power", &[S::LostPromise, S::LostEntries, torn(protocol), S::Restarted])
@@ -219,6 +223,7 @@ pub fn bounded(protocol: Protocol, states: usize) -> Config {
             campaigns: 3,
             step_downs: 2,
             heartbeats: 2,
+            quiescences: 1,
             crashes: 2,
             duplicates: 2,
             proposals: 3,

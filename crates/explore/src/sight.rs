@@ -63,6 +63,10 @@ sights! {
     SteppedDown,
     /// a heartbeat was sent
     Heartbeat,
+    /// a leader quiesced
+    LeaderQuiesced,
+    /// a follower quiesced
+    FollowerQuiesced,
     /// a joint membership was entered
     JointEntered,
     /// a joint membership was left and the new one committed

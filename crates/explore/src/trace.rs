@@ -16,6 +16,8 @@ pub(crate) fn describe(lab: &Lab, number: u64, host: u32, input: Input, stays: b
         Input::Campaign => "hears no leader for an election timeout".to_owned(),
         Input::StepDown => "hears no quorum for an election timeout".to_owned(),
         Input::Heartbeat => "is due to send heartbeats".to_owned(),
+        Input::Quiesce => "is told that it may quiesce".to_owned(),
+        Input::Wake => "is woken by its node".to_owned(),
         Input::HandoverExpires => "gives up the handover".to_owned(),
         Input::Persist => "has its oldest batch on stable storage".to_owned(),
         Input::Crash { kept } => {

@@ -26,6 +26,7 @@ enum Purse {
     Campaigns,
     StepDowns,
     Heartbeats,
+    Quiescences,
     Crashes,
     Duplicates,
     Proposals,
@@ -45,6 +46,7 @@ impl Spent {
             Purse::Campaigns => bounds.campaigns,
             Purse::StepDowns => bounds.step_downs,
             Purse::Heartbeats => bounds.heartbeats,
+            Purse::Quiescences => bounds.quiescences,
             Purse::Crashes => bounds.crashes,
             Purse::Duplicates => bounds.duplicates,
             Purse::Proposals => bounds.proposals,
@@ -240,6 +242,12 @@ impl World {
         if leads && allows(Purse::Heartbeats) {
             add(Input::Heartbeat);
         }
+        if allows(Purse::Quiescences) {
+            add(Input::Quiesce);
+        }
+        if host.replica.is_quiesced() {
+            add(Input::Wake);
+        }
         if host.disk.batches() > 0 {
             add(Input::Persist);
         }
@@ -407,10 +415,11 @@ impl World {
 fn spend(spent: &mut Spent, input: Input, stays: bool) {
     let purse = match input {
         Input::Deliver(..) if stays => Purse::Duplicates,
-        Input::Deliver(..) | Input::Persist | Input::HandoverExpires => return,
+        Input::Deliver(..) | Input::Persist | Input::HandoverExpires | Input::Wake => return,
         Input::Campaign => Purse::Campaigns,
         Input::StepDown => Purse::StepDowns,
         Input::Heartbeat => Purse::Heartbeats,
+        Input::Quiesce => Purse::Quiescences,
         Input::Crash { .. } => Purse::Crashes,
         Input::Propose { .. } => Purse::Proposals,
         Input::Read { .. } => Purse::Reads,

@@ -27,6 +27,7 @@ impl Replica {
         learners: &[Member],
     ) -> Result<(Index, Ballot), Refusal> {
         self.advance(now);
+        self.wake_leader();
         let RoleState::Leader(leadership) = &self.role else { return Err(self.not_leader()) };
         if self.log.applied() < leadership.epoch_start || leadership.transfer.is_some() {
             return Err(Refusal::NotReady);

@@ -98,6 +98,7 @@ impl Replica {
 
     /// Adds an own entry to the log. It goes to disk and followers with all others of the turn: see [`Self::seal`].
     pub(crate) fn append_own(&mut self, kind: EntryKind, payload: Bytes) -> Index {
+        self.wake_leader();
         let index = self.log.last().next();
         let entry = Entry { index, stamp: self.promised, origin: self.promised, kind, payload };
         let changed = self.timeline.append(&entry);
@@ -151,7 +152,7 @@ impl Replica {
 
     /// The groups above the first send their heartbeats at the same moments: a node with hundreds of them wakes up once
     /// for all.
-    fn next_heartbeat(&self) -> Instant {
+    pub(crate) fn next_heartbeat(&self) -> Instant {
         let interval = self.config.heartbeat_interval;
         let since_last = if self.config.group.0 == 0 { 0 } else { self.now.0 % micros(interval).max(1) };
         self.now + interval - Duration::from_micros(since_last)
@@ -224,6 +225,7 @@ impl Replica {
             return;
         }
         peer.heard = self.now;
+        peer.is_quiesced = false;
         peer.priority = reply.priority;
         peer.confirmed = peer.confirmed.max(reply.confirm_seq);
         if reply.ok {
@@ -283,6 +285,7 @@ impl Replica {
     /// Hands leadership to voter `to`: proposals are refused until it leads, or until an election timeout has passed.
     pub fn transfer_leadership(&mut self, now: Instant, to: ReplicaId) -> Result<(), Refusal> {
         self.advance(now);
+        self.wake_leader();
         let RoleState::Leader(leadership) = &mut self.role else { return Err(self.not_leader()) };
         if self.log.applied() < leadership.epoch_start || leadership.transfer.as_ref().is_some_and(|t| t.to != to) {
             return Err(Refusal::NotReady);

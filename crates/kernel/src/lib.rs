@@ -8,7 +8,7 @@
 //! - `policy`: the points at which the protocols differ, in one table.
 //! - `log`, `snapshot`: the log in memory, and its compaction. `durable`: messages that wait for the disk.
 //! - `membership`, `change`, `quorum`: members, how they change, and who decides.
-//! - `read`: linearizable reads. `quiet`: heartbeats of many idle groups in one message.
+//! - `read`: linearizable reads. `quiescence`: an idle group stops its timers.
 //! - `remains`: reads the log of the only replica that is left of a group, to start a new cluster from it.
 //! - `wire`: encoding. `check`: invariants.
 //! - `timeless`: sets the timers of a replica as if a given time had passed, for the model checker. `image`: its log.
@@ -38,7 +38,7 @@ mod output;
 mod peers;
 mod policy;
 mod progress;
-mod quiet;
+mod quiescence;
 mod quorum;
 mod read;
 mod remains;

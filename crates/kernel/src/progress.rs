@@ -39,6 +39,8 @@ pub(crate) struct Progress {
     pub(crate) mode: Mode,
     /// When it last answered in this ballot; at first the time of the election.
     pub(crate) heard: Instant,
+    /// It has accepted an offer to quiesce, and said nothing since.
+    pub(crate) is_quiesced: bool,
     /// Its leader priority.
     pub(crate) priority: u8,
     /// Highest confirmation number it echoed.
@@ -67,6 +69,7 @@ impl Progress {
             next,
             mode: Mode::Probe { waiting: false },
             heard: now,
+            is_quiesced: false,
             priority: 0,
             confirmed: 0,
             commit_sent: Index(0),

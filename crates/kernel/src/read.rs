@@ -113,6 +113,7 @@ impl Replica {
         self.advance(now);
         if self.is_leader() {
             self.check_read()?;
+            self.wake_leader();
             // The host lets its reads wait for the round under way, but not for long.
             self.widen_round();
             self.queue_read(Reader::Local(id));

@@ -23,6 +23,7 @@ use crate::membership::{Membership, Timeline};
 use crate::message::{Body, Message};
 use crate::output::Outbox;
 use crate::policy::{History, LogView};
+use crate::progress::Progress;
 use crate::read::Forwards;
 use crate::ready::{Record, Recovered, Refusal, Role, Status};
 
@@ -62,6 +63,8 @@ pub struct Replica {
     /// When the leader was last heard. Not known after a restart.
     pub(crate) heard: Option<Instant>,
     pub(crate) election_deadline: Instant,
+    /// Heartbeats and the election timer are stopped, see `quiescence`.
+    pub(crate) is_quiesced: bool,
     /// Highest leader priority among the voters, as last heard of a leader.
     pub(crate) preferred: u8,
     /// This replica is no member any more, says the membership of this index.
@@ -151,6 +154,7 @@ impl Replica {
             learnt: promised,
             heard: None,
             election_deadline: now,
+            is_quiesced: false,
             preferred: 0,
             removed: None,
             contacts: Contacts::default(),
@@ -183,6 +187,7 @@ impl Replica {
             self.suspicious += 1;
             return;
         }
+        self.wake(now, |_| now);
         let (from, ballot) = (message.from, message.ballot);
         match message.body {
             Body::PreVote { last, accepted, commit, membership } => {
@@ -226,6 +231,9 @@ impl Replica {
             return;
         }
         self.expire_forwards();
+        if self.is_quiesced {
+            return;
+        }
         match &self.role {
             RoleState::Leader(_) => self.tick_leader(),
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
@@ -240,6 +248,7 @@ impl Replica {
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
         let role = match &self.role {
+            _ if self.is_quiesced => Instant(u64::MAX),
             RoleState::Leader(leadership) => leadership.next_deadline(),
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => self.election_deadline,
         };
@@ -300,8 +309,10 @@ impl Replica {
     pub fn status(&self) -> Status {
         let peers = match &self.role {
             RoleState::Leader(leadership) => {
-                let alive = |heard: Instant| self.now.since(heard) < self.config.election_timeout;
-                leadership.peers.iter().map(|(id, peer)| (id, peer.matched, alive(peer.heard))).collect()
+                let alive = |peer: &Progress| {
+                    self.is_quiesced && peer.is_quiesced || self.now.since(peer.heard) < self.config.election_timeout
+                };
+                leadership.peers.iter().map(|(id, peer)| (id, peer.matched, alive(peer))).collect()
             }
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => Vec::new(),
         };
@@ -435,18 +446,23 @@ impl Replica {
             self.fail_reads(*leadership);
         }
         self.staged = None;
+        self.is_quiesced = false;
         self.fail_forwards();
         self.reset_election_timer();
     }
 
+    pub(crate) fn reset_election_timer(&mut self) {
+        self.start_election_timer(self.now);
+    }
+
     /// Draws the next election deadline from [T, 2T): two replicas rarely draw the same, so votes rarely split. A
     /// replica that knows of one with a higher priority lets that one campaign first.
-    pub(crate) fn reset_election_timer(&mut self) {
+    pub(crate) fn start_election_timer(&mut self, since: Instant) {
         let timeout_us = micros(self.config.election_timeout);
         let courtesy_us = if self.config.leader_priority < self.preferred { timeout_us } else { 0 };
         let jitter_us = self.random.below(timeout_us.max(1));
         let waits_us = timeout_us.saturating_add(courtesy_us).saturating_add(jitter_us);
-        self.election_deadline = Instant(self.now.0.saturating_add(waits_us));
+        self.election_deadline = Instant(since.0.saturating_add(waits_us));
     }
 
     /// The refusal of everything only a leader can do.

@@ -3,7 +3,7 @@
 //! Invariant: all partitions together may hold about as much as one group alone. Group 0 is bounded by itself, so that
 //! the clock and leases go on under overload.
 
-use base::{GroupId, limits};
+use base::{GroupId, Instant, limits};
 
 use crate::clock::CLOCK_GROUP;
 use crate::node::Node;
@@ -39,7 +39,7 @@ impl Node {
     }
 
     /// Compacts the logs to their shares of what the node retains for followers that lag.
-    pub(crate) fn compact_logs(&mut self) {
+    pub(crate) fn compact_logs(&mut self, now: Instant) {
         let sizes = self.groups.values().map(|group| group.retention.kept_bytes()).collect();
         let share = fair_share(sizes, self.config.log_retained_bytes);
         for (id, group) in &mut self.groups {
@@ -48,6 +48,10 @@ impl Node {
             let sent = group.outgoing.values().filter_map(|outgoing| outgoing.mark.as_ref());
             let most = sent.map(|mark| mark.position.index).fold(group.checkpointed.min(group.applied), Ord::min);
             if let Some(to) = group.retention.compact_to(most, share) {
+                if group.replica.is_quiesced() {
+                    // Its clock stands, so the new record would look as if the disk had stalled on it.
+                    group.replica.tick(now);
+                }
                 group.replica.compact(to);
                 self.dirty.insert(*id);
             }

@@ -145,11 +145,10 @@ impl Node {
     }
 
     fn change_members(&mut self, now: Instant, id: GroupId, change: Reconfiguration) {
-        let group = self.groups.get_mut(&id).expect("listed by the caller");
+        let me = self.config.id;
+        let group = self.touch(id).expect("listed by the caller");
         // A refusal is for now: a learner has to catch up, or another change is under way.
-        if reconfigure::start(group, now, self.config.id, change).is_ok() {
-            self.dirty.insert(id);
-        }
+        let _ = reconfigure::start(group, now, me, change);
     }
 
     /// Hands a partition to such a node, if one is there and has its log.
@@ -162,9 +161,9 @@ impl Node {
             let has_log = matched.0 + LAG_MAX >= status.commit.0;
             is_meant(replica) && *is_alive && has_log && status.membership.voters.contains(replica)
         });
-        if let Some((successor, ..)) = successor
-            && group.replica.transfer_leadership(now, *successor).is_ok()
-        {
+        if let Some((successor, ..)) = successor {
+            // Refused while another transfer is under way: then there will be a next time.
+            let _ = group.replica.transfer_leadership(now, *successor);
             self.dirty.insert(id);
         }
     }

@@ -12,7 +12,7 @@
 //! | `reads`, `pace` | linearizable reads; when the next batch of writes or reads may start |
 //! | `lease` | the timers of leases, and leases with keys in several partitions |
 //! | [`clock`], `transactions` | with several partitions: the revisions that they share; transactions over them |
-//! | `awake`, `quiet` | hundreds of groups: which ones a turn looks at; one heartbeat for all that are idle |
+//! | `awake`, `quiescence` | hundreds of groups: which ones a turn looks at; idle ones stop their heartbeats |
 //! | `budget` | the memory and the retained log that all groups share |
 //! | `following` | partitions have the members of group 0, and its leader |
 //! | `reconfigure`, `level` | changes of members; the level that all of them understand |
@@ -36,7 +36,7 @@ mod log_retention;
 mod node;
 mod pace;
 mod proposals;
-mod quiet;
+mod quiescence;
 mod reads;
 pub mod recipe;
 mod reconfigure;

@@ -16,6 +16,7 @@ use crate::forward::Forwards;
 use crate::group::{Group, LocalWrite, Transfer};
 use crate::lease::{Ask, Spread};
 use crate::level::Statements;
+use crate::quiescence::Quiescence;
 use crate::reads::Reader;
 use crate::snapshot::{Incoming, Outgoing};
 use crate::transactions::Transactions;
@@ -68,6 +69,7 @@ pub struct Node {
     /// Groups that received an input since the last turn.
     pub(crate) dirty: BTreeSet<GroupId>,
     pub(crate) awake: Awake,
+    pub(crate) quiescence: Quiescence,
     pub(crate) load: Load,
     /// Partitions whose members are not those of group 0.
     pub(crate) strays: Vec<GroupId>,
@@ -88,6 +90,8 @@ pub struct Node {
     pub(crate) next_read: u64,
     next_snapshot: u64,
     waiters_due: Instant,
+    /// A state machine became durable in this turn, so logs may be compacted.
+    has_checkpointed: bool,
     pub(crate) effects: Vec<Effect>,
     /// Where the cluster has several partitions.
     pub(crate) clock: Option<Box<ClockDriver>>,
@@ -114,6 +118,7 @@ impl Node {
         Ok(Self {
             dirty: all.keys().copied().collect(),
             awake: Awake::new(all.keys().copied().collect(), now),
+            quiescence: Quiescence::default(),
             load: Load::default(),
             strays: Vec::new(),
             leader_changes: 0,
@@ -128,6 +133,7 @@ impl Node {
             next_read: config.seed >> 1,
             next_snapshot: config.seed >> 1,
             waiters_due: now,
+            has_checkpointed: false,
             effects: Vec::new(),
             clock: None,
             transactions: None,
@@ -141,12 +147,13 @@ impl Node {
         match event {
             Event::Tick => self.on_tick(now),
             Event::PeerConnected(node) => {
+                self.lose_contact(now, node);
                 self.connected.insert(node, Connection { since: now, heard: now });
                 self.introduce(node);
                 self.spread.repeat();
                 self.retry_waiting(now);
             }
-            Event::PeerLost(node) => self.on_peer_lost(node),
+            Event::PeerLost(node) => self.on_peer_lost(now, node),
             Event::Peer(from, message) => {
                 if let Some(connection) = self.connected.get_mut(&from) {
                     connection.heard = now;
@@ -177,6 +184,9 @@ impl Node {
 
     /// Ends the turn: everything the host must do now, all groups' records as one batch.
     pub fn finish_turn(&mut self, now: Instant) -> Vec<Effect> {
+        if std::mem::take(&mut self.has_checkpointed) {
+            self.compact_logs(now);
+        }
         self.wake_touched();
         self.raise_levels(now);
         self.begin_what_is_due(now);
@@ -205,6 +215,7 @@ impl Node {
         debug_assert!(self.dirty.is_empty(), "a turn does not end: {:?} want more and more", self.dirty);
         self.compare_members();
         self.measure_load();
+        self.report_awake();
         self.fall_asleep();
         effects.append(&mut self.effects);
         effects
@@ -297,7 +308,10 @@ impl Node {
         let leases = self.groups.get(&CLOCK_GROUP).and_then(|group| group.leases.next_deadline());
         let clock = self.clock.as_ref().and_then(|clock| clock.deadline());
         let sleepers = (self.awake.groups.len() < self.groups.len()).then_some(self.awake.asleep_until);
-        [replicas, sleepers, writes, reads, leases, clock].into_iter().flatten().fold(waiters, Instant::min)
+        [replicas, sleepers, writes, reads, leases, clock, self.contact_deadline()]
+            .into_iter()
+            .flatten()
+            .fold(waiters, Instant::min)
     }
 
     /// Whether an [`Event::Applied`] is due as soon as it can be told. If not, it may wait for the next turn, whatever
@@ -407,6 +421,9 @@ impl Node {
 
     fn on_status_changed(&mut self, now: Instant, id: GroupId) {
         self.leader_changes += 1;
+        if id == CLOCK_GROUP {
+            self.check_contact(now);
+        }
         let me = self.config.id;
         let group = self.groups.get_mut(&id).expect("known group");
         if group.remote_leader(me).is_some() {
@@ -420,7 +437,8 @@ impl Node {
         self.retry_waiting(now);
     }
 
-    fn on_peer_lost(&mut self, node: NodeId) {
+    fn on_peer_lost(&mut self, now: Instant, node: NodeId) {
+        self.lose_contact(now, node);
         self.connected.remove(&node);
         self.statements.forget(node);
         self.on_leader_lost(node);
@@ -527,8 +545,8 @@ impl Node {
                 self.on_clock_message(now, from, promised, auth_index, message);
             }
             PeerMessage::Transaction(message) => self.on_transaction_message(now, from, message),
-            PeerMessage::Leads(led) => self.on_leads(now, from, led),
-            PeerMessage::Follows { follows, other } => self.on_follows(now, from, &follows, &other),
+            PeerMessage::Quiesce(offers) => self.on_quiesce(now, from, offers),
+            PeerMessage::Quiesced { accepted, awake } => self.on_quiesced(now, from, &accepted, &awake),
             PeerMessage::Understands(level) => self.on_understands(now, from, level),
             PeerMessage::SnapshotChunk { group, ballot, id, sequence, mark, chunk, last } => {
                 let incoming = Incoming::new(id, from, ballot, mark, now);
@@ -540,6 +558,7 @@ impl Node {
     }
 
     fn on_group_message(&mut self, now: Instant, from: NodeId, message: Message) {
+        self.wake_for_message(now, from, message.group);
         let backlog_max = self.config.apply_backlog_max;
         let is_full = self.load.refuses_entries(message.group);
         let Some(group) = self.touch(message.group) else { return };
@@ -584,6 +603,6 @@ impl Node {
     fn on_checkpointed(&mut self, id: GroupId, index: Index) {
         let Some(group) = self.touch(id) else { return };
         group.checkpointed = index;
-        self.compact_logs();
+        self.has_checkpointed = true;
     }
 }

@@ -11,7 +11,7 @@ use kernel::{Mark, Message, Refusal};
 use crate::clock;
 use crate::event::{LeaseAsk, SnapshotId};
 use crate::lease::LeaseTimes;
-use crate::quiet::Led;
+use crate::quiescence::Idle;
 
 /// A message between nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,15 +97,15 @@ pub enum PeerMessage {
     },
     /// About a transaction over several partitions. A cluster with one partition sends none.
     Transaction(txn::Message),
-    /// The sender leads these groups, in these rounds of ballots, and their followers have everything: a heartbeat for
-    /// all of them. A cluster with one partition sends none.
-    Leads(Vec<Led>),
-    /// Answer to [`PeerMessage::Leads`].
-    Follows {
-        /// Those that the sender follows.
-        follows: Vec<Led>,
-        /// The others: they need a heartbeat of their own.
-        other: Vec<Led>,
+    /// The sender leads these groups and group 0, and the receiver has their whole logs: it may stop their election
+    /// timers. A cluster with one partition sends none.
+    Quiesce(Vec<Idle>),
+    /// Answer to [`PeerMessage::Quiesce`]; also sent unasked, for followers that woke without their leader.
+    Quiesced {
+        /// The offers that the sender accepts.
+        accepted: Vec<Idle>,
+        /// The groups in which it needs heartbeats.
+        awake: Vec<GroupId>,
     },
 }
 
@@ -155,8 +155,8 @@ const LEASE_ASK: u8 = 7;
 const LEASE_REPLY: u8 = 8;
 const CLOCK: u8 = 9;
 const TRANSACTION: u8 = 10;
-const LEADS: u8 = 11;
-const FOLLOWS: u8 = 12;
+const QUIESCE: u8 = 11;
+const QUIESCED: u8 = 12;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -218,14 +218,15 @@ impl PeerMessage {
                 out.push(TRANSACTION);
                 out.extend_from_slice(&message.encode());
             }
-            Self::Leads(led) => {
-                out.push(LEADS);
-                encode_led(led, out);
+            Self::Quiesce(idle) => {
+                out.push(QUIESCE);
+                encode_idle(idle, out);
             }
-            Self::Follows { follows, other } => {
-                out.push(FOLLOWS);
-                encode_led(follows, out);
-                encode_led(other, out);
+            Self::Quiesced { accepted, awake } => {
+                out.push(QUIESCED);
+                encode_idle(accepted, out);
+                put_varint(out, awake.len() as u64);
+                awake.iter().for_each(|group| put_varint(out, group.0));
             }
             Self::LeaseAsk { id, group, lease, ask } => {
                 out.push(LEASE_ASK);
@@ -289,8 +290,8 @@ impl PeerMessage {
                 auth_index: Index(reader.varint("auth index")?),
                 message: clock::Message::decode(&mut reader)?,
             },
-            LEADS => Self::Leads(decode_led(&mut reader)?),
-            FOLLOWS => Self::Follows { follows: decode_led(&mut reader)?, other: decode_led(&mut reader)? },
+            QUIESCE => Self::Quiesce(decode_idle(&mut reader)?),
+            QUIESCED => Self::Quiesced { accepted: decode_idle(&mut reader)?, awake: decode_groups(&mut reader)? },
             _ => return Err(DecodeError { what: "peer message kind", at: 0 }),
         };
         reader.finish("end of peer message")?;
@@ -362,23 +363,27 @@ impl LeaseReply {
     }
 }
 
-fn encode_led(led: &[Led], out: &mut Vec<u8>) {
-    put_varint(out, led.len() as u64);
-    for Led { group, round, commit } in led {
+fn encode_idle(idle: &[Idle], out: &mut Vec<u8>) {
+    put_varint(out, idle.len() as u64);
+    for Idle { group, round, commit } in idle {
         put_varint(out, group.0);
         put_varint(out, *round);
         put_varint(out, commit.0);
     }
 }
 
-fn decode_led(reader: &mut Reader) -> Result<Vec<Led>, DecodeError> {
+fn decode_groups(reader: &mut Reader) -> Result<Vec<GroupId>, DecodeError> {
+    (0..reader.varint("number of groups")?).map(|_| reader.varint("group").map(GroupId)).collect()
+}
+
+fn decode_idle(reader: &mut Reader) -> Result<Vec<Idle>, DecodeError> {
     let groups = reader.varint("number of groups")?;
     // Each takes bytes, so a wrong number ends with them.
-    let led = |_| {
+    let idle = |_| {
         let (group, round) = (GroupId(reader.varint("group")?), reader.varint("round of a ballot")?);
-        Ok(Led { group, round, commit: Index(reader.varint("commit index")?) })
+        Ok(Idle { group, round, commit: Index(reader.varint("commit index")?) })
     };
-    (0..groups).map(led).collect()
+    (0..groups).map(idle).collect()
 }
 
 fn encode_lease_ask(ask: LeaseAsk, out: &mut Vec<u8>) {
@@ -505,9 +510,12 @@ mod tests {
                 &[CLOCK, 4, 1, 9, 4, 7, 5, 2, 3, 0xac, 0x02],
             ),
         ];
-        let led = |group, round, commit| Led { group: GroupId(group), round, commit: Index(commit) };
-        check(PeerMessage::Leads(vec![led(1, 2, 7), led(300, 4, 8)]), &[LEADS, 2, 1, 2, 7, 0xac, 0x02, 4, 8]);
-        check(PeerMessage::Follows { follows: vec![led(1, 2, 7)], other: Vec::new() }, &[FOLLOWS, 1, 1, 2, 7, 0]);
+        let idle = |group, round, commit| Idle { group: GroupId(group), round, commit: Index(commit) };
+        check(PeerMessage::Quiesce(vec![idle(1, 2, 7), idle(300, 4, 8)]), &[QUIESCE, 2, 1, 2, 7, 0xac, 0x02, 4, 8]);
+        check(
+            PeerMessage::Quiesced { accepted: vec![idle(1, 2, 7)], awake: vec![GroupId(5)] },
+            &[QUIESCED, 1, 1, 2, 7, 1, 5],
+        );
         for (message, golden) in words {
             check(PeerMessage::Clock { promised: Ballot::new(4, NodeId(1)), auth_index: Index(9), message }, golden);
         }

@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
+mod quiescence;
 mod watches;
 mod world;
 
@@ -97,32 +98,6 @@ fn without_the_clock_nothing_is_written_and_clients_are_told_so() {
     cluster.written(others[1], partition(1));
     cluster.judge();
     assert_eq!(cluster.rows(partition(1)), 1, "what was refused is not there");
-}
-
-#[test]
-fn idle_partitions_are_quiet_and_still_notice_that_their_leader_is_gone() {
-    for protocol in Protocol::ALL {
-        let mut cluster = Cluster::new(*protocol, 3, 32);
-        let leaders: Vec<NodeId> = (1..=32).map(|group| cluster.elected(partition(group))).collect();
-        cluster.run_for(Duration::from_secs(2));
-        cluster.sent.clear();
-        cluster.run_for(Duration::from_secs(10));
-        let of_partitions = |message: &PeerMessage| matches!(message, PeerMessage::Group(m) if m.group != CLOCK);
-        let sent = cluster.sent.iter().filter(|message| of_partitions(message)).count();
-        // A heartbeat and its answer, for two followers, ten times a second.
-        let each_by_itself = 32 * 2 * 2 * 100;
-        assert!(sent * 10 < each_by_itself, "{protocol}: {sent} messages of single partitions");
-        for (group, leader) in (1..).zip(&leaders) {
-            assert_eq!(cluster.elected(partition(group)), *leader, "{protocol}: nobody was missed");
-        }
-        cluster.isolate(leaders[0]);
-        cluster.run_for(Duration::from_secs(6));
-        let others: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != leaders[0]).collect();
-        for group in 1..=32 {
-            let leader = others.iter().find_map(|node| cluster.leader_at(*node, partition(group)));
-            assert!(leader.is_some_and(|leader| leader != leaders[0]), "{protocol}: {group} is led by {leader:?}");
-        }
-    }
 }
 
 /// Clients write and read everywhere while nodes are cut off and leaders change.

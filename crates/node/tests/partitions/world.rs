@@ -429,6 +429,15 @@ impl Cluster {
         }
     }
 
+    /// Loses all messages in one direction.
+    pub(crate) fn cut(&mut self, from: NodeId, to: NodeId) {
+        self.cut.insert((from, to));
+    }
+
+    pub(crate) fn node(&self, id: NodeId) -> &Node {
+        &self.hosts[&id].node
+    }
+
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }

@@ -29,8 +29,10 @@ pub(super) fn describe(message: &PeerMessage) -> String {
             format!("{group} on {id}: {}", describe_answer(answer))
         }
         PeerMessage::Clock { promised, message, .. } => format!("clock {promised} {message:?}"),
-        PeerMessage::Leads(led) => format!("leads {} idle groups", led.len()),
-        PeerMessage::Follows { follows, other } => format!("follows {} of them, not {}", follows.len(), other.len()),
+        PeerMessage::Quiesce(offers) => format!("quiesce {} groups", offers.len()),
+        PeerMessage::Quiesced { accepted, awake } => {
+            format!("{} groups quiesced, {} awake", accepted.len(), awake.len())
+        }
         PeerMessage::Understands(level) => format!("understands level {level}"),
     }
 }

@@ -42,8 +42,8 @@ impl World<'_> {
             | PeerMessage::LeaseAsk { .. }
             | PeerMessage::LeaseReply { .. }
             | PeerMessage::Clock { .. }
-            | PeerMessage::Leads(_)
-            | PeerMessage::Follows { .. }
+            | PeerMessage::Quiesce(_)
+            | PeerMessage::Quiesced { .. }
             | PeerMessage::Transaction(_) => true,
             PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply { .. }
