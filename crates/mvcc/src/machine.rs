@@ -143,6 +143,7 @@ impl Machine {
             // Those that are held back are wanted later.
             changes: (!prepared.is_empty()).then(Vec::new),
             prepared,
+            revisions: Vec::new(),
             txn_steps: Vec::new(),
             lease_changes,
             alarms,
@@ -165,6 +166,7 @@ pub struct Apply<'a> {
     state: State,
     changes: Option<Vec<Change>>,
     prepared: Prepared,
+    revisions: Vec<Revision>,
     txn_steps: Vec<TxnStep>,
     lease_changes: Vec<LeaseChange>,
     /// Sorted.
@@ -192,6 +194,11 @@ impl Apply<'_> {
     /// What happened to leases since the last call, in order; for the clock that decides when they are over.
     pub fn take_lease_changes(&mut self) -> Vec<LeaseChange> {
         std::mem::take(&mut self.lease_changes)
+    }
+
+    /// The revisions that commands brought since the last call, whether or not they wrote anything.
+    pub fn take_revisions(&mut self) -> Vec<Revision> {
+        std::mem::take(&mut self.revisions)
     }
 
     /// Whether anything was written down about members.
@@ -269,6 +276,7 @@ impl Apply<'_> {
         if revision <= self.state.newest() || revision.0 > REVISION_MAX {
             return Err(self.out_of_order(&format!("has revision {revision}")).into());
         }
+        self.revisions.push(revision);
         self.at(revision, |apply| {
             if apply.have_moved(stamped.rules, || stamped.command.needs()) {
                 return Err(Reject::Moved.into());

@@ -112,6 +112,7 @@ pub(crate) struct Running {
 /// A node that runs, with the threads of its host.
 pub(crate) struct Process {
     pub(crate) node: Node,
+    pub(crate) frontier: node::clock::Frontier,
     pub(crate) wal: Wal,
     pub(crate) reader: WalReader,
     pub(crate) groups: ByGroup<Running>,
@@ -354,6 +355,7 @@ impl Machine {
         let node = self.node(config, shape, recovered, wal.next_lsn(), now, random)?;
         let process = Process {
             node,
+            frontier: node::clock::Frontier::default(),
             reader,
             wal,
             groups,

@@ -7,6 +7,7 @@
 //! - `allocator`: gives revisions out, where group 0 is led.
 //! - `partition`: where a partition is led, its commands wait for their revisions, then go into the log.
 //! - `reads`: reads over several partitions at one revision.
+//! - `frontier`: the revision at which they can be read without a leader.
 //! - `auth`: no partition acts on permissions that were changed meanwhile.
 //! - `confirmation`: leaders answer only after a quorum has confirmed them.
 //! - `message`: what nodes say to each other.
@@ -25,6 +26,7 @@
 mod allocator;
 mod auth;
 mod confirmation;
+mod frontier;
 pub(crate) mod handlers;
 mod message;
 mod partition;
@@ -38,6 +40,7 @@ use kernel::ReadId;
 
 pub use allocator::{ASK_MAX, Allocator, WINDOW};
 pub use auth::{authorized_at, split_authorized};
+pub use frontier::Frontier;
 pub use message::Message;
 pub use partition::End;
 use partition::Partition;

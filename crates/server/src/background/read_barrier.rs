@@ -1,9 +1,8 @@
-//! Keeps a recent revision at which all partitions are complete on this member.
+//! Takes the frontier of this member past revisions that were given out and never used.
 //!
-//! A partition that nobody writes to says nothing about the present. So after writes the member asks for a read barrier
-//! over all partitions; serializable reads use its revision when there is no leader to ask, and on a learner.
+//! Serializable reads use the frontier ([`node::clock::Frontier`]) when there is no leader to ask, and on a learner.
 //!
-//! Invariant: without writes there is no timer and no message.
+//! Invariant: without a gap there is no timer and no message.
 
 use std::time::Duration;
 
@@ -14,18 +13,21 @@ use tokio::sync::watch;
 use crate::gateway::Gateway;
 use crate::shared::mailbox::Answer;
 
-/// The time between two barriers, at least.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Most gaps are commands on their way. Only one that lasts this long gets a read barrier.
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until `stop` changes.
 pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
     let stores = &gateway.context.stores;
     let follow = async {
         while stores.has_several() {
-            let is_passed = pass(&gateway).await;
+            let Some(gap) = stores.gap() else {
+                stores.gap_found.notified().await;
+                continue;
+            };
             tokio::time::sleep(PAUSE).await;
-            if is_passed {
-                stores.written.notified().await;
+            if stores.gap() == Some(gap) {
+                pass(&gateway).await;
             }
         }
     };

@@ -93,6 +93,7 @@ impl Applier {
         for (group, store) in dependencies.stores.each() {
             let machine = Machine::open(&**store)?;
             dependencies.stores.learn_rules(group, machine.rules())?;
+            dependencies.stores.applied(group, &[], &machine.state());
             // Nobody else has a say in alarms, users, members and the cluster level.
             if group == GROUP {
                 dependencies.quota.alarmed(machine.alarms());
@@ -131,7 +132,8 @@ impl Applier {
         // Watches read the changes up to here from the history that came with the snapshot.
         self.dependencies.publisher.publish(group, Revision::default(), machine.state().revision, None);
         self.dependencies.key_waits.anything();
-        self.dependencies.stores.written.notify_one();
+        self.dependencies.stores.applied(group, &[], &machine.state());
+        self.dependencies.stores.report_gap();
         let level = machine.level();
         if group == GROUP {
             self.dependencies.quota.alarmed(machine.alarms());
@@ -161,6 +163,7 @@ impl Applier {
             self.apply_group(machines, decided, outbox, &mut events)?;
         }
         outbox.flush();
+        self.dependencies.stores.report_gap();
         self.dependencies.applied.push(events);
         if self.dependencies.stores.engine().wants_upkeep() {
             self.dependencies.upkeep.wake();
@@ -199,7 +202,7 @@ impl Applier {
             replies.extend(task.reply.zip(outcome));
         }
         let (after, compacted) = (apply.state().revision, apply.state().compacted);
-        let (leases, steps) = (apply.take_lease_changes(), apply.take_txn_steps());
+        let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
         let (members_changed, level) = (apply.members_changed(), apply.level());
         if level > level_before && group == GROUP {
             self.dependencies.data.raise_format(level)?;
@@ -213,6 +216,7 @@ impl Applier {
         }
         let (batch, changes) = apply.finish(encoded.into());
         store.write(batch)?;
+        stores.applied(group, &revisions, &machine.state());
         match waited_for {
             true => self.dependencies.key_waits.changed(&changes),
             // Requests that registered since the batch began may have read the state before it: wake them all.
@@ -222,9 +226,6 @@ impl Applier {
         self.dependencies.publisher.publish(group, before, after, is_kept.then_some(changes));
         if group == GROUP {
             self.dependencies.quota.alarmed(machine.alarms());
-        }
-        if group != GROUP && after > before {
-            stores.written.notify_one();
         }
         self.dependencies.upkeep.compacted(compacted);
         if members_changed {

@@ -8,16 +8,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use base::{Fault, GroupId, Revision};
 use mvcc::engine::View;
 use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Space, State};
+use node::clock::Frontier;
 use node::routing::Routing;
 use placement::{PartitionId, PartitionMap, Partitioning, Reach};
 use storage::LsmEngine;
 use tokio::sync::Notify;
 
+use crate::mutex::Locked;
 use crate::shared::GROUP;
 
 /// The store of group 0, and the others at one revision: what [`mvcc::Saved`] makes one store of.
@@ -36,8 +38,10 @@ pub(crate) struct Stores {
     /// The last revision of a write in each partition that a client was told here; for group 0 that of one over several
     /// partitions. Reads may not show it yet.
     told: BTreeMap<GroupId, AtomicI64>,
-    /// Notified when the revision of a partition has risen.
-    pub(crate) written: Notify,
+    /// How far all partitions together are complete here.
+    frontier: Mutex<Frontier>,
+    /// Notified when the frontier is held up by a gap.
+    pub(crate) gap_found: Notify,
 }
 
 impl Stores {
@@ -54,7 +58,17 @@ impl Stores {
         let (complete_to, told) = (revisions(), revisions());
         let routing = Routing::new(&partitioning.map, &AddedRules::default())?;
         let (routing, newest_rule) = (RwLock::new(Arc::new(routing)), AtomicU32::new(0));
-        Ok(Self { engine, partitioning, routing, newest_rule, each, complete_to, told, written: Notify::new() })
+        Ok(Self {
+            engine,
+            partitioning,
+            routing,
+            newest_rule,
+            each,
+            complete_to,
+            told,
+            frontier: Mutex::default(),
+            gap_found: Notify::new(),
+        })
     }
 
     /// The engine that holds all stores.
@@ -188,6 +202,7 @@ impl Stores {
         }
         // Until the first read barrier after a start, one idle partition would make the store look as old as it is.
         let is_unknown = reach == Reach::All && self.complete_to().0 == 0 && revision < self.state()?.revision;
+        let revision = revision.max(self.complete_to());
         if revision < told || is_unknown {
             return Ok(None);
         }
@@ -206,12 +221,33 @@ impl Stores {
 
     /// The highest revision at which all partitions are known to be complete here.
     pub(crate) fn complete_to(&self) -> Revision {
-        let groups = self.groups(Reach::All).into_iter();
-        Revision(groups.map(|group| self.complete_to[&group].load(Ordering::Acquire)).min().unwrap_or(0))
+        self.frontier.locked().complete_to()
+    }
+
+    /// The store of a group has written the commands with these revisions, and is in `state` now.
+    pub(crate) fn applied(&self, group: GroupId, revisions: &[Revision], state: &State) {
+        if group != GROUP {
+            self.frontier.locked().applied(group, revisions, state);
+        }
+    }
+
+    /// See [`Frontier::gap`].
+    pub(crate) fn gap(&self) -> Option<Revision> {
+        self.frontier.locked().gap()
+    }
+
+    /// Wakes the task that passes gaps, if there is one to pass.
+    pub(crate) fn report_gap(&self) {
+        if self.has_several() && self.gap().is_some() {
+            self.gap_found.notify_one();
+        }
     }
 
     /// The partitions of these groups are complete here at this revision.
     pub(crate) fn completed(&self, groups: &[GroupId], revision: Revision) {
+        if groups.len() + 1 == self.each.len() {
+            return self.frontier.locked().passed(revision);
+        }
         for group in groups {
             self.complete_to[group].fetch_max(revision.0, Ordering::AcqRel);
         }

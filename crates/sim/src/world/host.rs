@@ -522,9 +522,11 @@ impl World<'_> {
         }
         let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
         let (after, level) = (apply.state().revision, apply.level());
+        let revisions = apply.take_revisions();
         let (batch, changes) = apply.finish(encode_mark(mark));
         store.write(batch)?;
         if group != FIRST {
+            process.frontier.applied(group, &revisions, &running.state.state());
             self.leases.saw(&changes, now);
         }
         let mut ends = BTreeMap::new();

@@ -105,8 +105,21 @@ impl World<'_> {
             if let Some(process) = &mut self.machines[machine].process {
                 let known = &mut process.groups[*group].settled;
                 *known = revision.max(*known);
+                if groups.len() == self.routes.partitions().count() {
+                    process.frontier.passed(revision);
+                }
             }
         }
+    }
+
+    /// How far the node takes all partitions for complete without asking.
+    fn frontier(&mut self, machine: usize) -> Option<Revision> {
+        let process = self.machines[machine].process.as_mut()?;
+        for group in self.routes.partitions() {
+            // The state may come from a snapshot, or from before the start.
+            process.frontier.applied(group, &[], &process.groups[group].state.state());
+        }
+        Some(process.frontier.complete_to())
     }
 
     /// A read of what the node has, however old: at the greatest revision up to which it is known to have everything.
@@ -117,6 +130,8 @@ impl World<'_> {
             return Some(self.read(&*self.machines[machine].view(FIRST), &read));
         }
         let groups = self.groups_of(&read);
+        let frontier = self.frontier(machine)?;
+        self.judge_read(machine, &groups, frontier);
         let process = self.machines[machine].process.as_ref()?;
         let known = groups.iter().map(|group| &process.groups[*group]);
         let revision = known.map(|group| group.state.state().revision.max(group.settled)).min()?;
