@@ -6,13 +6,11 @@
 //! - A lease lives in group 0; a partition has to know it before it takes a key of it, and it ends only when all of
 //!   them have let its keys go (`node::lease`).
 
-use std::collections::BTreeSet;
-
 use base::{GroupId, Index, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, CompactResult, Need, OutcomeResult, Reject};
+use mvcc::{Command, CompactResult, OutcomeResult, Reject};
 use node::clock::authorized_at;
-use node::routing::{Route, Routing};
+use node::routing::{LeaseCopies, Route, Routing};
 use node::{LeaseAsk, Response, Uncertainty};
 use placement::Reach;
 use tonic::Status;
@@ -102,18 +100,11 @@ impl Gateway {
         command: &Command,
         payload: Bytes,
     ) -> Result<(Revision, OutcomeResult), Status> {
-        let lease = |need| if let Need::Attached(_, lease) = need { Some(lease) } else { None };
-        let leases: BTreeSet<LeaseId> = command.needs().into_iter().filter_map(lease).collect();
-        if leases.is_empty() {
+        let copies = LeaseCopies::of([(partition, command.needs())]);
+        if copies.0.is_empty() {
             return self.decide(partition, payload).await;
         }
-        let store = self.context.stores.of(partition);
-        for lease in &leases {
-            if mvcc::lease(&*store.view(), *lease).map_err(|fault| errors::fault(&fault))?.is_none() {
-                // If there is none, the partition says whether that matters: another branch may run.
-                self.use_lease(*lease, partition).await?;
-            }
-        }
+        self.copy_missing_leases(&copies).await?;
         let not_found = Reject::LeaseNotFound.to_string();
         for _ in 1..TRIES {
             match self.decide(partition, payload.clone()).await {
@@ -121,19 +112,34 @@ impl Gateway {
                 Err(status) if status.message() == not_found => {}
                 decided => return decided,
             }
-            let mut is_any_known = false;
-            for lease in &leases {
-                is_any_known |= self.use_lease(*lease, partition).await?;
-            }
-            if !is_any_known {
+            if !self.copy_leases(&copies).await? {
                 break;
             }
         }
         self.decide(partition, payload).await
     }
 
+    /// Makes the copies that this member does not have. If a lease does not exist, the partition says whether that
+    /// matters: another branch may run.
+    pub(super) async fn copy_missing_leases(&self, copies: &LeaseCopies) -> Result<(), Status> {
+        let missing = copies.missing(|group| self.context.stores.of(group).view());
+        for (lease, partition) in missing.map_err(|fault| errors::fault(&fault))? {
+            self.use_lease(lease, partition).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes all copies; false if none of the leases exists.
+    pub(super) async fn copy_leases(&self, copies: &LeaseCopies) -> Result<bool, Status> {
+        let mut any_exists = false;
+        for (lease, partition) in &copies.0 {
+            any_exists |= self.use_lease(*lease, *partition).await?;
+        }
+        Ok(any_exists)
+    }
+
     /// Makes a lease known in a partition; false if there is no such lease.
-    pub(super) async fn use_lease(&self, lease: LeaseId, partition: GroupId) -> Result<bool, Status> {
+    async fn use_lease(&self, lease: LeaseId, partition: GroupId) -> Result<bool, Status> {
         let answer = self.ask_about_lease(lease, LeaseAsk::EnsureCopy { partition, newer_than: 0 }).await?;
         Ok(answer == Response::Done)
     }

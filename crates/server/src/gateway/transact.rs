@@ -8,14 +8,14 @@
 //! sinew-commit: parallel | two-phase | three-phase
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{GroupId, Index, LeaseId, Revision};
+use base::{GroupId, Index, Revision};
 use mvcc::across::{Evaluation, Part, answer, split};
-use mvcc::{Command, Need, OutcomeResult, Reject, Span};
+use mvcc::{Command, OutcomeResult, Reject, Span};
 use node::clock::authorized_at;
-use node::routing::Routing;
+use node::routing::{LeaseCopies, Routing};
 use node::{Request, Response, Transact, TxnPart, TxnQuery, TxnView};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -51,25 +51,16 @@ impl Gateway {
     ) -> Result<(Revision, OutcomeResult), Status> {
         let groups_of = |span: &Span, revision| self.context.stores.groups(routing.reach_of(span, revision));
         let parts = split(command, &groups_of).into_iter();
-        let parts = parts.map(|(group, part)| (group, part.routed(routing.known()))).collect();
-        let leases = leases_of(&parts);
-        for (lease, partition) in &leases {
-            let store = self.context.stores.of(*partition);
-            if mvcc::lease(&*store.view(), *lease).map_err(|fault| errors::fault(&fault))?.is_none() {
-                self.use_lease(*lease, *partition).await?;
-            }
-        }
+        let parts: BTreeMap<_, _> = parts.map(|(group, part)| (group, part.routed(routing.known()))).collect();
+        let copies = LeaseCopies::of(parts.iter().map(|(group, part)| (*group, part.needs())));
+        self.copy_missing_leases(&copies).await?;
         for _ in 1..TRIES {
             match self.transact_once(command, &parts, authorized).await? {
                 // A partition has seen the end of a lease, or this member does not know of a new one.
                 Err(Reject::LeaseNotFound) => {}
                 done => return done.map_err(|reject| self.refused(reject.into(), errors::rejected(reject))),
             }
-            let mut is_any_known = false;
-            for (lease, partition) in &leases {
-                is_any_known |= self.use_lease(*lease, *partition).await?;
-            }
-            if !is_any_known {
+            if !self.copy_leases(&copies).await? {
                 break;
             }
         }
@@ -133,13 +124,4 @@ impl Gateway {
             result => Ok(Ok((revision, result))),
         }
     }
-}
-
-/// The leases that the partitions have to know.
-fn leases_of(parts: &BTreeMap<GroupId, Part>) -> BTreeSet<(LeaseId, GroupId)> {
-    let of_part = |(group, part): (&GroupId, &Part)| {
-        let lease = |need| if let Need::Attached(_, lease) = need { Some((lease, *group)) } else { None };
-        part.needs().into_iter().filter_map(lease).collect::<Vec<_>>()
-    };
-    parts.iter().flat_map(of_part).collect()
 }

@@ -1,11 +1,10 @@
 //! Leases over several partitions, as the gateway of a node handles them: a partition is told of a lease before it gets
 //! a key of it, and a client hears of a revocation when no key is left.
 
-use std::collections::BTreeSet;
-
 use base::{GroupId, LeaseId};
+use mvcc::Command;
 use mvcc::across::split;
-use mvcc::{Command, Need};
+use node::routing::LeaseCopies;
 use node::{Event, LeaseAsk, Request, Response, Ticket};
 
 use super::World;
@@ -35,23 +34,16 @@ impl World<'_> {
         if !matches!(command, Command::Put(_) | Command::Txn(_)) {
             return Vec::new();
         }
-        let attached = |need| if let Need::Attached(_, lease) = need { Some(lease) } else { None };
-        let mut named = BTreeSet::new();
-        match self.routes.group_of(&Asked::Write(command.clone())) {
-            Some(group) => named.extend(command.needs().into_iter().filter_map(attached).map(|lease| (lease, group))),
+        let copies = match self.routes.group_of(&Asked::Write(command.clone())) {
+            Some(group) => LeaseCopies::of([(group, command.needs())]),
             None => {
-                for (group, part) in split(command, &|span, _| self.routes.groups_in(span)) {
-                    named.extend(part.needs().into_iter().filter_map(attached).map(|lease| (lease, group)));
-                }
+                let parts = split(command, &|span, _| self.routes.groups_in(span));
+                LeaseCopies::of(parts.iter().map(|(group, part)| (*group, part.needs())))
             }
-        }
-        let is_unknown = |(lease, group): &(LeaseId, GroupId)| {
-            let found = mvcc::lease(&*self.machines[machine].view(*group), *lease);
-            found.map(|found| found.is_none())
         };
-        let unknown = named.into_iter().map(|name| is_unknown(&name).map(|is_unknown| is_unknown.then_some(name)));
-        let unknown = unknown.collect::<Result<Vec<_>, _>>().map_err(|fault| format!("a lease is unreadable: {fault}"));
-        self.judge(FailureKind::Stopped, unknown).into_iter().flatten().flatten().collect()
+        let unknown = copies.missing(|group| self.machines[machine].view(group));
+        let unknown = unknown.map_err(|fault| format!("a lease is unreadable: {fault}"));
+        self.judge(FailureKind::Stopped, unknown).unwrap_or_default()
     }
 
     fn write_under(
