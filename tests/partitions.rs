@@ -218,7 +218,22 @@ fn lost_replicas_are_counted_and_the_last_member_reads_what_it_has() {
         let written = revision(client.put("a/1", "v").await.expect("a put").header.as_ref());
         cluster.kill((leader + 1) % 3);
         lacking(&cluster, 4.0).await;
-        eventually("a read barrier", || async {
+        eventually("a follower's list of missing replicas", || async {
+            let mut command = std::process::Command::new(binary());
+            command.args([
+                "partition",
+                "list",
+                "--write-out=json",
+                "--endpoints",
+                &cluster.nodes[(leader + 2) % 3].endpoint(),
+            ]);
+            let listed: serde_json::Value = serde_json::from_str(&run_to_end(command).output).expect("JSON");
+            let lacks_one =
+                |at: usize| listed["partitions"][at]["missing"].as_array().is_some_and(|ids| ids.len() == 1);
+            if (0..4).all(lacks_one) { Ok(()) } else { Err(listed.to_string()) }
+        })
+        .await;
+        eventually("the frontier", || async {
             let found =
                 crate::metrics::metrics(&cluster, leader).await.values("sinew_partitions_complete_revision", "");
             if found[0] >= written as f64 { Ok(()) } else { Err(format!("{found:?}")) }

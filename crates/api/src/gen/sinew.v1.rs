@@ -1480,7 +1480,7 @@ pub struct ListPartitionsResponse {
     pub clock: u64,
 }
 /// One partition.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Partition {
     /// Its number: 0 if it is the only one, else from 1 on.
     #[prost(uint32, tag = "1")]
@@ -1494,6 +1494,12 @@ pub struct Partition {
     /// The revision of the last write there that the answering member has.
     #[prost(int64, tag = "4")]
     pub revision: i64,
+    /// The members whose replicas are silent or far behind, as its leader sees them.
+    #[prost(uint64, repeated, tag = "5")]
+    pub missing: ::prost::alloc::vec::Vec<u64>,
+    /// Whether its leader could be asked; otherwise nothing is known of missing replicas.
+    #[prost(bool, tag = "6")]
+    pub leader_answered: bool,
 }
 /// What is to be added.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -3,10 +3,12 @@
 //! Members do that at their peer ports, once all of them understand it. Before, they are each other's clients, which
 //! only works where clients need neither TLS nor a name.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::{Level, NodeId};
 use prost::Message;
+use tokio::task::JoinSet;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::MetadataValue;
@@ -83,4 +85,26 @@ impl OtherMember {
         let answer = client.unary(request, PathAndQuery::from_static(method), ProstCodec::<M, R>::default()).await?;
         Ok(answer.into_inner())
     }
+}
+
+/// Asks several members at once. A member that fails or takes too long is left out of the answers.
+pub(crate) async fn ask_each<Q, A>(
+    gateway: &Gateway,
+    members: BTreeSet<NodeId>,
+    method: &'static str,
+    request: &Q,
+) -> Vec<A>
+where
+    Q: Message + Clone + 'static,
+    A: Message + Default + 'static,
+{
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    let mut asking = JoinSet::new();
+    for member in members {
+        let (gateway, request) = (gateway.clone(), request.clone());
+        asking.spawn(tokio::time::timeout(TIMEOUT, async move {
+            OtherMember::reach(&gateway.context, member).await.ok()?.ask(method, request).await.ok()
+        }));
+    }
+    asking.join_all().await.into_iter().filter_map(|answer| answer.ok()?).collect()
 }

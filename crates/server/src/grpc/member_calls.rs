@@ -39,6 +39,7 @@ async fn dispatch(gateway: Arc<Gateway>, method: &str, message: Bytes) -> Result
         "/etcdserverpb.Cluster/MemberPromote" => packed(cluster.member_promote(read(message)?).await),
         "/etcdserverpb.Maintenance/Status" => packed(maintenance.status(read(message)?).await),
         "/etcdserverpb.Maintenance/HashKV" => packed(maintenance.hash_kv(read(message)?).await),
+        "/sinew.v1.Partitions/List" => packed(partitions.list(read(message)?).await),
         "/sinew.v1.Partitions/Transactions" => packed(partitions.transactions(read(message)?).await),
         "/sinew.v1.Members/Clock" => packed(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() }))),
         _ => Err(Status::unimplemented(format!("members do not answer {method} to each other"))),

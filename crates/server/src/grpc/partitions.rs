@@ -1,14 +1,17 @@
 //! `sinew.v1.Partitions`: how the keys are spread.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
+use base::NodeId;
 use placement::{BadRule, Reach};
 use tonic::{Request, Response, Status};
 
 use super::transactions;
 use crate::access::caller::FromMember;
 use crate::errors;
+use crate::gateway::other_member::ask_each;
 use crate::gateway::{Gateway, seen_through};
 use crate::shared::GROUP;
 
@@ -21,7 +24,7 @@ pub(crate) struct PartitionsService {
 impl pb::partitions_server::Partitions for PartitionsService {
     async fn list(
         &self,
-        _: Request<pb::ListPartitionsRequest>,
+        request: Request<pb::ListPartitionsRequest>,
     ) -> Result<Response<pb::ListPartitionsResponse>, Status> {
         let context = &self.gateway.context;
         let leaders = context.node_status.leaders();
@@ -30,7 +33,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
             let known = leaders.iter().find(|(found, _)| *found == group);
             known.map_or(first, |(_, leader)| *leader).unwrap_or_default().0
         };
-        let stores = &context.stores;
+        let (stores, me) = (&context.stores, context.member_list.me().id);
         let partition = |group| {
             let state = mvcc::state(&*stores.of(group).view()).map_err(|fault| errors::fault(&fault))?;
             Ok(pb::Partition {
@@ -38,12 +41,19 @@ impl pb::partitions_server::Partitions for PartitionsService {
                 leader: leader(group),
                 keys: state.keys,
                 revision: state.revision.0,
+                missing: context.node_status.missing_in(group).iter().map(|node| node.0).collect(),
+                leader_answered: leader(group) == me.0,
             })
         };
+        let mut partitions =
+            stores.groups(Reach::All).into_iter().map(partition).collect::<Result<Vec<_>, Status>>()?;
+        if request.extensions().get::<FromMember>().is_none() {
+            ask_leaders(&self.gateway, &mut partitions).await;
+        }
         Ok(Response::new(pb::ListPartitionsResponse {
-            member_id: context.member_list.me().id.0,
+            member_id: me.0,
             rules: stores.routing().map().rules().map(ToString::to_string).collect(),
-            partitions: stores.groups(Reach::All).into_iter().map(partition).collect::<Result<_, Status>>()?,
+            partitions,
             clock: leader(GROUP),
         }))
     }
@@ -87,6 +97,19 @@ impl pb::partitions_server::Partitions for PartitionsService {
             false => Err(Status::not_found(format!(
                 "sinew: no transaction {id} is known here: it was forgotten, or never was"
             ))),
+        }
+    }
+}
+
+/// Fills in the missing replicas of partitions that other members lead.
+async fn ask_leaders(gateway: &Gateway, partitions: &mut [pb::Partition]) {
+    let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
+    let leaders: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
+    let answers: Vec<pb::ListPartitionsResponse> =
+        ask_each(gateway, leaders, "/sinew.v1.Partitions/List", &pb::ListPartitionsRequest {}).await;
+    for answer in answers {
+        for (own, told) in partitions.iter_mut().zip(answer.partitions).filter(|(_, told)| told.leader_answered) {
+            (own.missing, own.leader_answered) = (told.missing, true);
         }
     }
 }

@@ -4,22 +4,18 @@
 //! each step took, the coordinator what its client had to wait for. A member that does not answer leaves its part out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use api::sinew::v1 as pb;
 use base::time::micros;
 use base::{NodeId, Revision};
 use node::{TxnPartView, TxnProgress, TxnQuery, TxnView};
 use pb::transaction_part::State;
-use tokio::task::JoinSet;
 use tonic::Status;
 use txn::TxnId;
 
 use crate::gateway::Gateway;
-use crate::gateway::other_member::OtherMember;
+use crate::gateway::other_member::ask_each;
 
-/// How long another member may take.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const METHOD: &str = "/sinew.v1.Partitions/Transactions";
 
 /// The transactions that are asked for. `asks_others`: also what other members know.
@@ -53,18 +49,9 @@ pub(super) async fn tell(
 
 /// What other members know.
 async fn ask_others(gateway: &Gateway, request: &pb::ListTransactionsRequest, me: NodeId) -> Vec<pb::Transaction> {
-    let mut asking = JoinSet::new();
-    for member in gateway.context.member_list.members() {
-        if member.id != me {
-            let (gateway, request) = (gateway.clone(), request.clone());
-            asking.spawn(tokio::time::timeout(ASK_TIMEOUT, async move {
-                let mut other = OtherMember::reach(&gateway.context, member.id).await.ok()?;
-                let answer: pb::ListTransactionsResponse = other.ask(METHOD, request).await.ok()?;
-                Some(answer.transactions)
-            }));
-        }
-    }
-    asking.join_all().await.into_iter().filter_map(|answer| answer.ok()?).flatten().collect()
+    let others = gateway.context.member_list.members().iter().map(|member| member.id).filter(|id| *id != me).collect();
+    let answers: Vec<pb::ListTransactionsResponse> = ask_each(gateway, others, METHOD, request).await;
+    answers.into_iter().flat_map(|answer| answer.transactions).collect()
 }
 
 /// Adds what other members know. A transaction that still waits for its first locks is known to leaders only.

@@ -73,6 +73,11 @@ impl NodeStatus {
         *self.missing.locked() = missing;
     }
 
+    /// The members whose replicas are missing in a group led here.
+    pub(crate) fn missing_in(&self, group: GroupId) -> Vec<NodeId> {
+        self.missing.locked().iter().filter(|(found, _)| *found == group).map(|(_, node)| *node).collect()
+    }
+
     /// The partitions led here that lack a replica.
     pub(crate) fn under_replicated(&self) -> BTreeSet<GroupId> {
         self.missing.locked().iter().map(|(group, _)| *group).filter(|group| *group != GROUP).collect()

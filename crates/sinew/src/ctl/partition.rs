@@ -28,7 +28,7 @@ pub(crate) struct PartitionArgs {
 
 #[derive(Debug, Subcommand)]
 enum PartitionVerb {
-    /// All partitions: who leads them, and what they hold
+    /// All partitions: who leads them, what they hold, and which replicas are missing
     List,
     /// Where keys lie, and which rule says so; they need not exist
     Show {
@@ -100,12 +100,20 @@ pub(super) async fn run(
 }
 
 fn list(listed: &ListPartitionsResponse) -> String {
-    let mut out = format!("{:<10} {:<17} {:>10} {:>12}\n", "partition", "leader", "keys", "revision");
+    let mut out = format!("{:<10} {:<17} {:>10} {:>12}  missing replicas\n", "partition", "leader", "keys", "revision");
     for partition in &listed.partitions {
         let leader = if partition.leader == 0 { "none".to_owned() } else { format!("{:x}", partition.leader) };
+        let missing = match &partition.missing[..] {
+            _ if !partition.leader_answered => "unknown".to_owned(),
+            [] => "none".to_owned(),
+            members => members.iter().map(|member| format!("{member:x}")).collect::<Vec<_>>().join(", "),
+        };
         // A String takes everything.
-        let _ =
-            writeln!(out, "{:<10} {leader:<17} {:>10} {:>12}", partition.number, partition.keys, partition.revision);
+        let _ = writeln!(
+            out,
+            "{:<10} {leader:<17} {:>10} {:>12}  {missing}",
+            partition.number, partition.keys, partition.revision
+        );
     }
     let rules =
         if listed.rules.is_empty() { "keys with the same first part".to_owned() } else { listed.rules.join(", ") };
@@ -120,6 +128,7 @@ fn list_json(listed: &ListPartitionsResponse) -> Value {
             "leader": partition.leader,
             "keys": partition.keys,
             "revision": partition.revision,
+            "missing": partition.leader_answered.then_some(&partition.missing),
         })
     });
     json!({
@@ -165,18 +174,26 @@ mod tests {
 
     #[test]
     fn partitions_are_told_to_people() {
-        let partition = |number, leader| Partition { number, leader, keys: 3, revision: 77 };
+        let partition = |number, leader, missing| Partition {
+            number,
+            leader,
+            keys: 3,
+            revision: 77,
+            missing,
+            leader_answered: leader != 0,
+        };
         let listed = ListPartitionsResponse {
             member_id: 1,
             rules: vec!["users/=keys".to_owned()],
-            partitions: vec![partition(1, 0xab), partition(2, 0)],
+            partitions: vec![partition(1, 0xab, vec![]), partition(2, 0, vec![]), partition(3, 0xab, vec![12, 13])],
             clock: 0xab,
         };
         assert_eq!(
             list(&listed),
-            "partition  leader                  keys     revision\n\
-             1          ab                         3           77\n\
-             2          none                       3           77\n\
+            "partition  leader                  keys     revision  missing replicas\n\
+             1          ab                         3           77  none\n\
+             2          none                       3           77  unknown\n\
+             3          ab                         3           77  c, d\n\
              together: users/=keys\n"
         );
         let place =
