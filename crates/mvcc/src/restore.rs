@@ -4,6 +4,7 @@
 //! for what it wrote since, and everything below is compacted. So a client that uses a revision of the old cluster is
 //! told that it is compacted, and never takes an old value for the current one.
 
+use base::planted::{Defect, planted};
 use base::{Fault, Revision};
 use bytes::Bytes;
 
@@ -22,7 +23,8 @@ pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>,
         return Ok(Some(row));
     }
     let state = State::read(row)?;
-    let revision = Revision(state.revision.max(state.compacted).0.saturating_add(bump.max(1)));
+    let bump = if planted(Defect::RestoreWithoutBump) { 0 } else { bump.max(1) };
+    let revision = Revision(state.revision.max(state.compacted).0.saturating_add(bump));
     Ok(Some(State { revision, compacted: revision, ..state }.encode()))
 }
 

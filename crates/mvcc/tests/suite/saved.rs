@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestRng, TestRunner};
 
 use crate::group::Group;
-use crate::store::{compact, put, span};
+use crate::store::{Store, compact, put, span};
 
 /// One thing that happens to the cluster.
 #[derive(Debug, Clone)]
@@ -344,4 +344,23 @@ fn many_keys_are_counted_anew() {
     store.apply(&put("\0", "before the first"));
     store.apply(&put("00001a", "in between"));
     assert_eq!(store.machine.state().keys, 7002);
+}
+
+/// Whether a cluster that is restored from a snapshot repeats a revision that the old one used after the snapshot.
+fn repeats_a_revision() -> bool {
+    let (mut old, mut new) = (Store::new(), Store::new());
+    old.put("a", "saved");
+    let restored = |(row_key, row)| (Bytes::clone(&row_key), mvcc::restored(&row_key, row, 1000).unwrap());
+    new.engine.write(Batch { rows: old.engine.rows().into_iter().map(restored).collect() }).unwrap();
+    new.machine = Machine::open(&new.engine).unwrap();
+    new.put("a", "new") <= old.put("a", "lost")
+}
+
+#[test]
+fn a_restore_that_repeats_revisions_is_noticed() {
+    assert!(!repeats_a_revision());
+    base::planted::plant(Some(base::Defect::RestoreWithoutBump));
+    let is_noticed = repeats_a_revision();
+    base::planted::plant(None);
+    assert!(is_noticed);
 }
