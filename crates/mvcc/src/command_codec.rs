@@ -325,7 +325,7 @@ fn flags<const N: usize>(bits: [bool; N]) -> u8 {
 }
 
 /// Unpacks `N` booleans; a set bit beyond them is malformed.
-fn read_flags<const N: usize>(reader: &mut Reader, what: &'static str) -> Result<[bool; N], DecodeError> {
+pub(crate) fn read_flags<const N: usize>(reader: &mut Reader, what: &'static str) -> Result<[bool; N], DecodeError> {
     let byte = reader.u8(what)?;
     if u32::from(byte) >> N != 0 {
         return Err(reader.error(what));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::evaluation::{Compared, Evaluation, Refused};
 use super::part::Part;
 use crate::command::Op;
-use crate::command_codec::{read_compare, read_instance, read_op, write_compare, write_instance, write_op};
+use crate::command_codec::{read_compare, read_flags, read_instance, read_op, write_compare, write_instance, write_op};
 use crate::outcome_codec::{read_kv, read_kvs, write_kv, write_kvs};
 use crate::reject::Reject;
 
@@ -49,14 +49,6 @@ fn read_levels(reader: &mut Reader) -> Result<Vec<u32>, DecodeError> {
     read_list(reader, "levels of a transaction", |reader| read_number(reader, "list of operations"))
 }
 
-fn read_flag(reader: &mut Reader, what: &'static str) -> Result<bool, DecodeError> {
-    match reader.u8(what)? {
-        0 => Ok(false),
-        1 => Ok(true),
-        _ => Err(reader.error(what)),
-    }
-}
-
 impl Part {
     /// Its bytes.
     #[must_use]
@@ -88,7 +80,7 @@ impl Part {
     /// They are something else.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = begin(bytes, "version of a part")?;
-        let counts_only = read_flag(&mut reader, "whether a part only counts")?;
+        let [counts_only] = read_flags(&mut reader, "whether a part only counts")?;
         let nested_in = read_levels(&mut reader)?;
         let compares = read_list(&mut reader, "compares of a part", |reader| {
             Ok((read_number(reader, "compare")?, read_number(reader, "level")?, read_compare(reader)?))
@@ -102,7 +94,7 @@ impl Part {
         })?;
         let ends = read_list(&mut reader, "leases of a part", read_instance)?;
         let rules = read_number(&mut reader, "rules for a part")?;
-        let is_unauthorized = read_flag(&mut reader, "whether a part is authorized")?;
+        let [is_unauthorized] = read_flags(&mut reader, "whether a part is authorized")?;
         reader.finish("end of a part")?;
         Ok(Self { nested_in, compares, ops, counts_only, ends, rules, is_unauthorized })
     }

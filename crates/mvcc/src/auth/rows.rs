@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::codec::{read_name, read_permission, write_permission};
 use super::{Auth, Role, Secret, User};
+use crate::command_codec::read_flags;
 use crate::engine::View;
 use crate::keys;
 
@@ -53,7 +54,7 @@ pub(super) fn load(view: &dyn View) -> Result<Auth, Fault> {
     let mut auth = Auth::default();
     let Some(row) = view.get(keys::AUTH)? else { return Ok(auth) };
     (auth.enabled, auth.revision) = decoded(keys::AUTH, row, |reader| {
-        let enabled = read_flag(reader, "auth flags")?;
+        let [enabled] = read_flags(reader, "auth flags")?;
         Ok((enabled, reader.varint("auth revision")?))
     })?;
     auth.secret = Secret(view.get(keys::TOKEN_SECRET)?.unwrap_or_default());
@@ -93,17 +94,9 @@ fn decoded<T>(
     })
 }
 
-fn read_flag(reader: &mut Reader, what: &'static str) -> Result<bool, DecodeError> {
-    match reader.u8(what)? {
-        0 => Ok(false),
-        1 => Ok(true),
-        _ => Err(reader.error(what)),
-    }
-}
-
 /// Each role and permission takes bytes of the input, so a count beyond it ends with the input.
 fn read_user(reader: &mut Reader) -> Result<User, DecodeError> {
-    let has_password = read_flag(reader, "user flags")?;
+    let [has_password] = read_flags(reader, "user flags")?;
     let since = reader.varint("revision of a user")?;
     let password = if has_password { Some(Secret(reader.bytes("password")?)) } else { None };
     let mut user = User { password, since, ..User::default() };
