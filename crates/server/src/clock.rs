@@ -22,7 +22,7 @@ pub(crate) fn unix_seconds() -> u64 {
     u64::try_from(clock_gettime(ClockId::Realtime).tv_sec).unwrap_or(0)
 }
 
-/// The same in milliseconds.
+/// Milliseconds since 1970 by the wall clock.
 pub(crate) fn unix_ms() -> u64 {
     let time = clock_gettime(ClockId::Realtime);
     u64::try_from(time.tv_sec).unwrap_or(0) * 1_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000_000
@@ -31,7 +31,7 @@ pub(crate) fn unix_ms() -> u64 {
 /// A time as RFC 3339 writes it.
 pub(crate) fn utc(unix_s: u64) -> String {
     let (days, rest) = (unix_s / 86_400, unix_s % 86_400);
-    // Days are counted from the first of March in years of four centuries, so that a leap day is the last of its year.
+    // Days are counted from the first of March in eras of 400 years, so that a leap day is the last of its year.
     let shifted = days + 719_468;
     let (era, day) = (shifted / 146_097, shifted % 146_097);
     let year_of_era = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;

@@ -106,13 +106,13 @@ pub struct Config {
 /// An address to bind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Listen {
-    /// Where.
+    /// The IP address and port.
     pub address: SocketAddr,
-    /// What is spoken there.
+    /// Whether the address serves plaintext, TLS or both.
     pub speaks: Speaks,
 }
 
-/// What is spoken at an address.
+/// Whether the address serves plaintext, TLS or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Speaks {
     /// Plain text: `http://`.

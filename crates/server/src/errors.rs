@@ -134,7 +134,7 @@ pub(crate) fn invalid_token() -> Status {
     Status::unauthenticated("etcdserver: invalid auth token")
 }
 
-/// Which of the two was wrong is not said.
+/// Does not reveal whether the user name or the password was wrong.
 pub(crate) fn sign_in_failed() -> Status {
     Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password")
 }
@@ -143,7 +143,7 @@ pub(crate) fn users_do_not_count() -> Status {
     Status::failed_precondition("etcdserver: authentication is not enabled")
 }
 
-/// A member that has the public key alone.
+/// This member has only the public key, so it cannot sign tokens.
 pub(crate) fn verifies_only() -> Status {
     Status::failed_precondition(
         "etcdserver: token signing attempted with verify-only key: get a token where the private key is",

@@ -30,7 +30,7 @@ fn a_stream_of_frames_is_read_or_refused() {
     for body in [&b""[..], b"a body", &[7; 300]] {
         frame::put(&mut stream, |out| out.extend_from_slice(body));
     }
-    // A length is believed up to the limit of a frame before the body is there.
+    // A frame's announced length is trusted, up to the frame limit, before its body arrives.
     let fuzz = fuzz::Fuzz::new("frames", env!("CARGO_MANIFEST_DIR")).seed(stream);
     fuzz.allocating(2 * base::limits::PEER_FRAME_BYTES_MAX as u64).run(|input| {
         let mut buffer = BytesMut::from(input);

@@ -6,7 +6,7 @@
 //! | [`client_port`] | HTTP and gRPC with clients: bytes to calls, and answers to bytes |
 //! | [`jobs`] | the service `Jobs`: hands out tasks, and does the housekeeping of jobs |
 //! | [`grpc`] | one file for each other gRPC service: translates, decides nothing |
-//! | [`background`] | what a member does without being asked: compaction, alarms, comparison of members |
+//! | [`background`] | background tasks: compaction, alarms, comparison of members |
 //! | [`gateway`] | the only way from a request to the node and its state: limits, fences, reads, writes |
 //! | [`host`] | the threads that run the node, its log and its state machine |
 //! | [`peer`] | connections with the other members |
@@ -15,8 +15,8 @@
 //! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
 //! | [`metrics`] | counters, and their text for Prometheus |
 //!
-//! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no circle). What each
-//! thread does is described in [`host`] and ARCHITECTURE.md.
+//! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). What each thread
+//! does is described in [`host`] and ARCHITECTURE.md.
 
 mod access;
 mod background;

@@ -1,4 +1,4 @@
-//! The audit log: who did what, from where, and whether he was allowed to.
+//! The audit log: who did what, from where, and whether it was allowed.
 //!
 //! ```text
 //! {"time":"2026-01-02T03:04:05Z","user":"alice","from":"10.0.0.7:51234","call":"etcdserverpb.KV/Put",
@@ -6,9 +6,9 @@
 //! {"call":"etcdserverpb.Auth/RoleGrantPermission","about":["app"],"keys":[{"read":"app/","to":"app0"}], and so on
 //! ```
 //!
-//! Invariant: whatever is judged is one line of JSON, whatever names and keys hold; a call that asks the store several
-//! times, such as one for a lock, has several. Values and passwords never get here. A thread of their own writes the
-//! lines. If the disk is too slow for them, the next line says how many are missing.
+//! Invariant: each authorization decision is one line of JSON, whatever bytes names and keys contain; a call that
+//! accesses the store several times, such as `Lock`, has several. Values and passwords are never logged. A dedicated
+//! thread writes the lines. If the disk is too slow, lines are dropped and the next one says how many.
 
 use std::fmt;
 use std::io::Write;
@@ -28,7 +28,7 @@ const WAITING_MAX: usize = 16_384;
 /// Keys named in a line; the rest is counted.
 const KEYS_MAX: usize = 32;
 
-/// Where it is written who did what.
+/// A handle to the audit log's writer thread.
 #[derive(Clone)]
 pub struct AuditLog {
     lines: SyncSender<String>,
@@ -41,7 +41,7 @@ impl fmt::Debug for AuditLog {
     }
 }
 
-/// One call, as it is to be remembered.
+/// The audit record of one call.
 pub(crate) struct Entry<'a> {
     pub(crate) user: Option<&'a str>,
     pub(crate) from: Option<SocketAddr>,
@@ -76,7 +76,7 @@ pub(crate) fn changed(command: &Command) -> (Vec<&str>, Vec<Need>) {
 }
 
 impl AuditLog {
-    /// Writes lines to `out` from now on, on a thread that ends with the last clone of this.
+    /// Writes lines to `out` from now on, on a thread that ends when its last handle is dropped.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -96,7 +96,7 @@ impl AuditLog {
 }
 
 fn write(mut out: impl Write, waiting: &Receiver<String>, missing: &AtomicU64) {
-    // Said once until a line is written again, not once per line.
+    // Warn once per run of failures, not once per line.
     let mut is_failing = false;
     while let Ok(line) = waiting.recv() {
         let missed = missing.swap(0, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Who sent a call, as far as the call itself says.
+//! The credentials and origin of a call, not verified yet.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use http::{Extensions, HeaderMap};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateName(pub Arc<str>);
 
-/// Where a call comes from and what it calls. In the extensions of requests while it matters who asks.
+/// Where a call comes from and what it calls. In the extensions of requests while authentication or auditing is on.
 #[derive(Debug, Clone)]
 pub(crate) struct Origin {
     pub(crate) address: SocketAddr,
@@ -18,7 +18,7 @@ pub(crate) struct Origin {
     pub(crate) call: Arc<str>,
 }
 
-/// Stands in the extensions of a request that came from another member, at the peer port. That member has judged it.
+/// Request extension that marks a call from another member at the peer port. That member has authorized it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FromMember;
 
@@ -31,15 +31,15 @@ pub(crate) struct Caller {
     pub(crate) origin: Option<Origin>,
 }
 
-/// Where clients put their token; the second is the way of HTTP.
+/// The headers that may carry a token; the second is standard HTTP.
 const TOKENS: [&str; 2] = ["token", "authorization"];
-/// A proxy that turns JSON into gRPC shows its own certificate, which says nothing about who asks.
+/// The header set by a JSON-to-gRPC proxy. The proxy's certificate does not identify the caller.
 const BY_PROXY: &str = "grpcgateway-accept";
 
 impl Caller {
     pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
         let token = TOKENS.iter().find_map(|name| headers.get(*name));
-        // What is no text cannot be a token of ours, and must not pass for none.
+        // A value that is not text must count as an invalid token, not as a missing one.
         let token = token.map(|value| value.to_str().unwrap_or("?"));
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).into());
         let certificate = extensions.get::<CertificateName>().filter(|_| !headers.contains_key(BY_PROXY));

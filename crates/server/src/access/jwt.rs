@@ -1,7 +1,8 @@
 //! JSON Web Tokens (RFC 7519), with etcd's claims: `username`, `revision`, `exp`.
 //!
-//! Invariant: a token counts only if it names the very method that this member is set to, so nobody can choose a weaker
-//! one. Its auth revision is that of the signing: after any change of users and roles the client must sign in again.
+//! Invariant: a token is valid only if it names the signing method configured on this member, so nobody can choose a
+//! weaker one. Its auth revision is that of the signing: after any change of users and roles the client must sign in
+//! again.
 
 use std::fmt;
 use std::time::Duration;
@@ -136,7 +137,7 @@ impl Jwt {
         let (signer, own) =
             signer(&signing, &pem).map_err(|error| format!("priv-key: no key for {method}: {error}"))?;
         let jwt = jwt(Some(signer), Some((algorithm, given.unwrap_or(own))));
-        // The halves may come from different pairs.
+        // Check that the public key matches the private key.
         let probe = b"probe";
         let signature = jwt.signature(probe).ok_or("priv-key: the key cannot sign")?;
         if jwt.is_signed(probe, &signature) { Ok(jwt) } else { Err("pub-key does not belong to priv-key".to_owned()) }
@@ -174,7 +175,7 @@ impl Jwt {
         Ok(format!("{message}.{}", BASE64.encode(signature)))
     }
 
-    /// Who has the token, if it is good now.
+    /// The token's identity, if the token is valid now.
     pub(super) fn verify(&self, token: &str) -> Option<Identity> {
         let (message, signature) = token.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
@@ -188,7 +189,7 @@ impl Jwt {
         let claims = read(claims)?;
         let now_s = clock::unix_seconds() as f64;
         let second = |name: &str| claims.get(name).map(|time| time.as_f64());
-        // Without an end it is good for ever, as in etcd; an end that is no number is none that was meant.
+        // Without `exp` a token never expires, as in etcd; an `exp` that is not a number makes it invalid.
         let is_over = second("exp").is_some_and(|end| end.is_none_or(|end| end <= now_s));
         let is_early = second("nbf").is_some_and(|begin| begin.is_none_or(|begin| begin > now_s));
         let revision = claims.get("revision")?;
@@ -241,7 +242,7 @@ mod tests {
                 assert_eq!(other.verify(&token), (at == other_at).then(identity), "{jwt:?} read by {other:?}");
             }
         }
-        // Who has the public half alone verifies, and signs nothing.
+        // The public key alone can verify, but not sign.
         let reader = Jwt::new("ES256", TTL, None, Some(pem("PUBLIC KEY", public.as_ref()))).expect("a key");
         assert_eq!(reader.verify(&all[4].sign(&identity()).expect("signed")), Some(identity()));
         assert!(reader.sign(&identity()).is_err());

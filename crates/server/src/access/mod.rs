@@ -4,14 +4,14 @@
 //! |---|---|
 //! | [`caller`] | who sent a call: a token, a certificate, an address |
 //! | [`token`] | tokens that every member signs and recognizes; `jwt` for those that others can read |
-//! | [`token_keys`] | the keys of the latter, read again when their files change |
-//! | [`password`] | slow hashes, a few at a time |
-//! | [`rules`] | what each call needs that does not name keys |
+//! | [`token_keys`] | the JWT keys, read again when their files change |
+//! | [`password`] | bcrypt hashing, a few at a time |
+//! | [`rules`] | the role required for each call that names no keys |
 //! | [`state`] | users and roles as this member has applied them |
 //! | [`audit`] | who did what |
 //!
-//! Invariant: nothing here knows a key. The gateway asks with the needs of the decoded request, and the replicated
-//! state ([`mvcc::Auth`]) answers.
+//! Invariant: nothing here decides about access to keys. The gateway derives the required permissions from the decoded
+//! request, and the replicated state ([`mvcc::Auth`]) checks them.
 
 pub(crate) mod audit;
 pub(crate) mod caller;
@@ -38,7 +38,7 @@ pub use audit::AuditLog;
 pub use caller::CertificateName;
 pub use token::{AccessConfig, TokenKind};
 
-/// Everything that is asked before a request of a client is served.
+/// The authentication and audit state that is consulted before a client's request is served.
 pub(crate) struct Access {
     pub(crate) state: Arc<AuthState>,
     pub(crate) passwords: Passwords,
@@ -61,12 +61,12 @@ impl Access {
         }
     }
 
-    /// Whether it matters who asks.
+    /// Whether callers must be identified: authentication or auditing is on.
     pub(crate) fn is_on(&self) -> bool {
         self.state.is_enabled() || self.audit.is_some()
     }
 
-    /// Keys in files, which are to be kept current.
+    /// The JWT keys, if any; they must be reloaded when their files change.
     pub(crate) fn token_keys(&self) -> Option<Arc<TokenKeys>> {
         match &self.kind {
             TokenKind::Jwt(keys) => Some(Arc::clone(keys)),
@@ -74,14 +74,14 @@ impl Access {
         }
     }
 
-    /// Who asks, by the token, else by the certificate.
+    /// Identifies the caller by its token, or else by its certificate.
     pub(crate) fn identify(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Status> {
         let Some(token) = &caller.token else {
             let identity = |name: &Arc<str>| Identity { user: name.to_string(), revision: auth.revision() };
             return Ok(caller.certificate.as_ref().map(identity));
         };
         let known = match &self.kind {
-            // Members pass requests on with tokens of their own.
+            // Members forward requests with simple tokens, even when clients use JWTs.
             TokenKind::Jwt(keys) if !SimpleTokens::is_one(token) => keys.current().verify(token),
             TokenKind::Jwt(_) | TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
         };

@@ -1,8 +1,8 @@
 //! Passwords: hashed by bcrypt, slowly, a few at a time.
 //!
-//! Invariant: guessing slows down the guesser. One address has one password checked at a time, and a wrong one for some
-//! user keeps that user's turn at that address for a while; so half of the workers are free for everybody else. Whether
-//! a user exists cannot be told from the time that the answer takes.
+//! Invariant: password guessing is throttled per address. An address has one password checked at a time, and a failure
+//! delays the next attempt for that user from that address; so half of the workers stay free for other clients. The
+//! response time does not reveal whether a user exists.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -22,10 +22,10 @@ const AT_A_TIME: usize = 2;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
 /// Tries that may wait at one address.
 const WAITING_MAX: usize = 64;
-/// bcrypt looks at no more.
+/// bcrypt ignores bytes beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// Whose turn it is: an address, and a user at an address.
+/// The key of a queue of attempts: an address, or a user at an address.
 type Turn = (Option<IpAddr>, Option<String>);
 
 /// Makes and compares hashes.
@@ -50,7 +50,7 @@ impl Passwords {
         hash.map(|hash| Secret(hash.into())).map_err(|error| Status::internal(format!("cannot hash: {error}")))
     }
 
-    /// Who this is, if the password is right. `heard` is told in any case once that is known.
+    /// The user's identity, if the password is right. `heard` gets the result even if this future is dropped.
     pub(crate) async fn check(
         &self,
         auth: &Auth,
@@ -63,7 +63,7 @@ impl Passwords {
         let mine = self.turn((address, Some(user.clone()))).await?;
         let place = self.turn((address, None)).await?;
         let comparing = self.compare(auth, &user, password);
-        // On its own, so that hanging up instead of waiting for the answer is no way to guess faster, or unheard.
+        // A separate task, so that a client cannot avoid the delay or the audit record by disconnecting.
         let trying = tokio::spawn(async move {
             let is_right = comparing.await;
             drop(place);
@@ -110,7 +110,7 @@ impl Passwords {
             let place = workers.acquire_owned().await.map_err(|_| errors::stopped())?;
             let work = move || {
                 let done = work();
-                // Held to the end, even if the client goes away: nothing else may start beside it.
+                // The permit is held until the hash is done, even if the client goes away, to keep the limit.
                 drop(place);
                 done
             };
@@ -122,7 +122,7 @@ impl Passwords {
     async fn turn(&self, turn: Turn) -> Result<OwnedSemaphorePermit, Status> {
         let gate = {
             let mut turns = self.turns.locked();
-            // Nobody waits at the others any more.
+            // Drop the semaphores that are no longer in use.
             turns.retain(|_, gate| Arc::strong_count(gate) > 1);
             let gate = Arc::clone(turns.entry(turn).or_insert_with(|| Arc::new(Semaphore::new(1))));
             if Arc::strong_count(&gate) > WAITING_MAX + 1 {
@@ -130,7 +130,7 @@ impl Passwords {
             }
             gate
         };
-        // Those who wait, and the one whose turn it is, hold the gate: they are counted by that.
+        // Each waiter and the permit holder keep a clone of `gate`, so its reference count is the queue length.
         gate.acquire_owned().await.map_err(|_| errors::stopped())
     }
 }

@@ -1,20 +1,20 @@
 //! The role required for each call that names no keys.
 //!
-//! Invariant: a call without a row here is refused while users count. Those that are about keys are judged by the
-//! gateway, which knows the keys.
+//! Invariant: while authentication is enabled, a call without a row here is refused. Calls that name keys are
+//! authorized by the gateway, which knows the keys.
 
 use mvcc::Need;
 
-/// What a call needs before it is looked into.
+/// What a call requires before its request is decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// Nothing: it says nothing about the data, or it is how clients sign in.
     Open,
-    /// To be a user.
+    /// Any authenticated user.
     User,
     /// The root role.
     Root,
-    /// What the gateway finds in the request.
+    /// Permissions that the gateway derives from the request.
     Request,
 }
 
@@ -63,7 +63,7 @@ const RULES: &[(&str, Rule)] = &[
     ("etcdserverpb.Auth/RoleDelete", Rule::Root),
     ("etcdserverpb.Auth/RoleGrantPermission", Rule::Root),
     ("etcdserverpb.Auth/RoleRevokePermission", Rule::Root),
-    // It names keys and clients.
+    // The answer reveals keys and client addresses.
     ("sinew.v1.Insight/Top", Rule::Root),
     ("sinew.v1.Partitions/AddRule", Rule::Root),
     ("sinew.v1.Partitions/List", Rule::User),
@@ -88,7 +88,7 @@ const RULES: &[(&str, Rule)] = &[
 /// Services that say nothing about the data.
 const OPEN: [&str; 2] = ["grpc.health.v1.Health/", "grpc.reflection."];
 
-/// The rule of a call, by its path; `None` for a call that nobody has thought about.
+/// The rule of a call, by its path; `None` for a call that has no rule.
 pub(crate) fn rule(path: &str) -> Option<Rule> {
     let call = path.strip_prefix('/')?;
     if OPEN.iter().any(|service| call.starts_with(service)) {
@@ -98,7 +98,7 @@ pub(crate) fn rule(path: &str) -> Option<Rule> {
 }
 
 impl Rule {
-    /// What the caller must be allowed, if that can be said yet.
+    /// The required permission, if it is known before the request is decoded.
     pub(crate) fn need(self) -> Option<Need> {
         match self {
             Self::Open | Self::Request => None,

@@ -1,8 +1,8 @@
 //! Users and roles as this member has applied them, for all threads.
 //!
 //! Invariant: a change is published here before the engine shows it, and before anything that was written after it can
-//! be seen. So whoever checks permissions, reads, and then finds [`AuthState::generation`] unchanged, has seen nothing
-//! that was forbidden when he read it.
+//! be seen. So a reader that checks permissions, reads, and then finds [`AuthState::generation`] unchanged, has seen
+//! nothing that was forbidden at the time of the read.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -12,10 +12,10 @@ use mvcc::Auth;
 
 use crate::mutex::Locked;
 
-/// The users and roles that count now.
+/// The users and roles in force.
 #[derive(Debug, Default)]
 pub(crate) struct AuthState {
-    /// Kept beside the rest, because every request reads it.
+    /// Kept outside the mutex, because every request reads it.
     is_enabled: AtomicBool,
     generation: AtomicU64,
     applied: AtomicU64,
@@ -23,7 +23,7 @@ pub(crate) struct AuthState {
 }
 
 impl AuthState {
-    /// Takes over what was applied; answers whether it is news.
+    /// Publishes the applied users and roles; returns whether they changed.
     pub(crate) fn publish(&self, auth: &Arc<Auth>) -> bool {
         let mut known = self.auth.locked();
         if Arc::ptr_eq(&known, auth) || *known == *auth {
@@ -35,22 +35,22 @@ impl AuthState {
         true
     }
 
-    /// What is published is the state of group 0 at this index.
+    /// Records that the published state is that of group 0 at `index`.
     pub(crate) fn reached(&self, index: Index) {
         self.applied.store(index.0, Ordering::SeqCst);
     }
 
-    /// Whatever is judged after this call is judged by the state of group 0 at this index, or by a later one.
+    /// An index of group 0: every authorization after this call uses the state at that index or a later one.
     pub(crate) fn applied(&self) -> Index {
         Index(self.applied.load(Ordering::SeqCst))
     }
 
-    /// Whether users count.
+    /// Whether authentication is enabled.
     pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::SeqCst)
     }
 
-    /// Grows with every change, also when users begin to count.
+    /// Grows with every change, including the enabling of authentication.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }

@@ -6,8 +6,8 @@
 //!
 //! Invariant: every member recognizes the tokens of all others, also after a restart, because the key is part of the
 //! replicated state. A token is good for its time to live after it was made and after each use on a member; not any
-//! more once its user got another password or is gone, or once users did not count for a while. Members keep only the
-//! time of the last use, so a member that is started again knows that of younger tokens alone.
+//! more once its user got another password or is gone, or once authentication has been disabled. Members keep only the
+//! time of the last use, in memory, so after a restart a member accepts only tokens issued within the time to live.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -27,10 +27,10 @@ use crate::mutex::Locked;
 
 const VERSION: u8 = 1;
 
-/// How clients prove who they are, and what is written down about it.
+/// Settings for authentication and auditing.
 #[derive(Debug, Clone)]
 pub struct AccessConfig {
-    /// What those who sign in are given.
+    /// The kind of token issued at sign-in.
     pub token: TokenKind,
     /// For how long a simple token is good after its last use.
     pub token_ttl: Duration,
@@ -38,7 +38,7 @@ pub struct AccessConfig {
     pub bcrypt_cost: u32,
     /// Whether a client without a token is the user that its certificate names.
     pub certificates_name_users: bool,
-    /// Where it is written who did what.
+    /// The audit log, if there is one.
     pub audit_log: Option<AuditLog>,
 }
 
@@ -88,18 +88,18 @@ pub(super) struct SimpleTokens {
     uses: Mutex<Uses>,
 }
 
-/// When tokens that were good were last used here.
+/// When each valid token was last used on this member.
 #[derive(Default)]
 struct Uses {
     last: HashMap<Vec<u8>, Instant>,
-    /// Old ones are forgotten when there are so many.
+    /// Expired entries are removed when `last` reaches this size.
     tidy_at: usize,
 }
 
-/// Fewer uses than this are never looked through.
+/// Below this number of entries, expired ones are not removed.
 const TIDY_MIN: usize = 1024;
 
-/// What a token says.
+/// The payload of a token.
 #[derive(Debug, PartialEq, Eq)]
 struct Note {
     identity: Identity,
@@ -130,7 +130,7 @@ impl SimpleTokens {
         Self { ttl, uses: Mutex::default() }
     }
 
-    /// Whether it looks like one; the others have three parts.
+    /// Whether `token` has the two parts of a simple token; a JWT has three.
     pub(super) fn is_one(token: &str) -> bool {
         token.split('.').count() == 2
     }
@@ -146,7 +146,7 @@ impl SimpleTokens {
         Some(format!("{}.{}", BASE64.encode(&note), BASE64.encode(signature.as_ref())))
     }
 
-    /// Who has the token, if it is good now.
+    /// The token's identity, if the token is valid now.
     pub(super) fn verify(&self, auth: &Auth, token: &str) -> Option<Identity> {
         self.verify_at(auth, token, clock::unix_seconds(), clock::now())
     }
@@ -161,7 +161,7 @@ impl SimpleTokens {
         }
         let is_young = today_s.saturating_sub(made_s) < self.ttl.as_secs().max(1);
         self.uses.locked().note(signature, is_young, self.ttl, now)?;
-        // The token says who it is; what he may is asked of the present.
+        // The token only identifies the user; permissions are checked at the current auth revision.
         Some(Identity { revision: auth.revision(), ..identity })
     }
 }
@@ -191,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    /// Users that count, after these changes.
+    /// The state with authentication enabled, after these changes.
     fn auth(changes: Vec<AuthChange>) -> Auth {
         let name = |name: &str| name.to_owned();
         let mut all = vec![
@@ -274,7 +274,7 @@ mod tests {
                 assert_eq!(who, alice(&auth));
             }
         });
-        // Behind the signature, which no damage passes.
+        // Fuzz the payload decoder directly: damaged input never passes the signature check.
         let note = Note { identity: alice(&auth), made_s: clock::unix_seconds() };
         fuzz::Fuzz::new("notes", env!("CARGO_MANIFEST_DIR")).seed(note.encode()).run(|input| {
             if let Some(note) = Note::decode(input.to_vec()) {

@@ -1,7 +1,7 @@
 //! The keys of JSON Web Tokens, read again when their files change.
 //!
-//! Invariant: what cannot be read, or does not fit together, never replaces what works. Tokens of former keys are void
-//! at once, since a key may be replaced because somebody has stolen it; clients sign in again.
+//! Invariant: unreadable or mismatched keys never replace working ones. Tokens of former keys are void at once, since a
+//! key may be replaced because somebody has stolen it; clients sign in again.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ const OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 /// How often the files are looked at.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The JWT keys in use, and the files that they are reloaded from.
 #[derive(Debug)]
 pub struct TokenKeys {
     method: String,
@@ -35,7 +35,7 @@ struct State {
     read: Result<Contents, String>,
 }
 
-/// Of the private and the public key.
+/// The contents of the private and the public key file.
 type Contents = (Option<Vec<u8>>, Option<Vec<u8>>);
 
 impl std::fmt::Debug for State {
@@ -69,7 +69,7 @@ fn contents(private: Option<&PathBuf>, public: Option<&PathBuf>) -> Result<Conte
 }
 
 impl TokenKeys {
-    /// Reads what stands behind `jwt,`: etcd's options.
+    /// Parses etcd's options, the text after `jwt,`.
     pub(super) fn parse(text: &str, duration: &dyn Fn(&str) -> Result<Duration, String>) -> Result<Self, String> {
         let options = options(text)?;
         let ttl = match options.get("ttl").filter(|ttl| !ttl.is_empty()) {
@@ -102,11 +102,11 @@ impl TokenKeys {
         Some(new.map(|new| state.current = Arc::new(new)))
     }
 
-    /// Works until `stop` changes.
+    /// Reloads changed key files until `stop` changes.
     pub(crate) async fn keep_current(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         loop {
             let keys = Arc::clone(&self);
-            // Off this thread, since a folder of secrets may be on a network. It only fails if the process ends.
+            // On a blocking thread, since the files may be on a network mount. The task fails only at shutdown.
             match tokio::task::spawn_blocking(move || keys.refresh()).await.ok().flatten() {
                 None => {}
                 Some(Ok(())) => info!("new keys for tokens are used from now on; clients sign in again"),

@@ -43,7 +43,7 @@ impl AutoCompactor {
         Self { policy, seen: VecDeque::new(), compacted: Revision(0), due: now + first }
     }
 
-    /// Time between two looks.
+    /// Time between two calls of `look`.
     fn interval(&self) -> Duration {
         match self.policy {
             AutoCompaction::Periodic(retention) => (retention.min(PERIOD_MAX) / 10).max(Duration::from_millis(1)),
@@ -98,7 +98,7 @@ pub(crate) async fn run(gateway: Gateway, policy: AutoCompaction, mut stop: watc
                     Err(status) if status.message() == Reject::Compacted.to_string() => {
                         compactor.done(clock::now(), revision);
                     }
-                    // Tried again at the next look.
+                    // Retried in the next iteration.
                     Err(status) => debug!(%status, %revision, "history could not be compacted"),
                 }
             }
@@ -110,7 +110,8 @@ pub(crate) async fn run(gateway: Gateway, policy: AutoCompaction, mut stop: watc
     }
 }
 
-/// The revision to compact in place of `due`. With several partitions revisions have gaps, which are no history.
+/// The revision to compact in place of `due`. With several partitions revisions have gaps, which must not count as
+/// retained revisions.
 async fn without_gaps(gateway: &Gateway, policy: AutoCompaction, due: Revision) -> Option<Revision> {
     let (AutoCompaction::Revisions(kept), true) = (policy, gateway.context.stores.has_several()) else {
         return Some(due);
@@ -120,7 +121,7 @@ async fn without_gaps(gateway: &Gateway, policy: AutoCompaction, due: Revision) 
         let found = gateway.read_apart(all, move |view| mvcc::revision_before_last(view, kept)).await?;
         found.map_err(|fault| crate::errors::fault(&fault))
     };
-    // Tried again at the next look.
+    // Retried in the next iteration.
     counted.await.inspect_err(|status| debug!(%status, "revisions could not be counted")).ok()?
 }
 

@@ -1,4 +1,4 @@
-//! Keeps certificates current: changed files are read again, and the log says in time when one ends.
+//! Reloads changed certificate files, and warns before a certificate expires.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,10 +14,10 @@ use crate::shared::certificates::Certificates;
 
 /// How often the files are looked at.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often the log repeats that a certificate ends.
+/// How often an expiry warning is repeated.
 const REPEAT: Duration = Duration::from_secs(24 * 3600);
 
-/// Works until `stop` changes.
+/// Reloads certificates and warns of their expiry until `stop` changes.
 pub(crate) async fn keep_current(certificates: Arc<Certificates>, mut stop: watch::Receiver<bool>) {
     if certificates.client.is_none() && certificates.peer.is_none() {
         return;
@@ -25,7 +25,7 @@ pub(crate) async fn keep_current(certificates: Arc<Certificates>, mut stop: watc
     let mut reminders = Reminders::default();
     loop {
         let looked_at = Arc::clone(&certificates);
-        // Off this thread, since a folder of secrets may be on a network. It only fails if the process ends.
+        // On a blocking thread, since the files may be on a network mount. The task fails only at shutdown.
         drop(tokio::task::spawn_blocking(move || looked_at.refresh()).await);
         reminders.say(certificates.kept());
         tokio::select! {
@@ -35,7 +35,7 @@ pub(crate) async fn keep_current(certificates: Arc<Certificates>, mut stop: watc
     }
 }
 
-/// What the log has said about certificates that end: how the time of each stood, and when that was said.
+/// The expiry state last logged for each certificate, and when it was logged.
 #[derive(Default)]
 struct Reminders(BTreeMap<(&'static str, PathBuf), (Term, Instant)>);
 
@@ -55,8 +55,8 @@ impl Reminders {
         }
     }
 
-    /// Whether it is time to say how a certificate stands: at once when that has changed, since some are valid for a
-    /// day only, and then once a day.
+    /// Whether it is time to log a certificate's expiry state: at once when that has changed, since some are valid for
+    /// a day only, and then once a day.
     fn is_due(&mut self, who: &'static str, file: &Path, term: Term, at: Instant) -> bool {
         let key = (who, file.to_owned());
         let is_said = self.0.get(&key).is_some_and(|(said, when)| *said == term && at.duration_since(*when) < REPEAT);

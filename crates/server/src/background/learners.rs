@@ -1,4 +1,4 @@
-//! Gives new members their vote as soon as they have the data.
+//! Promotes new members to voters as soon as they have caught up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(crate) async fn promote_learners(gateway: Gateway, mut stop: watch::Receiver
             if context.node_status.look(|status| learns(status, id)) {
                 match gateway.reconfigure(Reconfiguration::Promote(id)).await {
                     Ok(()) => info!(id = %format_args!("{:x}", id.0), "the new member has the data and votes"),
-                    // Tried again at the next look.
+                    // Retried in the next iteration.
                     Err(response) => debug!(?response, "the new member does not vote yet"),
                 }
             }

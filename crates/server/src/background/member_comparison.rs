@@ -2,8 +2,8 @@
 //!
 //! Invariant: an alarm is raised for a member only if its hash of a revision differs from that of most others with the
 //! same compaction floor, or if it has applied the same log without reaching the revision. A member that could not be
-//! compared is compared the next time, and never taken for damaged. While nobody knows who is right, nobody is blamed:
-//! a member that could still tell is waited for, and if none comes, the alarm goes up for the whole cluster, as in
+//! compared is compared the next time, and never taken for damaged. Without a majority no member is blamed: the leader
+//! waits for members that could break the tie, and if none answers, the alarm goes up for the whole cluster, as in
 //! etcd. Damage that the engine finds by itself stops the node; this finds what no checksum can, a state that is intact
 //! and wrong.
 //!
@@ -27,9 +27,9 @@ use crate::gateway::other_member::OtherMember;
 
 /// A member that does not answer in this time is asked the next time.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for members that could tell who is right. A restart takes less.
+/// How long to wait for members that could break a tie. A restart takes less.
 const DOUBT_MAX: Duration = Duration::from_secs(60);
-/// How often to compare while they are waited for.
+/// How often to compare while waiting for a member that could break a tie.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(10);
 /// The member of an alarm that concerns the whole cluster, as in etcd.
 const NOBODY: NodeId = NodeId(0);
@@ -46,7 +46,7 @@ enum Said {
 /// What all answers together show.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Verdict {
-    /// Nobody differs from anybody.
+    /// All compared members agree.
     Same,
     /// These members differ from a majority that agrees.
     Wrong(BTreeSet<NodeId>),
@@ -61,7 +61,7 @@ enum ComparisonStep {
     /// Compare again soon: a member that was not compared may tell who is right.
     Wait,
     Blame(BTreeSet<NodeId>),
-    /// Members differ, and nobody will tell who is right.
+    /// Members differ, and no member is left to break the tie.
     BlameNobody,
 }
 
@@ -69,12 +69,12 @@ enum ComparisonStep {
 #[derive(Debug, Default)]
 struct Doubt {
     since: Option<Instant>,
-    /// A member that was not compared could tell.
+    /// A member that was not compared could break the tie.
     waits: bool,
 }
 
 impl Doubt {
-    /// What follows from what was `said` at `now`, in a cluster of so many `members`.
+    /// What follows from what was `said` at `now`, in a cluster of size `members`.
     fn step(&mut self, now: Instant, said: &BTreeMap<NodeId, Said>, members: usize) -> ComparisonStep {
         match judge(said, Some(members)) {
             // Those who differ may be among the members that were not compared this time.
@@ -93,7 +93,7 @@ impl Doubt {
                 if may_change && now.duration_since(since) < DOUBT_MAX {
                     return ComparisonStep::Wait;
                 }
-                // Whoever did not come by now has no voice.
+                // Stop waiting: take the majority of the members that answered.
                 match judge(said, None) {
                     Verdict::Wrong(wrong) => ComparisonStep::Blame(wrong),
                     Verdict::Same | Verdict::Open { .. } => ComparisonStep::BlameNobody,
@@ -180,7 +180,7 @@ fn is_future(status: &Status) -> bool {
     status.message() == errors::rejected(Reject::FutureRevision).message()
 }
 
-/// What a comparison rests on, for the log.
+/// The answers of one comparison, for log messages.
 struct Seen {
     revision: Revision,
     said: BTreeMap<NodeId, Said>,
@@ -207,12 +207,12 @@ async fn act(gateway: &Gateway, step: ComparisonStep, was_known: bool, Seen { re
                 );
                 all_up &= change(gateway, member, true).await;
             }
-            // Now that it is known who is wrong.
+            // Alarms for specific members replace the cluster-wide one.
             if all_up && is_up(NOBODY) {
                 change(gateway, NOBODY, false).await;
             }
         }
-        // An alarm that names somebody says more.
+        // A corruption alarm is up already; a cluster-wide one would add nothing.
         ComparisonStep::BlameNobody if up.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {}
         ComparisonStep::BlameNobody => {
             error!(
@@ -290,7 +290,7 @@ mod tests {
         ComparisonStep::Blame(members.iter().copied().map(NodeId).collect())
     }
 
-    /// What follows from a single comparison in a cluster of so many members.
+    /// What follows from a single comparison in a cluster of size `members`.
     fn step(members: usize, answers: &[Answer]) -> ComparisonStep {
         Doubt::default().step(Instant::now(), &said(answers), members)
     }

@@ -1,5 +1,4 @@
-//! What a member does without being asked. These tasks run on the first client thread,
-//! see [`crate::start`].
+//! A member's background tasks. They run on the first client thread, see [`crate::start`].
 
 pub(crate) mod auto_compaction;
 pub(crate) mod certificates;

@@ -1,7 +1,7 @@
-//! Warns while there is time when the quota has no room for the history that is kept.
+//! Warns early when the retained history will outgrow the quota.
 //!
-//! [`super::quota_alarm`] speaks up when the quota is nearly used up, perhaps at night. This tells, after an hour of a
-//! new load, that it will be.
+//! [`super::quota_alarm`] warns only when the quota is nearly used up, perhaps at night. This module predicts that
+//! after observing a new load for an hour.
 
 mod load;
 
@@ -25,9 +25,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A quota that lasts longer is no reason for a warning.
 const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
-/// What was seen for an hour is expected to go on for eight at most. After a day anything is expected.
+/// A load is extrapolated to at most this multiple of the time it was observed; after a day, without limit.
 const FORESIGHT: u32 = 8;
-/// A shorter retention is no advice: watches and snapshots need some history.
+/// A shorter retention is never recommended: watches and snapshots need some history.
 const RETENTION_MIN: Duration = Duration::from_secs(300);
 const GIB: u64 = 1 << 30;
 
@@ -96,7 +96,7 @@ fn retention_for(time: Duration) -> Option<Duration> {
     (whole >= RETENTION_MIN).then_some(whole)
 }
 
-/// With its first digit alone.
+/// Rounds down to one significant digit.
 fn rounded_down(number: u64) -> u64 {
     let power = 10_u64.pow(number.checked_ilog10().unwrap_or(0));
     number / power * power
@@ -214,7 +214,7 @@ mod tests {
             (200, HOUR, 0, None, &[]),
             (200, HOUR, 24_000, None, &["all of it is, and it grows by 24.0 GB a day", "in about 1 h", "to 48m or"]),
             (200, HOUR, 6000, None, &["in about 7 h", "retention to 5h or less"]),
-            // Too far away for what was seen of it.
+            // Observed too briefly to extrapolate that far.
             (200, HOUR, 4000, None, &[]),
             (200, 2 * HOUR, 4000, None, &["in about 11 h", "to 8h or less"]),
             (200, DAY, 100, None, &["in about 19 days", "to 387h or less"]),

@@ -24,7 +24,7 @@ use crate::shared::disk_space::Room;
 /// How often the figures are looked at while no write exceeds the quota.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// What a look at the figures leads to.
+/// The action that a check of quota and disk calls for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AlarmAction {
     Nothing,
@@ -34,10 +34,10 @@ enum AlarmAction {
     Clear,
 }
 
-/// What is remembered between two looks.
+/// State kept between two checks.
 #[derive(Debug, Default)]
 struct Memory {
-    /// A warning was logged that space gets tight.
+    /// A warning about low space was logged.
     warned: bool,
     /// The compaction floor when room was last made. Nothing was freed since unless it has moved.
     made_room_at: Option<Revision>,
@@ -145,7 +145,7 @@ async fn change(gateway: &Gateway, alarm: Alarm, raise: bool, disk: Room) {
             "quota used up: writes are refused until there is room again; delete keys and compact history"
         ),
         Ok(_) => info!(member = %format_args!("{member:x}"), "there is room again: writes are taken"),
-        // Tried again at the next look.
+        // Retried in the next iteration.
         Err(status) => debug!(%status, raise, "the alarm could not be changed"),
     }
 }

@@ -60,8 +60,8 @@ async fn reach(gateway: &Gateway) -> Readiness {
     }
 }
 
-/// Waits until the member has what was confirmed before. Not through the gateway, which refuses a learner's reads: a
-/// learner must have the data before it may vote.
+/// Waits until the member has applied everything committed before the call. Not through the gateway, which refuses a
+/// learner's reads: a learner must have the data before it may vote.
 async fn has_caught_up(gateway: &Gateway) -> bool {
     let answer = gateway.mailbox.ask(Request::Read { group: GROUP }).answer().await;
     matches!(answer, Some(Answer::Node(Response::ReadReady)))

@@ -26,7 +26,7 @@ const PRIORITY: u8 = 0x20;
 const AUTHORITY: &[u8] = b":authority";
 /// Its index in the static table of HPACK.
 const AUTHORITY_INDEX: u8 = 1;
-/// "x", and "X" in Huffman's code, which takes eight bits there as well.
+/// "x", and "X" in the Huffman code, which takes eight bits there as well.
 const LETTER: (u8, u8) = (b'x', 0xfc);
 /// "!!!!" in Huffman's code: four letters in five bytes. Brackets take 13 bits, so a short IPv6 address may have fewer
 /// letters than bytes, and the new value must not have more letters than the old one.

@@ -17,7 +17,7 @@ pub(crate) enum AnswerBody {
     Other(tonic::body::Body),
 }
 
-/// Nothing: a status is in the headers.
+/// An empty body: the status is in the headers.
 impl Default for AnswerBody {
     fn default() -> Self {
         Self::Unary(UnaryBody::default())

@@ -18,7 +18,7 @@ const SMALL_BYTES: usize = 1024;
 /// At most this much waits.
 const GATHERED_BYTES_MAX: usize = 16 * 1024;
 
-/// See the module.
+/// A stream that buffers small writes until it is flushed.
 #[derive(Debug)]
 pub struct Coalesced<S> {
     stream: S,

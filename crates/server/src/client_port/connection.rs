@@ -1,4 +1,4 @@
-//! How HTTP is spoken with one client: every setting of `hyper` and `h2` that a client can run into, and why.
+//! The HTTP settings of a client connection: every setting of `hyper` and `h2` that a client can run into, and why.
 //!
 //! Invariant: nothing that a gRPC client ordinarily does on a connection ends its other calls. `h2` reacts to much that
 //! is only unusual by closing the whole connection, with every watch on it. So its limits are set where no well-behaved
@@ -21,10 +21,10 @@ use crate::shared::port::Dialect;
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes a client may send ahead on one call: a large value arrives without waiting for a window update.
 const STREAM_WINDOW: u32 = 1024 * 1024;
-/// The same for all calls of a connection together. No memory is allocated for it, but `h2` derives from it how many
-/// small frames may wait to be read: each counts with the bytes that it lacks to [`SMALL_FRAME_BYTES`], and when the
-/// sum exceeds half of this window, `h2` closes the connection. The window is large enough that a burst of lease
-/// renewals fills the window of its own call first, and then waits, as with any other server.
+/// The flow control window for all calls of a connection together. No memory is allocated for it, but `h2` derives from
+/// it how many small frames may wait to be read: each counts with the bytes that it lacks to [`SMALL_FRAME_BYTES`], and
+/// when the sum exceeds half of this window, `h2` closes the connection. The window is large enough that a burst of
+/// lease renewals fills the window of its own call first, and then waits, as with any other server.
 const CONNECTION_WINDOW: u32 = 36 * 1024 * 1024;
 const SMALL_FRAME_BYTES: u32 = 256;
 /// A renewal of a lease whose id a server chose, with the five bytes that gRPC puts before a message.
@@ -47,10 +47,10 @@ pub(crate) fn io(stream: Socket) -> impl AsyncRead + AsyncWrite + Unpin {
     AnyAuthority::new(Coalesced::new(stream))
 }
 
-/// How clients speak.
+/// The protocols of the client port.
 pub(crate) const CLIENTS: Dialect = Dialect { who: "clients", protocols: &[b"h2", b"http/1.1"], is_tls, wants_tls };
 
-/// HTTP begins with a letter.
+/// Whether the first bytes begin a TLS handshake; plain HTTP begins with a letter.
 pub(crate) fn is_tls(first: &[u8]) -> bool {
     first.first() == Some(&tls::socket::HANDSHAKE)
 }
@@ -58,8 +58,8 @@ pub(crate) fn is_tls(first: &[u8]) -> bool {
 /// Go's answer to HTTP/1 where TLS is spoken.
 const NOT_HTTPS: &str = "Client sent an HTTP request to an HTTPS server.\n";
 
-/// Has the client's program say what is wrong. One that speaks HTTP/2 gets the reason with the end of the connection
-/// (RFC 9113, section 6.8): settings, which must come first, then GOAWAY with INADEQUATE_SECURITY.
+/// The error reply to a plaintext client on a TLS port. A client that speaks HTTP/2 gets the reason with the end of the
+/// connection (RFC 9113, section 6.8): settings, which must come first, then GOAWAY with INADEQUATE_SECURITY.
 pub(crate) fn wants_tls(first: &[u8]) -> Vec<u8> {
     if !first.starts_with(b"PRI") {
         return format!("HTTP/1.0 400 Bad Request\r\n\r\n{NOT_HTTPS}").into_bytes();

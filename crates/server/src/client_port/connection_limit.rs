@@ -26,7 +26,7 @@ pub(crate) fn of_clients(descriptors: u64) -> Semaphore {
     Semaphore::new(places)
 }
 
-/// A node that is allowed very little keeps half of it for itself.
+/// The connection limit. With a very low descriptor limit, the node keeps half of the descriptors for itself.
 fn count(descriptors: u64) -> usize {
     let left = descriptors.saturating_sub(limits::DESCRIPTORS_RESERVED).max(descriptors / 2);
     usize::try_from(left).unwrap_or(usize::MAX).min(limits::CONNECTIONS_MAX)

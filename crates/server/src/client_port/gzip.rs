@@ -1,6 +1,6 @@
 //! Messages compressed with gzip. A client that compresses its requests gets compressed answers, as from etcd.
 //!
-//! Invariant: a message is never unpacked beyond the size limit, however much is packed into it.
+//! Invariant: a message is never decompressed beyond the size limit, whatever its compression ratio.
 
 use std::io::{Read as _, Write as _};
 

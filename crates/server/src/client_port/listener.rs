@@ -112,7 +112,7 @@ pub(crate) struct Services {
 
 impl Services {
     pub(crate) fn new(gateway: Gateway) -> Self {
-        // A handler that forgets to say who asks gets nothing while users count.
+        // A handler that forgets to set the caller is anonymous, and is refused while authentication is enabled.
         let gateway = Arc::new(Gateway { who: Who::nobody(), ..gateway });
         // gRPC itself refuses a larger message, as in etcd.
         let receive_max = gateway.context.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
@@ -166,7 +166,7 @@ impl Services {
         }
     }
 
-    /// Has gRPC's health service report that requests fail, until the member is ready.
+    /// Has gRPC's health service report `NOT_SERVING` until the member is ready.
     pub(crate) async fn report_health(&self) {
         self.health.set_service_status("", ServingStatus::NotServing).await;
         tokio::spawn(report_readiness(self.health.clone(), self.gateway.context.readiness.subscribe()));
@@ -273,7 +273,7 @@ impl Services {
             let request = request.map(|body| counted::request(call.as_ref(), body));
             let serving = async {
                 let path = request.uri().path();
-                // Whatever it says that it contains: the services below do not look at that either.
+                // Authorize regardless of the content type, since the services below ignore it too.
                 if grpc {
                     let gateway = self.gateway.asked_with(request.headers(), request.extensions());
                     if let Err(refused) = gateway.admit_call(path).await {
@@ -366,7 +366,7 @@ pub(crate) fn bind(address: SocketAddr) -> std::io::Result<std::net::TcpListener
         socket.set_only_v6(true)?;
     }
     socket.bind(&address.into())?;
-    // All clients may come back at once; the system takes this down to what it allows.
+    // All clients may reconnect at once; the kernel caps the backlog at its own limit.
     socket.listen(limits::CONNECTIONS_MAX as i32)?;
     Ok(socket.into())
 }
@@ -403,7 +403,8 @@ pub(crate) async fn serve(
         match accepted {
             Ok((stream, address)) => {
                 let metrics = &services.gateway.context.metrics;
-                // Without a free place the connection is closed at once, so that the client can turn to another member.
+                // Without a free permit the connection is closed at once, so that the client can turn to another
+                // member.
                 let Ok(place) = Arc::clone(&connections).try_acquire_owned() else {
                     metrics.client_connections_refused.add(1);
                     if !std::mem::replace(&mut is_full, true) {

@@ -119,7 +119,7 @@ async fn probe(gateway: &Gateway, checks: &[Check], query: &Query<'_>) -> Respon
         }
     }
     if !failed && checks == READYZ && gateway.context.quota.is_out_of_space() {
-        // Whoever balances load must go on sending reads here.
+        // Stay ready: load balancers must keep sending reads here.
         lines.push_str("[+]reads only: alarm NOSPACE is up, and writes that need space are refused\n");
     }
     match (failed, query.has("verbose")) {

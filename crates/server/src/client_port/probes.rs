@@ -29,7 +29,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait when the system has no socket left.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// How probes speak.
+/// The protocols of the health and metrics ports.
 const PROBES: Dialect = Dialect { who: "health and metrics", protocols: &[b"http/1.1"], ..connection::CLIENTS };
 
 /// Accepts and serves until `stop` changes.

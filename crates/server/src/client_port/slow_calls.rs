@@ -32,13 +32,13 @@ pub(crate) struct Watched {
     connection: Arc<Connection>,
     pub(crate) timing: Arc<CallTiming>,
     method: (&'static str, &'static str),
-    /// What the client is told; nothing until there is an answer.
+    /// The status code of the answer; `None` until there is one.
     code: Option<Code>,
     answer_bytes: u64,
 }
 
 impl Watched {
-    /// Nothing if the call may take as long as it likes.
+    /// Starts timing a call; `None` if the call is not expected to be quick.
     pub(crate) fn begin(context: &Arc<Context>, connection: &Arc<Connection>, call: &Call) -> Option<Self> {
         call.should_be_quick().then(|| Self {
             context: Arc::clone(context),
@@ -50,7 +50,7 @@ impl Watched {
         })
     }
 
-    /// The answer is made.
+    /// Records the code and size of the answer.
     pub(crate) fn answered(&mut self, answer: &Response<AnswerBody>) {
         self.timing.passed(Stage::Reading);
         self.code = Some(counted::code_of(answer.headers()).unwrap_or(Code::Ok));
@@ -136,7 +136,7 @@ fn named_keys(method: &str, message: &Bytes) -> String {
     text
 }
 
-/// A key as it may stand in a line.
+/// A key, truncated and escaped for the log.
 fn shown(key: &Bytes) -> String {
     let cut = if key.len() > KEY_BYTES_MAX { "..." } else { "" };
     format!("{}{cut}", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())

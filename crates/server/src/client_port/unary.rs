@@ -142,7 +142,7 @@ fn answer<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
     answer
 }
 
-/// The same, compressed.
+/// Like `answer`, but compresses the message.
 async fn packed_answer<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
     let mut answer = answer(response);
     if let Left::Message(message) = std::mem::take(&mut answer.body_mut().left) {
@@ -165,7 +165,7 @@ enum Left {
 #[derive(Default)]
 pub(crate) struct UnaryBody {
     left: Left,
-    /// A large answer keeps its place until the last byte is taken by the client.
+    /// A large answer keeps its permit until the last byte is taken by the client.
     _permit: Option<AnswerPermit>,
 }
 

@@ -1,4 +1,4 @@
-//! Which keys a request reads and writes, for those who count them or name them.
+//! Which keys a request reads and writes, for hot-prefix statistics and the log of slow requests.
 
 use bytes::Bytes;
 use mvcc::{Command, Op, Txn};
@@ -12,11 +12,11 @@ pub(crate) struct KeyAccess<'a> {
     pub(crate) range_end: &'a Bytes,
 }
 
-/// What happens to it.
+/// Whether a key is read or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AccessKind {
     Read,
-    /// With a value of so many bytes; a delete has none.
+    /// Holds the size of the value in bytes; 0 for a delete.
     Write(usize),
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAcces
     }
 }
 
-/// The same for a transaction: its first branch that does something, since nobody knows yet which one will run, and
+/// Calls `each` for the keys in a transaction's first non-empty branch: which branch will run is not known yet, and
 /// most transactions succeed.
 pub(crate) fn of_txn<'a>(txn: &'a Txn, each: &mut dyn FnMut(KeyAccess<'a>)) {
     for op in if txn.success.is_empty() { &txn.failure } else { &txn.success } {

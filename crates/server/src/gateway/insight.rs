@@ -1,7 +1,7 @@
 //! What this member is busy with: hot and large keys, and who is connected.
 //!
-//! Invariant: whatever is told here goes through [`Gateway::insight`]. It names keys and clients, so this is the place
-//! to refuse whoever may not see all keys.
+//! Invariant: every report goes through [`Gateway::insight`]. It reveals keys and clients, so `access::rules` requires
+//! the root role for the call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,19 +20,19 @@ use crate::mutex::Locked;
 use crate::shared::clients::Caller;
 use crate::shared::hot_prefixes::{Heat, prefix_of};
 
-/// Keys looked at to estimate what all of them take, and what may be read for it.
+/// How many keys are sampled to estimate the stored size, and how many bytes may be read for that.
 const SAMPLED_KEYS: usize = 4096;
 const SAMPLED_BYTES: u64 = 64 * 1024 * 1024;
-/// How long an estimate is good enough.
+/// How long an estimate is cached.
 const STORED_FOR: Duration = Duration::from_secs(60);
 /// Large keys that are remembered.
 const LARGEST_KEYS: usize = 100;
 
-/// What is told.
+/// A report of this member's load.
 #[derive(Debug)]
 pub(crate) struct Insight {
     pub(crate) all: Heat,
-    /// The first by any of their figures.
+    /// The prefixes that rank highest by any of their figures.
     pub(crate) prefixes: Vec<(Vec<u8>, Heat, Size)>,
     pub(crate) stored: Arc<Stored>,
     pub(crate) connections: usize,

@@ -64,7 +64,7 @@ fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
     }
 }
 
-/// Refuses `https://` while a member runs that does not know it, and so could not reach the one that is meant.
+/// Refuses `https://` URLs while some member's version lacks peer TLS and so could not connect to them.
 fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Status> {
     let needs_tls = urls.iter().any(|url| Place::of(url).is_some_and(|place| place.is_secure()));
     if needs_tls && member_list.level() < Level::QUESTIONS_AT_PEER_PORTS {
@@ -107,7 +107,7 @@ async fn begin(gateway: &Gateway, change: Reconfiguration) -> Result<(), Respons
     }
 }
 
-/// Waits until the group's membership is as `is` wants it, and committed.
+/// Waits until the group's membership satisfies `is` and is committed.
 async fn settled(gateway: &Gateway, is: impl Fn(&GroupStatus) -> bool) -> Result<(), Status> {
     let deadline = Instant::now() + PATIENCE;
     let done = |status: &GroupStatus| {

@@ -1,4 +1,4 @@
-//! The way from a decoded request to its answer: limits, the request to the node, the read. Every service uses it.
+//! The path from a decoded request to its answer: limits, the request to the node, the read. Every service uses it.
 
 mod accesses;
 mod admission;
@@ -68,7 +68,7 @@ const INLINE_READ_BYTES: usize = 64 * 1024;
 const LARGE_READS_MAX: usize = 4;
 /// An answer larger than this counts against the budget of answers until the client has taken it.
 const SMALL_ANSWER_BYTES: usize = 1024 * 1024;
-/// How long a large read, or a large answer, waits for its place.
+/// How long a large read, or a large answer, waits for a permit.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What all client threads of a node share.
@@ -95,12 +95,12 @@ pub(crate) struct Context {
     /// In units of [`SMALL_ANSWER_BYTES`].
     pub(crate) large_answers: Arc<Semaphore>,
     pub(crate) client_ping: ClientPing,
-    /// A request that takes longer is worth a line in the log.
+    /// A request that takes longer is logged.
     pub(crate) slow_request: Duration,
     pub(crate) clients: Clients,
     pub(crate) hot_prefixes: HotPrefixes,
     pub(crate) last_stored: LastStored,
-    /// How far the start is.
+    /// The member's startup progress.
     pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) certificates: Arc<Certificates>,
 }
@@ -121,7 +121,7 @@ impl Context {
     }
 }
 
-/// Keeps a large answer's place until the client has read the answer or is gone.
+/// Keeps a large answer's share of the budget until the client has read the answer or is gone.
 #[derive(Clone)]
 pub(crate) struct AnswerPermit(#[expect(dead_code, reason = "held, not used")] Arc<OwnedSemaphorePermit>);
 
@@ -131,7 +131,7 @@ pub(crate) struct Ranged {
     pub(crate) permit: Option<AnswerPermit>,
 }
 
-/// One client thread's way to the node.
+/// One client thread's handle to the node.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pub(crate) mailbox: Arc<Mailbox>,
@@ -183,7 +183,7 @@ impl Gateway {
         self.propose_valid(command).await
     }
 
-    /// The command is allowed as far as this member knows; the state machine decides.
+    /// Proposes a command that this member has authorized; the state machine has the final say.
     async fn propose_by(
         &self,
         authorized: &Authorized,
@@ -199,7 +199,7 @@ impl Gateway {
         loop {
             let routing = self.context.stores.routing();
             match self.propose_routed(authorized, command, &routing).await {
-                // Surely not done.
+                // The write was certainly not applied, so a retry is safe.
                 Err(status) if status.message() == Reject::Moved.to_string() => {
                     self.learn_rule(&routing, &mut looks).await?;
                 }
@@ -208,7 +208,7 @@ impl Gateway {
         }
     }
 
-    /// Has a command decided where its keys lie.
+    /// Proposes a command in the groups that own its keys.
     async fn propose_routed(
         &self,
         authorized: &Authorized,
@@ -216,7 +216,7 @@ impl Gateway {
         routing: &Routing,
     ) -> Result<(Revision, OutcomeResult), Status> {
         let route = routing::of_command(routing, command);
-        // Users are rows of group 0: no other one could judge them.
+        // Users are stored in group 0, so no other group can check an identity.
         let payload = match authorized.who.as_ref().filter(|_| route == Route::Group(GROUP)) {
             Some(who) => command.encode_by(Some(who)),
             None => command.encode_routed(routing.known()),
@@ -234,7 +234,7 @@ impl Gateway {
         }
     }
 
-    /// Has a group decide and apply a command.
+    /// Proposes a command in one group and waits until it is applied.
     async fn decide(&self, group: GroupId, payload: Bytes) -> Result<(Revision, OutcomeResult), Status> {
         let rejected = |reject: Reject| self.refused(reject.into(), errors::rejected(reject));
         let asked = self.ask(Request::Propose { group, payload }).await;
@@ -268,9 +268,9 @@ impl Gateway {
         }
     }
 
-    /// Asks the leader's clock about a lease.
+    /// Renews a lease or reads its remaining time, at the leader.
     pub(crate) async fn lease(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Option<LeaseTimes>, Status> {
-        // Who renews a lease keeps its keys; who asks for its time learns whether they will stay.
+        // A renewal keeps the lease's keys alive, so it counts as a write to them; its time to live, as a read.
         let right = if ask == LeaseAsk::KeepAlive { Right::Write } else { Right::Read };
         let verdict = self.allow(|| vec![Need::User, Need::Attached(right, lease)]).await?;
         let times = self.lease_times(lease, ask).await?;
@@ -348,7 +348,7 @@ impl Gateway {
 
     /// Hashes the state at a revision; 0 or less is the latest. Reads everything.
     pub(crate) async fn hash(&self, revision: Revision) -> Result<StateHash, Status> {
-        // One store answers without asking anybody, as in etcd.
+        // With one partition the local store answers without contacting the leader, as in etcd.
         let read_view =
             if self.context.stores.has_several() { self.latest(Reach::All).await? } else { ReadView::First };
         self.read_apart(read_view, move |view| mvcc::hash(view, revision)).await?.map_err(|error| read_error(&error))
@@ -396,7 +396,7 @@ impl Gateway {
         let stores = Arc::clone(&self.context.stores);
         let read = move || {
             let found = read_view.look(&stores, read);
-            // The read holds its place until it ends, even if its client goes away: no other read may start beside it.
+            // The permit is held until the read ends, even if its client goes away, to keep the limit.
             drop(place);
             found
         };
@@ -478,7 +478,7 @@ pub(crate) async fn seen_through<T: Send + 'static>(
     tokio::spawn(call_timing::taken_along(work)).await.unwrap_or_else(cut)
 }
 
-/// Waits for a place, with a timeout: clients may take as long as they like to read answers that hold the others.
+/// Acquires permits, with a timeout: slow clients may hold the others for as long as they like.
 pub(crate) async fn place_of(places: &Arc<Semaphore>, units: u32) -> Result<OwnedSemaphorePermit, Status> {
     let place = tokio::time::timeout(PLACE_TIMEOUT, Arc::clone(places).acquire_many_owned(units));
     match call_timing::waits(Stage::Queueing, place).await {

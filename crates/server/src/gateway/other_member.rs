@@ -1,7 +1,7 @@
-//! Asks another member what its clients may ask, too, and a few things that only members ask.
+//! Calls to another member: methods of the client API, and a few that only members use.
 //!
-//! Members do that at their peer ports, once all of them understand it. Before, they are each other's clients, which
-//! only works where clients need neither TLS nor a name.
+//! The calls go to the peer port once all members support that. Until then they go to the client port, which works only
+//! if that requires neither TLS nor a client certificate.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum OtherMember {
     /// At its peer port.
     AsMember(Line),
-    /// At its client port, with a token that says for whom, if that matters.
+    /// At its client port, with a token for the original caller if authentication is enabled.
     AsClient(Channel, Option<String>),
 }
 
@@ -42,7 +42,7 @@ impl OtherMember {
             let peer_urls = member.ok_or("it is no member any more")?.peer_urls;
             match Line::open(&context.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
                 Ok(line) => return Ok(Self::AsMember(line)),
-                // It may have changed to TLS before this one.
+                // The other member may have switched its peer port to TLS before this one.
                 Err(reason) => failed = reason,
             }
         }
@@ -56,7 +56,7 @@ impl OtherMember {
         Err(failed)
     }
 
-    /// Asks in the name of whoever asks this member. At its peer port the other one trusts this member instead.
+    /// Makes later calls on behalf of the caller of `asking`. At the peer port this member is trusted instead.
     pub(crate) async fn speak_for(&mut self, asking: &Gateway) -> Result<(), Status> {
         if let Self::AsClient(_, token) = self {
             *token = asking.token_for_members().await?;

@@ -1,10 +1,10 @@
-//! Adds rules for where keys lie, and finds out about those that others have added.
+//! Adds placement rules, and catches up on those added through other members.
 //!
 //! A rule is for a prefix without keys. From the moment when a partition has heard of it, it takes no write below the
 //! prefix from a member that does not know what became of the rule. When all partitions have heard of it, and there is
-//! still no key, it is in force. Whoever finds a rule half done can bring it to its end.
+//! still no key, it is in force. Any member that finds an undecided rule can decide it.
 //!
-//! Invariant: a key is never in a partition where nobody looks for it.
+//! Invariant: a key is never stored in a partition other than the one it is routed to.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::shared::GROUP;
 
 /// How long a request waits before it looks again whether a rule is decided.
 const PAUSE: Duration = Duration::from_millis(20);
-/// After so many looks it brings the rule to its end itself, and after so many it gives up.
+/// After `LOOKS` checks a request decides the rule itself; after `LOOKS_MAX` it gives up.
 const LOOKS: u32 = 50;
 const LOOKS_MAX: u32 = 250;
 
@@ -40,7 +40,7 @@ impl Gateway {
             if stores.newest_rule() <= routing.known() {
                 return Ok(read_view);
             }
-            // The partitions know more than group 0 does here.
+            // A partition has applied a rule that the local replica of group 0 lacks.
             let heard = self.read_point().await;
             if !serializable {
                 heard?;
@@ -69,7 +69,7 @@ impl Gateway {
     pub(crate) async fn add_rule(&self, rule: &Rule) -> Result<(), Status> {
         let stores = &self.context.stores;
         let invalid = |error: &dyn std::fmt::Display| Status::invalid_argument(format!("sinew: {error}"));
-        // Somebody else's comes first.
+        // First decide any rule that another request has proposed.
         self.read_point().await?;
         self.complete_rule().await?;
         let routing = stores.routing();
@@ -107,11 +107,11 @@ impl Gateway {
         // No other write below the prefix begins any more. A transaction that had begun may still get a revision above
         // this one, but it is over when the partitions have settled.
         self.latest(Reach::All).await?;
-        // What is there now stays, and what is not will not come.
+        // The keys below the prefix cannot change any more.
         let (revision, keys) = self.keys_below(&prefix).await?;
         let step = RuleStep::Decide { number, since: (keys == 0).then_some(revision) };
         self.decide(GROUP, Command::Rule(step).encode()).await?;
-        // This member has applied it when it answers.
+        // Wait until this member has applied the decision.
         self.read_point().await
     }
 

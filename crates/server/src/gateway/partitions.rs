@@ -1,8 +1,8 @@
 //! Commands that involve more than one group.
 //!
-//! - A compaction raises the floor of each.
+//! - A compaction raises the floor of every partition.
 //! - A transaction may need several together (`transact`).
-//! - What is about the cluster is decided in group 0, whose store says nothing about the present revision.
+//! - Cluster-wide commands are decided in group 0, whose store says nothing about the present revision.
 //! - A lease lives in group 0; a partition has to know it before it takes a key of it, and it ends only when all of
 //!   them have let its keys go (`node::lease`).
 
@@ -25,7 +25,7 @@ use crate::shared::mailbox::Answer;
 const TRIES: usize = 3;
 
 impl Gateway {
-    /// Has a command decided in its partition, in group 0 or in all partitions.
+    /// Proposes a command in its partition, in group 0 or in all partitions.
     pub(super) async fn decide_at(
         &self,
         route: Route,
@@ -42,14 +42,14 @@ impl Gateway {
                 let decided = async {
                     let decided = self.decide(GROUP, payload).await;
                     if let Command::LeaseRevoke(revoke) = command {
-                        // Whatever became of it: the client is told that no key is left.
+                        // Wait whatever the outcome was: the answer implies that none of the lease's keys is left.
                         let ended = self.ask_about_lease(revoke.id, LeaseAsk::WaitUntilEnded).await;
                         ended.map_err(|_| errors::refused(&Response::Unknown(Uncertainty::Timeout)))?;
                     }
                     decided
                 };
                 let (now, decided) = match command {
-                    // Its keys are gone at revisions that were given meanwhile.
+                    // Read the revision afterwards, so that it covers the deletion of the lease's keys.
                     Command::LeaseRevoke(_) => {
                         let decided = decided.await;
                         (self.settle(any).await, decided)
@@ -93,7 +93,7 @@ impl Gateway {
         Ok((now, OutcomeResult::Compact(CompactResult { compacted: *floor })))
     }
 
-    /// Writes to a partition, which is told of the leases first that it does not know.
+    /// Writes to a partition, after copying to it the command's leases that it lacks.
     async fn write_under_leases(
         &self,
         partition: GroupId,
@@ -108,7 +108,7 @@ impl Gateway {
         let not_found = Reject::LeaseNotFound.to_string();
         for _ in 1..TRIES {
             match self.decide(partition, payload.clone()).await {
-                // Surely not done: this member knew the lease, and the partition has seen its end meanwhile.
+                // Certainly not applied: this member knew the lease, and the partition has seen its end meanwhile.
                 Err(status) if status.message() == not_found => {}
                 decided => return decided,
             }
@@ -144,7 +144,7 @@ impl Gateway {
         Ok(answer == Response::Done)
     }
 
-    /// The answer of the leases' clock, unless it is a refusal.
+    /// Sends a lease request to the leader of group 0; a refusal becomes an error.
     pub(super) async fn ask_about_lease(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Response, Status> {
         let request = node::Request::Lease { group: GROUP, lease, ask };
         match self.ask(request).await?.ok_or_else(errors::stopped)? {

@@ -1,10 +1,10 @@
-//! The authorizer: whether whoever sent a request may have it.
+//! Authorization: whether the caller may make a request.
 //!
-//! Invariant: it judges the decoded request with all that is nested in it, against state that is as new as the request:
-//! a refusal by a member that lags is judged again once the member has caught up. A write is judged again by every
-//! member when it is applied; a partition refuses it if users have changed since (`node::clock::auth`). A read is given
-//! out only if nothing about users changed while it was made, or it is allowed still. A service that does not
-//! say who asks speaks for nobody, and gets nothing while users count.
+//! Invariant: the decoded request is checked with everything nested in it, against state at least as new as the
+//! request: before a member refuses, it catches up and checks again. Every member checks a write again when applying
+//! it; a partition refuses it if users have changed since (`node::clock::auth`). A read is returned only if users and
+//! roles did not change while it ran, or still allow it. A service that does not set the caller is anonymous, and is
+//! refused while authentication is enabled.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,20 +23,20 @@ use crate::errors;
 
 /// For how long a write is proposed again because users or roles changed while it was on its way.
 const REAUTHORIZING: Duration = Duration::from_secs(5);
-/// Characters of a name that somebody tried to sign in with, in the audit log.
+/// The audit log truncates the user name of a sign-in attempt to this many characters.
 const NAME_CHARS_MAX: usize = 256;
 
-/// For whom a gateway speaks.
+/// On whose behalf a gateway acts.
 #[derive(Clone)]
 pub(crate) enum Who {
-    /// The member itself: what it does without being asked.
+    /// The member itself, as in background tasks.
     Member,
-    /// Whoever sent a call.
+    /// The client that sent a call.
     Client(Arc<Caller>),
 }
 
 impl Who {
-    /// A client that did not say who it is.
+    /// An anonymous client.
     pub(crate) fn nobody() -> Self {
         Self::Client(Arc::default())
     }
@@ -45,7 +45,7 @@ impl Who {
 /// What was allowed, and the state of users and roles that allowed it.
 pub(crate) struct Verdict {
     generation: u64,
-    /// Not known if nobody asked.
+    /// `None` if no check was needed.
     needs: Option<Vec<Need>>,
 }
 
@@ -56,12 +56,12 @@ pub(super) struct Authorized {
 }
 
 impl Gateway {
-    /// The gateway for whoever sent this request.
+    /// A gateway that acts on behalf of the sender of `request`.
     pub(crate) fn asked_by<M>(self: &Arc<Self>, request: &tonic::Request<M>) -> Arc<Self> {
         self.asked_with(request.metadata().as_ref(), request.extensions())
     }
 
-    /// The same, for a request that is not decoded.
+    /// Like [`Self::asked_by`], for a request that is not decoded yet.
     pub(crate) fn asked_with(self: &Arc<Self>, headers: &HeaderMap, extensions: &Extensions) -> Arc<Self> {
         if !self.context.access.is_on() || extensions.get::<FromMember>().is_some() {
             return Arc::clone(self);
@@ -70,7 +70,7 @@ impl Gateway {
         Arc::new(Self { who, ..Self::clone(self) })
     }
 
-    /// Whoever asks, if it matters.
+    /// The calling client, if authentication or auditing is on.
     fn caller(&self) -> Option<&Caller> {
         match &self.who {
             Who::Client(caller) if self.context.access.is_on() => Some(caller),
@@ -83,12 +83,12 @@ impl Gateway {
         Some(self.caller()?.origin.as_ref()?.address.ip())
     }
 
-    /// Who asks, by the users there are here; `None` if nobody is named, or users do not count.
+    /// The caller's identity by the local state; `None` if it is anonymous or authentication is disabled.
     pub(crate) fn identity(&self) -> Result<Option<Identity>, Status> {
         self.judge(&[]).map(|(_, identity)| identity)
     }
 
-    /// Lets a call begin that needs to be somebody, whatever it is about.
+    /// Checks the role that a method requires regardless of its request.
     pub(crate) async fn admit_call(&self, path: &str) -> Result<(), Status> {
         if self.caller().is_none() {
             return Ok(());
@@ -101,7 +101,7 @@ impl Gateway {
         }
     }
 
-    /// Whether the client may have what needs this. What it reads is then to be confirmed.
+    /// Checks that the client has the permissions in `needs`. After a read, pass the verdict to [`Self::confirm`].
     pub(crate) async fn allow(&self, needs: impl FnOnce() -> Vec<Need>) -> Result<Verdict, Status> {
         let Some(caller) = self.caller() else {
             return Ok(Verdict { generation: self.context.access.state.generation(), needs: None });
@@ -112,7 +112,7 @@ impl Gateway {
         judged.map(|(generation, _)| Verdict { generation, needs: Some(needs) })
     }
 
-    /// Whether the client may have this as far as this member knows; a refusal may be out of date.
+    /// Checks `needs` against the local state; a refusal may be out of date.
     pub(crate) fn try_allow(&self, needs: &[Need]) -> Result<(), Status> {
         let verdict = self.judge(needs).map(drop);
         if let (Ok(()), Some(caller)) = (&verdict, self.caller()) {
@@ -129,12 +129,12 @@ impl Gateway {
         match &verdict.needs {
             Some(needs) => self.judge(needs).map(drop),
             None if !self.context.access.state.is_enabled() => Ok(()),
-            // Users did not count when it began.
+            // Authentication was enabled during the read.
             None => Err(errors::rejected(Reject::OldAuthRevision)),
         }
     }
 
-    /// The verdict of this member, as it is now.
+    /// Checks `needs` against the local state; returns that state's generation and the caller's identity.
     pub(crate) fn judge(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
         let access = &self.context.access;
         let (generation, auth) = access.state.get();
@@ -151,8 +151,8 @@ impl Gateway {
         Ok((generation, identity))
     }
 
-    /// The verdict, of which a refusal is as new as the request: this member may not have heard yet of a user, or of a
-    /// permission, that another one has confirmed.
+    /// Like [`Self::judge`], but catches up before it refuses: this member may not have applied a user or a permission
+    /// that another member has acknowledged.
     pub(crate) async fn judge_lately(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
         match self.judge(needs) {
             Err(refused) => match self.read_point().await {
@@ -163,7 +163,7 @@ impl Gateway {
         }
     }
 
-    /// Has a valid command done for whoever asks.
+    /// Authorizes, proposes and audits a validated command.
     pub(super) async fn propose_valid(&self, command: &Command) -> Result<(Revision, OutcomeResult), Status> {
         let mut give_up_at = None;
         let done = loop {
@@ -171,7 +171,7 @@ impl Gateway {
                 Ok(authorized) => self.propose_by(&authorized, command).await,
                 Err(refused) => break Err(refused),
             };
-            // Then nothing was done, and the client may still be allowed to have it.
+            // With a stale auth revision nothing was applied, and the client may still have the permission.
             let is_old = done.as_ref().is_err_and(|status| status.message() == Reject::OldAuthRevision.to_string());
             if !is_old || Instant::now() >= *give_up_at.get_or_insert_with(|| Instant::now() + REAUTHORIZING) {
                 break done;
@@ -190,8 +190,8 @@ impl Gateway {
         done
     }
 
-    /// Judges a write. While users count, a member that does what clients do, such as the housekeeping of jobs, does it
-    /// as root.
+    /// Authorizes a write. While authentication is enabled, client commands that the member issues itself, such as the
+    /// housekeeping of jobs, run as root.
     async fn authorize(&self, command: &Command) -> Result<Authorized, Status> {
         let state = &self.context.access.state;
         let at = state.applied();
@@ -205,10 +205,10 @@ impl Gateway {
         Ok(Authorized { who, at })
     }
 
-    /// Remembers who tried to sign in, under the name that he gave.
+    /// Writes a sign-in attempt to the audit log, under the name that the client sent.
     pub(super) fn note_sign_in(&self, name: &str, is_right: bool) {
         let (Some(log), Some(caller)) = (&self.context.access.audit, self.caller()) else { return };
-        // Whoever is no user yet can send a name of any length.
+        // An unauthenticated client can send a name of any length.
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
         let refused = (!is_right).then(errors::sign_in_failed);
         log.note(&Entry {
@@ -228,7 +228,7 @@ impl Gateway {
     fn note_about(&self, caller: &Caller, about: &[&str], needs: &[Need], refused: Option<&Status>) {
         let Some(log) = &self.context.access.audit else { return };
         let (_, auth) = self.context.access.state.get();
-        // Also where users do not count, or are refused: a certificate names its owner all the same.
+        // A certificate identifies its owner even if authentication is disabled or the call is refused.
         let identity = self.context.access.identify(&auth, caller).ok().flatten();
         let refused = refused.map(Status::message);
         log.note(&Entry {

@@ -1,8 +1,7 @@
 //! What a read sees: the state of the partitions that it is about, at one revision.
 //!
 //! Invariant: a linearizable read sees everything that was acknowledged anywhere before it came. A read over several
-//! partitions sees all of them at the same revision, and whoever asks for the latest state never hears that a
-//! compaction has overtaken the read.
+//! partitions sees all of them at the same revision, and a read of the latest state never fails as compacted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use crate::errors;
 use crate::shared::mailbox::Answer;
 use crate::shared::stores::{Parts, Stores};
 
-/// How long a read that may be old waits for a revision that all partitions have reached.
+/// How long a serializable read waits for a revision that all partitions have reached.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a read is overtaken by compactions before it fails.
 const TRIES: usize = 8;
@@ -33,7 +32,7 @@ pub(crate) enum ReadView {
 }
 
 impl ReadView {
-    /// Runs `read` on it.
+    /// Runs `read` on this view.
     pub(crate) fn look<T>(&self, stores: &Stores, read: impl FnOnce(&dyn View) -> T) -> T {
         match self {
             Self::First => read(&*stores.cluster()),
@@ -72,8 +71,8 @@ impl Gateway {
             }
             return Ok(ReadView::First);
         }
-        // A partition that nobody writes to says nothing about the present, and no client is to see revisions go back:
-        // what is here alone is good enough only if nobody can be asked.
+        // An idle partition does not know the current revision, and clients must not see revisions go back. So the
+        // local state alone is used only if no leader answers.
         let is_led = self.context.node_status.look(|status| status.leader.is_some());
         if is_led && let Ok(Ok(read_view)) = tokio::time::timeout(FRESH_TIMEOUT, self.latest(reach)).await {
             return Ok(read_view);
@@ -83,7 +82,7 @@ impl Gateway {
         Ok(ReadView::At(view.into(), reach, revision))
     }
 
-    /// These partitions with everything acknowledged, anywhere, before the call.
+    /// A view of these partitions that includes everything acknowledged, anywhere, before the call.
     pub(crate) async fn latest(&self, reach: Reach) -> Result<ReadView, Status> {
         let stores = &self.context.stores;
         if !stores.has_several() {
@@ -110,7 +109,7 @@ impl Gateway {
                 return stores.salvaged().map_err(|fault| errors::fault(&fault));
             }
             let revision = self.settle(Reach::All).await?;
-            // Leases of keys that are there were granted before, in group 0.
+            // The leases of the snapshot's keys were granted earlier, in group 0: catch up on that group too.
             self.read_point().await?;
             match stores.parts_at(revision) {
                 Err(ReadError::Reject(Reject::Compacted)) => {}
@@ -135,8 +134,8 @@ impl Gateway {
         }
     }
 
-    /// Returns when the store of group 0 contains everything acknowledged, anywhere, before the call: all there is with
-    /// one partition, else what is about the cluster.
+    /// Returns when the store of group 0 contains everything acknowledged, anywhere, before the call: all data with one
+    /// partition, otherwise the cluster-wide state.
     pub(crate) async fn read_point(&self) -> Result<(), Status> {
         match self.ask(Request::Read { group: crate::shared::GROUP }).await?.ok_or_else(errors::stopped)? {
             Answer::Node(Response::ReadReady) => Ok(()),

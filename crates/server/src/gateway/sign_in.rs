@@ -15,12 +15,12 @@ use super::{Gateway, Who};
 use crate::errors;
 
 const SECRET_BYTES: usize = 32;
-/// How long a cluster that was just started may take to find out that all members know users.
+/// How long a cluster that was just started may take to find out that all members support authentication.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
 
 impl Gateway {
-    /// A token for whoever knows the password of this user.
+    /// Checks the user's password and issues a token.
     pub(crate) async fn sign_in(&self, user: String, password: String) -> Result<String, Status> {
         self.read_point().await?;
         let (_, auth) = self.context.access.state.get();
@@ -36,14 +36,14 @@ impl Gateway {
         self.context.access.sign(&auth, &identity)
     }
 
-    /// A token with which another member recognizes whoever asks; `None` if nobody need be recognized.
+    /// A token that identifies the caller to another member; `None` if the caller has no identity.
     pub(crate) async fn token_for_members(&self) -> Result<Option<String>, Status> {
         let Some(identity) = self.identity()? else { return Ok(None) };
         let auth = self.with_secret().await?;
         self.context.access.sign_for_members(&auth, &identity).map(Some)
     }
 
-    /// Users and roles, with something to sign tokens with.
+    /// Users and roles, after creating the secret for signing tokens if there is none.
     async fn with_secret(&self) -> Result<Arc<Auth>, Status> {
         let (_, auth) = self.context.access.state.get();
         if auth.secret().is_some() {
@@ -59,7 +59,7 @@ impl Gateway {
         Ok(self.context.access.state.get().1)
     }
 
-    /// Changes users or roles, for whoever asks.
+    /// Changes users or roles, on behalf of the caller.
     pub(crate) async fn change_auth(&self, change: AuthChange) -> Result<base::Revision, Status> {
         let deadline = Instant::now() + LEVEL_TIMEOUT;
         while self.context.member_list.level() < Level::USERS {
@@ -71,7 +71,7 @@ impl Gateway {
         self.propose(&Command::Auth(change)).await.map(|(revision, _)| revision)
     }
 
-    /// Users and roles as they are now, anywhere, and who asks.
+    /// A linearizable read of users and roles, and the caller's identity.
     pub(crate) async fn latest_auth(&self) -> Result<(Arc<Auth>, Option<Identity>), Status> {
         self.read_point().await?;
         let identity = self.identity()?;

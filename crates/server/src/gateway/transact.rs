@@ -1,8 +1,8 @@
 //! Transactions whose keys lie in several partitions, and deletes of ranges there: one revision, all or nothing.
 //!
-//! Each partition gets its part of the transaction, with the leases that it names made known there. What they found
-//! comes back, and makes the answer (`mvcc::across`). How the decision is written down is the commit protocol, which
-//! the member has a default for (`--commit-protocol`) and each request may choose:
+//! Each partition gets its part of the transaction, and copies of the leases that the part names. The partitions'
+//! results are merged into the answer (`mvcc::across`). The commit protocol determines how the decision is recorded.
+//! The member has a default (`--commit-protocol`), which each request may override:
 //!
 //! ```text
 //! sinew-commit: parallel | two-phase | three-phase
@@ -29,7 +29,7 @@ use crate::shared::mailbox::Answer;
 
 /// Names the commit protocol of one request.
 const COMMIT: &str = "sinew-commit";
-/// How often a transaction begins because a partition did not know one of its leases.
+/// Attempts at a transaction that fails because a partition does not know one of its leases.
 const TRIES: usize = 3;
 
 impl Gateway {
@@ -42,7 +42,7 @@ impl Gateway {
         Ok(Arc::new(Self { commit_protocol: protocol, ..Self::clone(&self) }))
     }
 
-    /// Has a command done whose keys lie in several partitions.
+    /// Executes a command whose keys lie in several partitions.
     pub(super) async fn transact(
         &self,
         command: &Command,
@@ -76,7 +76,7 @@ impl Gateway {
         }
     }
 
-    /// Ends one whose coordinator may be gone; false if none of that name is known here.
+    /// Recovers a transaction whose coordinator may be gone; false if this member does not know `id`.
     pub(crate) async fn end_transaction(&self, id: TxnId) -> Result<bool, Status> {
         match self.ask(Request::EndTransaction(id)).await?.ok_or_else(errors::stopped)? {
             Answer::Node(response) => Ok(response == Response::Done),

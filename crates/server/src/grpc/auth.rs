@@ -1,6 +1,7 @@
 //! `etcdserverpb.Auth`: users, roles, and tokens.
 //!
-//! Who may call what is decided before (`access::rules`), but for users who look at themselves and at their own roles.
+//! Calls are authorized before they get here (`access::rules`), except that users may read themselves and their own
+//! roles.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ impl AuthService {
         Ok(header(context, state.revision))
     }
 
-    /// Has the change made that the request asks for.
+    /// Proposes the change that the request asks for.
     async fn change<M>(&self, request: Request<M>, change: impl FnOnce(M) -> AuthChange) -> Result<Header, Status> {
         let gateway = self.gateway.asked_by(&request);
         let revision = gateway.change_auth(change(request.into_inner())).await?;
@@ -36,7 +37,7 @@ impl AuthService {
     }
 }
 
-/// What a role may do, as a client writes it.
+/// Converts a permission from its wire type.
 fn permission(wire: authpb::Permission) -> Permission {
     let kind = wire.perm_type();
     Permission {
@@ -131,7 +132,7 @@ impl pb::auth_server::Auth for AuthService {
     ) -> Answer<pb::AuthUserChangePasswordResponse> {
         let gateway = self.gateway.asked_by(&request);
         let pb::AuthUserChangePasswordRequest { name, password, .. } = request.into_inner();
-        // Without a new password nobody can sign in any more, as in etcd.
+        // An empty password disables this user's sign-in by password, as in etcd.
         let hash = match password.is_empty() {
             true => Secret::default(),
             false => self.gateway.context.access.passwords.hash(password).await?,

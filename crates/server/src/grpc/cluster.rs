@@ -46,7 +46,7 @@ impl ClusterService {
         }
     }
 
-    /// Has another member lead, and connects to it: a leader cannot complete its own removal.
+    /// Transfers leadership and connects to the new leader: a leader cannot complete its own removal.
     async fn hand_over(&self) -> Result<OtherMember, Status> {
         self.gateway.move_leader(None).await.map_err(|status| match status.code() {
             // No other member can lead.
@@ -80,7 +80,7 @@ impl ClusterService {
         })
     }
 
-    /// Has the leader make a change that this member was asked for.
+    /// Forwards a membership change to the leader.
     async fn pass_on<M, R>(
         &self,
         mut leader: OtherMember,
@@ -91,9 +91,10 @@ impl ClusterService {
         M: Message + 'static,
         R: Message + Default + 'static,
     {
-        // What comes from another member was judged there.
+        // A request from another member was authorized there.
         if request.extensions().get::<FromMember>().is_none() {
-            // The leader trusts this member and does not judge again, so users and roles must be as new as the request.
+            // The leader trusts this member and does not authorize again, so users and roles must be as new as the
+            // request.
             self.gateway.read_point().await?;
             let asking = self.gateway.asked_by(&request);
             asking.judge(&[Need::Root])?;

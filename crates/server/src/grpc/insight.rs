@@ -9,7 +9,7 @@ use crate::gateway::{Gateway, Insight};
 
 /// Entries of each list, unless the client says how many.
 const ENTRIES: usize = 10;
-/// And at most.
+/// The most entries of each list that a client may ask for.
 const ENTRIES_MAX: usize = 100;
 
 pub(crate) struct InsightService {

@@ -47,8 +47,8 @@ fn is_version(text: &str) -> bool {
     matches!(parts.len(), 2 | 3) && parts.iter().all(is_number)
 }
 
-/// Names the partitions that lack a leader or a replica. What group 0 lacks too is a trouble of a whole member, or of
-/// the cluster, and is told as that.
+/// Names the partitions that lack a leader or a replica. A problem that group 0 shares concerns a whole member or the
+/// cluster, and is reported as such.
 fn partition_troubles(context: &Context) -> Vec<String> {
     const NAMED_MAX: usize = 8;
     let status = &context.node_status;
@@ -188,7 +188,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
                 Some(Ok(saved)) => Box::new(saved),
                 Some(Err(fault)) => return drop(sender.blocking_send(Err(errors::fault(&fault)))),
             };
-            // Who has the file could else sign in as anybody.
+            // Omit the token secret: it would let any holder of the file sign in as any user.
             let mut reader = SnapshotReader::new(rows).without(mvcc::auth::is_secret);
             let mut frames = SnapshotFrames::default();
             let mut left = context.upkeep.sizes.taken();
@@ -206,12 +206,12 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
                     Err(fault) => Err(errors::fault(&fault)),
                 };
                 let failed = piece.is_err();
-                // Sends at the client's pace. A client that stops reading loses its place to others.
+                // Sends at the client's pace. A client that stops reading loses its permit to others.
                 match runtime.block_on(sender.send_timeout(piece, limits::SNAPSHOT_STALL_MAX)) {
                     Ok(()) if !failed => {}
                     Ok(()) | Err(SendTimeoutError::Closed(_)) => break,
                     Err(SendTimeoutError::Timeout(_)) => {
-                        // The error waits for the client without holding a place.
+                        // The error waits for the client without holding a permit.
                         runtime.spawn(async move { drop(sender.send(Err(errors::snapshot_stalled())).await) });
                         break;
                     }

@@ -1,7 +1,7 @@
-//! Tells operators of transactions over several partitions.
+//! Reports transactions over several partitions to operators.
 //!
-//! Invariant: of one transaction, each member says what it knows: the leaders of the partitions who waits and how long
-//! each step took, the coordinator what its client had to wait for. A member that does not answer leaves its part out.
+//! Invariant: each member contributes what it knows of a transaction: partition leaders the waiters and the duration of
+//! each step, the coordinator what its client waited for. The part of a member that does not answer is left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ pub(super) async fn tell(
             && matches!(query, TxnQuery::CommittedAt(_))
             && let Some(found) = others.first()
         {
-            // Not every member has applied its end, but all can say something of it by its name.
+            // Members that have not applied the commit cannot find it by revision, so ask again by id.
             let request = pb::ListTransactionsRequest { id: found.id.clone(), revision: 0 };
             return Box::pin(tell(gateway, request, true)).await;
         }
@@ -86,7 +86,7 @@ fn waiting(parts: &[pb::TransactionPart]) -> u64 {
     transactions.len() as u64 + parts.iter().map(|part| part.waiting_writes).sum::<u64>()
 }
 
-/// A transaction's name, as clients write it.
+/// Formats a transaction's id for clients.
 fn show_id(id: TxnId) -> String {
     format!("{:x}-{:x}", id.node.0, id.number)
 }

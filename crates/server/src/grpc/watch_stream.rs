@@ -34,8 +34,8 @@ type Page = Result<EventPage, Revision>;
 /// A page on its way to a watch.
 type PendingPage = Pin<Box<dyn Future<Output = (WatcherId, Result<Page, Status>)> + Send>>;
 
-/// A watch that has to wait before it begins, with the revision that it begins behind, if that had to be asked for. One
-/// that this member would refuse is judged again when the member has caught up.
+/// A watch whose creation is pending, with the revision that it starts after, if that had to be fetched. Before this
+/// member refuses a watch, it catches up and checks the permission again.
 type PendingVerdict = Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Result<Option<Revision>, Status>)> + Send>>;
 
 /// A client's stream.
@@ -45,11 +45,11 @@ pub(crate) struct WatchStream {
     stream: StreamId,
     requests: Streaming<pb::WatchRequest>,
     input: InputReadiness,
-    /// The client will ask for nothing more, but still listens.
+    /// The client has closed its sending side, but still receives.
     is_silent: bool,
     read: Option<PendingPage>,
     verdict: Option<PendingVerdict>,
-    /// The state of users and roles that its watches were last judged by.
+    /// The generation of users and roles that the watches were last authorized against.
     judged_at: u64,
     pieces: VecDeque<pb::WatchResponse>,
     has_ended: bool,
@@ -113,7 +113,7 @@ impl WatchStream {
                 let (gateway, hub) = (Arc::clone(&self.gateway), Arc::clone(&self.hub));
                 self.verdict = Some(Box::pin(async move {
                     let present = if needs_present { hub.present(&wanted).await } else { Ok(None) };
-                    // The last thing before the watch begins: what is allowed may have changed.
+                    // Authorize last, since permissions may have changed during the wait.
                     let verdict = gateway.allow(|| needs_of(&create)).await;
                     (create, verdict.and(present))
                 }));
@@ -183,8 +183,7 @@ impl WatchStream {
             };
             let page = tokio::task::spawn_blocking(move || {
                 let page = hub.read(&read);
-                // The read holds its place until it ends, even if its client goes away, so that no other read starts
-                // beside it.
+                // The permit is held until the read ends, even if its client goes away, to keep the limit.
                 drop(place);
                 page.map_err(|fault| errors::fault(&fault))
             });
@@ -249,9 +248,9 @@ impl Drop for WatchStream {
     }
 }
 
-/// What a client must be allowed to watch these keys.
+/// The permissions required for this watch.
 fn needs_of(create: &pb::WatchCreateRequest) -> Vec<Need> {
-    // As for the hub, no key is the smallest one.
+    // As in the hub, an empty key means the smallest key.
     let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
     vec![Need::Keys(Right::Read, Span::new(&key, &create.range_end))]
 }

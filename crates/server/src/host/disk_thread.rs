@@ -1,4 +1,4 @@
-//! Watches the disks: the room on them, the reserve, and whether the data directory is still there.
+//! Monitors the disks: their free space, the reserve file, and whether the data directory still exists.
 //!
 //! A thread of its own, because a disk that hangs must hold up nobody else.
 
@@ -16,14 +16,15 @@ use crate::shared::disk_space::{DiskSpace, Room, fits_reserve, low_bytes, reserv
 
 /// How often the disks are looked at.
 const LOOK: Duration = Duration::from_millis(500);
-/// The same when little more than the bound is free: a fast writer fills it within a second.
+/// The polling interval when free space is near the threshold: a fast writer uses it up within a second.
 const CLOSE_LOOK: Duration = Duration::from_millis(50);
-/// So many times the bound is little more.
+/// Free space below this multiple of the threshold counts as near it.
 const CLOSE: u64 = 4;
 
-/// The watch over a member's disks.
+/// The monitor of a member's disks.
 pub(crate) struct DiskThread {
-    /// Directories that may lie on different disks: the data directory and the engine's. The log tells by itself.
+    /// Directories that may lie on different disks: the data directory and the engine's. The log reports a full disk
+    /// itself.
     places: [PathBuf; 2],
     log_place: PathBuf,
     dir_watch: DirWatch,
@@ -66,7 +67,7 @@ impl DiskThread {
         Ok(())
     }
 
-    /// Measures the room, and says what has changed. Returns how long to wait for the next look.
+    /// Measures free space and logs changes. Returns how long to wait for the next measurement.
     fn look(&mut self) -> Result<Duration, Fault> {
         let before = self.space.room();
         let reserved = if self.has_no_reserve { u64::MAX } else { self.reserve.bytes() };
@@ -106,8 +107,8 @@ impl DiskThread {
         Ok(pause)
     }
 
-    /// Gives the last of the reserve to whoever cannot go on without it: to the log enough to elect a leader and to
-    /// delete a little, to the engine enough to write the deletes down.
+    /// Releases the rest of the reserve when the log or the engine is blocked: enough for the log to elect a leader and
+    /// record a few deletes, and for the engine to flush them.
     fn give_the_last(&self) -> Result<(), Fault> {
         if self.engine.waits_for_room()
             && let Err(fault) = self.reserve.make_room_for_engine()

@@ -104,7 +104,7 @@ impl Log {
         self.open.locked().wal.make_room(batches.iter().map(Batch::bytes_max).sum())
     }
 
-    /// While batches wait for room: has old segments given back, which takes a little of what the log keeps for that.
+    /// Frees old segments while batches wait for space. This uses a little of the space that the log sets aside for it.
     pub(crate) fn give_back(&self) -> Result<(), Fault> {
         let mut open = self.open.locked();
         open.wal.maintain()?;
@@ -114,7 +114,7 @@ impl Log {
         Ok(())
     }
 
-    /// Gives the disk back what the log does not need soon.
+    /// Frees disk space that the log does not need soon.
     pub(crate) fn trim(&self) -> Result<(), Fault> {
         self.open.locked().wal.trim()
     }

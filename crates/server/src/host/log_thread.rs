@@ -20,10 +20,10 @@ const FULL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Decides when the segments need maintenance.
 struct SegmentSchedule {
-    /// How many flushes past steps have made up for, and the time of the last step.
+    /// Flushes that maintenance has covered so far, and the time of its last step.
     kept_up: u64,
     stepped: Instant,
-    /// Flushes at the last look.
+    /// Flushes at the last call of `look`.
     seen: u64,
     /// The last step left more to do.
     more: bool,
@@ -79,7 +79,7 @@ pub(crate) fn run(
         while !batches.is_empty() {
             let rest = batches.split_off(fitting(log, &batches)?);
             if batches.is_empty() {
-                // Nothing that rests on these batches leaves this node. It goes on with everything else.
+                // Messages that depend on these batches are held back; the node goes on with everything else.
                 space.log_waits(true);
                 log.give_back()?;
                 batches = rest;

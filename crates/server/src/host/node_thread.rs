@@ -26,7 +26,7 @@ use crate::shared::node_status::NodeStatus;
 
 /// How long a removed member keeps running, so that its last answers arrive.
 const LAST_WORDS: Duration = Duration::from_secs(1);
-/// How often the replicas of all partitions are looked at.
+/// How often missing replicas of the partitions are published.
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
 /// A turn begins once it has this many events, even if more are waiting.
 const EVENTS_PER_TURN_MAX: usize = 4096;
@@ -54,9 +54,9 @@ pub(crate) struct NodeThread {
     pub(crate) removed: Option<Instant>,
     /// Whether there are more groups than one.
     pub(crate) has_partitions: bool,
-    /// [`Node::leader_changes`] when it was last told who leads.
+    /// The value of [`Node::leader_changes`] when the leaders were last published.
     pub(crate) leader_changes: Option<u64>,
-    /// When it is told next which replicas are missing.
+    /// When the missing replicas are next published.
     pub(crate) replicas_due: Instant,
 }
 

@@ -23,7 +23,7 @@ impl Timer {
         Ok(Self { descriptor, due: Instant(0) })
     }
 
-    /// Rings once at `due`, or at once if that has passed.
+    /// Arms the timer to fire once at `due`, or immediately if that has passed.
     pub(crate) fn set(&mut self, due: Instant) -> Result<(), Fault> {
         if due == self.due {
             return Ok(());
@@ -41,10 +41,10 @@ impl Timer {
             .map_err(|error| fault(&error.into()))
     }
 
-    /// Waits until it rings.
+    /// Waits until the timer fires.
     pub(crate) async fn rung(&mut self) -> Result<(), Fault> {
         let mut ready = self.descriptor.readable().await.map_err(|error| fault(&error))?;
-        // Setting the timer makes the descriptor unreadable until it rings again, so its counter need not be read.
+        // Setting the timer makes the descriptor unreadable until it fires again, so its counter need not be read.
         ready.clear_ready();
         self.due = Instant(0);
         Ok(())

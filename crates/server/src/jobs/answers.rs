@@ -1,4 +1,4 @@
-//! What programs are told about jobs: how far they are, and what their tasks said.
+//! Answers to queries about jobs: their progress, and the results of their tasks.
 //!
 //! Invariant: all numbers of an answer are of one revision, and so are all results of a call.
 
@@ -20,7 +20,7 @@ const PAGE: usize = 32;
 /// Results that wait for a client that reads slowly.
 pub(super) const RESULTS_MAX: usize = 2 * PAGE;
 
-/// How far a job is.
+/// The progress of a job.
 pub(super) async fn progress(gateway: &Gateway, name: &str) -> Result<pb::ProgressResponse, Status> {
     let known = find(gateway, name).await?;
     let mut reads = count::request(&known);
@@ -34,7 +34,7 @@ pub(super) async fn progress(gateway: &Gateway, name: &str) -> Result<pb::Progre
     Ok(told(&known, revision, count::read(&result)))
 }
 
-/// The same when the job has ended.
+/// Waits until a job has ended, and returns its final progress.
 pub(super) async fn end(gateway: &Gateway, name: &str) -> Result<pb::ProgressResponse, Status> {
     // Registered before the job is read, so that no change is missed.
     let wait = gateway.context.key_waits.register(On::Key(keys::job(name)))?;
@@ -44,7 +44,7 @@ pub(super) async fn end(gateway: &Gateway, name: &str) -> Result<pb::ProgressRes
     progress(gateway, name).await
 }
 
-/// How far all jobs are.
+/// The progress of all jobs.
 pub(super) async fn list(gateway: &Gateway) -> Result<Vec<pb::ProgressResponse>, Status> {
     let (revision, definitions) = range(gateway, keeper::list()).await?;
     let (jobs, damaged) = keeper::listed(&definitions.kvs);
@@ -59,7 +59,7 @@ pub(super) async fn list(gateway: &Gateway) -> Result<Vec<pb::ProgressResponse>,
         };
         match told {
             Ok(told) => all.push(told),
-            // It was removed meanwhile.
+            // The job was removed meanwhile.
             Err(status) if status.code() == tonic::Code::NotFound => {}
             Err(status) => return Err(status),
         }
@@ -98,7 +98,7 @@ async fn range(gateway: &Gateway, request: RangeRequest) -> Result<(Revision, Ra
     }
 }
 
-/// Sends what the tasks of a job said, as long as somebody listens.
+/// Streams the results of a job's tasks, or their errors if `failed`, while the client listens.
 pub(super) async fn send_results(
     gateway: &Gateway,
     known: &Known,
@@ -106,7 +106,7 @@ pub(super) async fn send_results(
     results: &mpsc::Sender<Result<pb::ResultsResponse, Status>>,
 ) -> Result<(), Status> {
     let mut revision = Revision(0);
-    // Lanes have the tasks in their order.
+    // Reading lane by lane yields the tasks in order.
     for place in known.places() {
         let group = if failed { Group::Failed } else { Group::Committed };
         let mut request = RangeRequest { revision, ..txn::first_of(place.group(group), PAGE) };

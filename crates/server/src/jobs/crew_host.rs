@@ -24,32 +24,32 @@ use super::{answer_of, range, session, unix_ms};
 use crate::gateway::Gateway;
 use crate::shared::key_waits::On;
 
-/// An idle crew is woken by changes; it looks by itself only in case one was missed.
+/// An idle crew is woken by changes; it polls at this interval only in case one was missed.
 const PATIENCE_MS: u64 = 30_000;
-/// How long the tasks of a worker that is gone wait for it.
+/// How long a disconnected worker keeps its tasks.
 const RETURN_MS: u64 = 5_000;
 
 pub(super) type Answers = mpsc::Sender<Result<pb::WorkResponse, Status>>;
 
-/// What happened.
+/// An input of the crew host.
 pub(super) enum Event {
-    /// A worker is there, with what it holds.
+    /// A worker has connected, with the runs that it holds.
     Joined(u64, Answers, Arc<Gateway>, Fates),
-    /// It has room for more tasks.
+    /// A worker has room for more tasks.
     Ready(u64, usize),
-    /// It has ended a run.
+    /// A worker has ended a run.
     Finished(u64, u32, Revision, End),
-    /// It is gone.
+    /// A worker has disconnected.
     Left(u64),
-    /// It has reported a result that cannot be written, and why not.
+    /// A worker has reported a result that cannot be written, and why not.
     Unfit(u64, u32, Revision, String),
-    /// The target of the task that it was to get cannot be read.
+    /// The target of the task assigned to a worker cannot be read.
     Unread(u64, Box<Run>, Status),
     /// The token of the workers is no longer valid.
     SignedOut,
     /// A task of a crew can begin, with the value of its target.
     Begin(u64, usize, Box<Run>, Option<(Bytes, Revision)>),
-    /// What a crew hears.
+    /// This and the following variants are inputs for the crew with the given index.
     Looked(usize, Answer),
     Answered(usize, u64, Answer),
     Opened(usize, Result<String, Status>),
@@ -60,27 +60,27 @@ pub(super) enum Event {
 struct Worker {
     answers: Answers,
     room: usize,
-    /// It has said nothing since one of its runs took too long.
+    /// The worker has not reported ready since one of its runs timed out.
     is_silent: bool,
-    /// Runs that were committed when it named them. It has been told, and may still repeat its report.
+    /// Runs in the worker's hello that were committed already. It has their outcome, but may still repeat its report.
     counted: BTreeSet<(u32, Revision)>,
 }
 
 pub(super) struct CrewHost {
-    /// That of the newest worker, which has the newest token.
+    /// The gateway of the newest worker, which has the newest token.
     gateway: watch::Sender<Arc<Gateway>>,
     crews: Crews,
     events: mpsc::UnboundedSender<Event>,
     workers: BTreeMap<u64, Worker>,
-    /// It was started for one, which is about to join.
+    /// Whether any worker has joined yet; the host starts just before its first worker joins.
     had_workers: bool,
-    /// Who has which run.
+    /// The worker that holds each run.
     runs: BTreeMap<(u32, Revision), u64>,
-    /// Why it cannot go on.
+    /// Why the host cannot go on.
     given_up: Option<Status>,
     /// Runs whose worker is gone, and until when they wait for it.
     orphans: BTreeMap<(u32, Revision), u64>,
-    /// By crew.
+    /// The session id of each crew.
     sessions: BTreeMap<usize, String>,
     background: Vec<JoinHandle<()>>,
 }
@@ -117,7 +117,7 @@ impl CrewHost {
             let effects = self.crews.poll(unix_ms());
             effects.into_iter().for_each(|(crew, effect)| self.carry_out(crew, effect));
             if self.given_up.is_some() || self.had_workers && self.workers.is_empty() && self.crews.is_done() {
-                // Who joins at this moment is to come again, and finds another crew.
+                // A worker that joins at this moment is told to retry, and then gets a new host.
                 happened.close();
                 while let Ok(event) = happened.try_recv() {
                     if let Event::Joined(_, answers, ..) = event {
@@ -151,7 +151,7 @@ impl CrewHost {
         Arc::clone(&self.gateway.borrow())
     }
 
-    /// Hears of changes of the jobs, and of the slots that other jobs in their lanes free.
+    /// Subscribes to changes of the jobs, and of the slots that other jobs in their lanes free.
     fn listen(&mut self) {
         let signs = self.crews.places().enumerate().flat_map(|(crew, place)| {
             let signs = [On::Prefix(place.all()), On::Key(keys::job(place.job())), On::Prefix(place.key_slots())];
@@ -275,7 +275,7 @@ impl CrewHost {
         }
     }
 
-    /// A worker says that it holds a run: it was here before, or at another member.
+    /// Handles a run that a joining worker holds from an earlier stream, to this member or another.
     fn welcome(&mut self, id: u64, (index, token): (u32, Revision), fate: Fate) {
         let goes_on = match fate {
             Fate::Running(place, run) => {
@@ -341,7 +341,7 @@ impl CrewHost {
                 for worker in workers.into_values() {
                     self.crews.left(worker.room);
                     let answer = pb::WorkResponse { is: Some(Is::Ended(reason.clone())) };
-                    // One that does not listen sees the end of the stream.
+                    // A worker whose queue is full sees only the end of the stream.
                     let _ = worker.answers.try_send(Ok(answer));
                 }
             }
@@ -387,7 +387,7 @@ impl CrewHost {
         );
     }
 
-    /// Says something to a worker. One that reads nothing for so long is as good as gone.
+    /// Queues a message for a worker. A worker whose queue is full counts as disconnected.
     fn tell(&self, id: u64, is: Is) {
         let Some(worker) = self.workers.get(&id) else { return };
         if worker.answers.try_send(Ok(pb::WorkResponse { is: Some(is) })).is_err() {

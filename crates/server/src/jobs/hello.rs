@@ -1,6 +1,6 @@
 //! What a worker names when it opens a stream: its jobs, and the runs that it holds.
 //!
-//! Invariant: a run is called lost only on the word of the store. If that does not answer, the call fails, and the
+//! Invariant: a run counts as lost only if the store confirms it. If the store does not answer, the call fails, and the
 //! worker names its runs again elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +74,7 @@ pub(super) async fn fates(gateway: &Gateway, jobs: &[Known], held: &[pb::Run]) -
     Ok(fates)
 }
 
-/// The runs that the store has for the tasks of these, whatever their tokens.
+/// The stored runs of the same tasks as `runs`, whatever their tokens.
 async fn read(gateway: &Gateway, known: &Known, runs: &[pb::Run]) -> Result<Fates, Status> {
     let reads = |run: &pb::Run| {
         [State::Running, State::Committed].map(|state| txn::get(known.place_of(run.task).state(&state, run.task)))

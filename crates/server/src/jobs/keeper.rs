@@ -1,8 +1,8 @@
 //! Housekeeping of all jobs; runs on the leader.
 //!
-//! Invariant: it remembers nothing that matters. A new leader goes on with what it reads, and two that lead for a
-//! moment do no harm. Where there are no jobs it reads one key a second from its own state, and writes nothing. Its
-//! time is that of most members.
+//! Invariant: the keeper holds no essential state. A new leader goes on with what it reads, and two that lead for a
+//! moment do no harm. Where there are no jobs it reads one key a second from its own state, and writes nothing. It uses
+//! the time that most members agree on.
 //!
 //! It acts as root on definitions that users write. All its steps stay below `sinew-jobs/`; the one read elsewhere, of
 //! the keys that a schedule makes tasks of, has to pass [`check_listing`].
@@ -26,13 +26,13 @@ use crate::clock;
 use crate::errors;
 use crate::gateway::Gateway;
 
-/// Between two rounds.
+/// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Rounds for one job in a row, so that the others get theirs.
 const IN_A_ROW: usize = 20;
 /// Bytes of one task of a schedule; its file was checked when it was made.
 const TASK_BYTES_MAX: usize = 1_000_000;
-/// Where users count, schedules may list the keys that this role may read.
+/// With authentication enabled, schedules may list the keys that this role may read.
 const SCHEDULES_ROLE: &str = "sinew-schedules";
 
 /// Runs until `stop` changes.
@@ -40,7 +40,7 @@ pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
     let me = gateway.context.member_list.me().id;
     let mut prng = Prng::new(unix_ms());
     let mut clocks = MemberClocks::default();
-    // What is wrong is said once, not every round.
+    // A problem is logged once, not in every round.
     let mut complaint = String::new();
     loop {
         tokio::select! {
@@ -69,7 +69,7 @@ fn now(time: Clock) -> u64 {
     time.now_ms(clock::now())
 }
 
-/// Reads from the state of this member: each step is judged by the store anyway.
+/// A serializable read. Stale data is harmless, since the store checks each step's guard.
 async fn local(gateway: &Gateway, prefix: Bytes) -> Result<Vec<KeyValue>, Status> {
     range(gateway, RangeRequest { serializable: true, ..txn::first_of(prefix, 0) }).await
 }
@@ -137,7 +137,7 @@ async fn keep(
     Ok(())
 }
 
-/// Makes the job of a planned time that has come.
+/// Creates a schedule's next job if it is due.
 async fn fire(gateway: &Gateway, planned: &Planned, jobs: &keeper::Jobs, time: Clock) -> Result<(), String> {
     let running = planned.running.as_ref().and_then(|name| jobs.get(name));
     let step = planned.tick(running, now(time));
@@ -160,7 +160,7 @@ async fn load(gateway: &Gateway, known: &Known, schedule: &str, time: Clock) -> 
         }
         admitted => admitted?,
     };
-    // It was made before its tasks were counted, so it has one lane.
+    // The job was created before its tasks were counted, so it has one lane.
     for place in known.places() {
         write(gateway, &place, &tasks).await?;
     }
@@ -173,7 +173,7 @@ async fn load(gateway: &Gateway, known: &Known, schedule: &str, time: Clock) -> 
     }
 }
 
-/// The tasks of such a job, or `FailedPrecondition` if it must not have them.
+/// The tasks of a scheduled job, or `FailedPrecondition` if permissions or the quota forbid them.
 async fn admitted(gateway: &Gateway, known: &Known, schedule: &str, at: Revision) -> Result<(Vec<Task>, List), Status> {
     let tasks = tasks(gateway, schedule, at).await?;
     let list = List::of(&tasks);
@@ -184,7 +184,7 @@ async fn admitted(gateway: &Gateway, known: &Known, schedule: &str, at: Revision
     Ok((tasks, list))
 }
 
-/// Whether a schedule may learn the names of these keys. It is an ordinary key, so who wrote it is not known.
+/// Whether a schedule may list the keys below `prefix`. A schedule is an ordinary key, so its author is unknown.
 fn check_listing(gateway: &Gateway, prefix: &str) -> Result<(), String> {
     keys::check_prefix(prefix)?;
     let (_, auth) = gateway.context.access.state.get();

@@ -14,11 +14,11 @@ use crate::gateway::other_member::OtherMember;
 use crate::gateway::{Context, Gateway};
 use crate::shared::node_status::votes;
 
-/// A comparison is good for so long.
+/// How long the result of a comparison is used.
 const GOOD_FOR: Duration = Duration::from_secs(30);
-/// After one that told nothing the next one comes sooner.
+/// The retry delay after a comparison without a result.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// A member that does not answer in this time is not heard.
+/// A member that does not answer in this time is left out.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last comparison.
@@ -30,14 +30,13 @@ pub(super) struct MemberClocks {
 }
 
 impl MemberClocks {
-    /// The time that most members agree on, compared anew now and then; none as long as too few of them have said
-    /// theirs.
+    /// The time that most members agree on, refreshed periodically; `None` until enough of them have answered.
     pub(super) async fn current(&mut self, gateway: &Gateway) -> Option<Clock> {
         let context = &gateway.context;
         let me = context.member_list.me().id;
         let voters = || context.member_list.members().into_iter().map(|member| member.id);
         let voters: Vec<NodeId> = context.node_status.look(|status| voters().filter(|id| votes(status, *id)).collect());
-        // One member alone goes by its clock, also when somebody has just set that.
+        // A single voter skips the cache, so that it follows a change of its clock at once.
         if voters.len() > 1 && self.next.is_some_and(|next| clock::now() < next) {
             return self.clock;
         }
@@ -50,7 +49,7 @@ impl MemberClocks {
         let now = clock::now();
         let agreed = Clock::agree(unix_ms(), now, &ahead, voters.len());
         self.next = Some(now + if agreed.is_some() { GOOD_FOR } else { AGAIN_AFTER });
-        // An earlier one goes on by itself.
+        // Without a new result the earlier one stays, and advances with the monotonic clock.
         self.clock = agreed.or(self.clock);
         self.clock
     }
@@ -61,7 +60,7 @@ async fn ahead_ms(context: Arc<Context>, id: NodeId) -> Option<i64> {
     let mut member = OtherMember::reach(&context, id).await.ok()?;
     let (before, asked) = (unix_ms(), clock::now());
     let answer: ClockResponse = member.ask("/sinew.v1.Members/Clock", ClockRequest {}).await.ok()?;
-    // It read its clock somewhere between, so half of the time is the best guess.
+    // Assume that the member read its clock halfway through the round trip.
     let halfway = u64::try_from(clock::now().since(asked).as_millis() / 2).unwrap_or(0);
     i64::try_from(i128::from(answer.unix_ms) - i128::from(before + halfway)).ok()
 }

@@ -1,17 +1,17 @@
-//! Jobs on a running member: hands tasks to workers, and does what no worker does.
+//! Jobs on a running member: hands tasks to workers, and does their housekeeping.
 //!
-//! Everything that decides is in the crate `jobs`, and everything it knows is in the store. A member serves the workers
-//! that are connected to it, whoever leads: each step is a transaction with a guard, so members need not agree on who
-//! hands out what. What is to be done once for all, like the end of a job, is done where the leader is.
+//! All decision logic is in the crate `jobs`, and all state is in the store. A member serves the workers that are
+//! connected to it, whether or not it leads: each step is a transaction with a guard, so members need not agree on who
+//! hands out what. Cluster-wide work, such as ending a job, runs on the leader.
 //!
 //! ```text
-//! service ── what clients can ask
-//!   submit, answers ── lists of tasks that come, and what is told about jobs
-//!   hello ── the jobs and runs that a worker names when it comes
-//!   crew_host ── the workers of one job on one client thread: carries out what `jobs::Crew` wants
-//!   session ── the lease that their tasks hang on, while they have any
+//! service ── the gRPC methods
+//!   submit, answers ── submission of tasks; progress and results
+//!   hello ── the jobs and runs that a worker names when it connects
+//!   crew_host ── the workers of one job on one client thread: carries out the effects of `jobs::Crew`
+//!   session ── the lease under which a crew holds its tasks, while it has any
 //! keeper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
-//!   member_clocks ── by what time
+//!   member_clocks ── the time that most members agree on
 //! ```
 
 mod answers;

@@ -84,7 +84,7 @@ impl pb::jobs_server::Jobs for JobsService {
         tokio::spawn(async move {
             let refused = listen(id, &crew, requests).await.err();
             if let Some(status) = refused {
-                // If the worker does not listen either, it is gone.
+                // Best effort: the worker is dropped in any case.
                 let _ = answers.try_send(Err(status));
             }
             let _ = crew.send(Event::Left(id));
@@ -120,7 +120,7 @@ impl pb::jobs_server::Jobs for JobsService {
         loop {
             let known = find(&gateway, &request.job).await?;
             let step = control.step(&known, unix_ms()).map_err(Status::failed_precondition)?;
-            // Somebody else may change the job at the same time.
+            // The guard fails if the job was changed concurrently; then try again.
             if gateway.txn(step).await?.1.succeeded {
                 let state =
                     find(&gateway, &request.job).await.map_or_else(|_| String::new(), |now| answers::state(&now));
@@ -138,7 +138,7 @@ impl pb::jobs_server::Jobs for JobsService {
         let (results, stream) = mpsc::channel(answers::RESULTS_MAX);
         tokio::spawn(async move {
             if let Err(status) = answers::send_results(&gateway, &known, failed, &results).await {
-                // If nobody listens any more, nobody misses it.
+                // Fails only if the client is gone.
                 let _ = results.send(Err(status)).await;
             }
         });
@@ -161,7 +161,7 @@ fn control(request: &pb::ChangeRequest) -> Result<Control, Status> {
     })
 }
 
-/// Passes on what a worker says, until it is gone or says nonsense.
+/// Forwards a worker's messages to its crew host, until the stream ends or a message is invalid.
 async fn listen(
     id: u64,
     crew: &mpsc::UnboundedSender<Event>,

@@ -1,4 +1,4 @@
-//! The lease that the tasks of a crew hang on. If this member dies, it ends, and others take the tasks back.
+//! The lease under which a crew holds its tasks. If this member dies, the lease expires and the tasks are reclaimed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(super) async fn open(gateway: &Gateway, place: &Place) -> Result<String, Sta
     Ok(name)
 }
 
-/// Renews it until that fails for as long as it lives, each time with the token of the newest worker.
+/// Renews the session with the newest worker's token, until the lease is gone or renewals fail for a whole TTL.
 pub(super) async fn keep(newest: watch::Receiver<Arc<Gateway>>, session: String) {
     let Some(id) = lease(&session) else { return };
     let life = Duration::from_secs(TTL_S.unsigned_abs());
@@ -46,7 +46,7 @@ pub(super) async fn keep(newest: watch::Receiver<Arc<Gateway>>, session: String)
     }
 }
 
-/// Ends it.
+/// Revokes the session's lease.
 pub(super) async fn close(gateway: &Gateway, session: &str) {
     let Some(id) = lease(session) else { return };
     if let Err(status) = gateway.propose(&Command::LeaseRevoke(LeaseRevoke { id })).await {

@@ -1,7 +1,7 @@
 //! `Submit`: a list of tasks that comes piece by piece, of any length.
 //!
 //! Invariant: no task can run before the whole list is there. A call that breaks leaves a job that is loading, with the
-//! fingerprint of what is there, so that only the same list goes on. One that is refused leaves nothing.
+//! fingerprint of what is there, so that only the same list can resume it. A call that is refused leaves nothing.
 
 use api::sinew::v1 as pb;
 use base::Revision;
@@ -13,22 +13,22 @@ use tonic::{Code, Status, Streaming};
 use super::{data_loss, find, get, send, unix_ms};
 use crate::gateway::Gateway;
 
-/// Bytes of one task. Whoever wants less checks that himself.
+/// The largest task in bytes. A client that wants a lower limit must enforce it.
 const TASK_BYTES_MAX: usize = 1_000_000;
 
-/// A list on its way.
+/// The state of one `Submit` call.
 struct Submission<'a> {
     gateway: &'a Gateway,
-    /// As it is, or is to be made.
+    /// The job as it is stored, or as it will be created.
     known: Known,
     is_made: bool,
-    /// What was stored before.
+    /// The size of the store when the call began.
     stored_bytes: u64,
-    /// All tasks so far.
+    /// All tasks received so far.
     list: List,
-    /// Those of them that are written.
+    /// The tasks written so far.
     written: List,
-    /// What an earlier call has written, with the fingerprint of that.
+    /// How many tasks an earlier call has written, and their fingerprint.
     earlier: (u32, Option<String>),
     /// When the lane of the next task was written last.
     changed: Revision,
@@ -48,7 +48,7 @@ pub(super) async fn submit(gateway: &Gateway, mut requests: Streaming<pb::Submit
         && submission.is_made
         && [Code::InvalidArgument, Code::ResourceExhausted].contains(&status.code())
     {
-        // If this fails, it is removed like every job that never gets all its tasks.
+        // If this fails, the job is removed like every job that never gets all its tasks.
         let _ = send(gateway, job::remove(&submission.known, unix_ms())).await;
     }
     done
@@ -138,7 +138,7 @@ impl<'a> Submission<'a> {
         Ok(submission)
     }
 
-    /// Whether tasks are to be written. Else the job is there, and this can only be the same list again.
+    /// Whether tasks are to be written. Otherwise the job is fully loaded, and only the same list is accepted.
     fn is_loading(&self) -> bool {
         self.known.job.state == JobState::Loading
     }
@@ -283,7 +283,7 @@ impl<'a> Submission<'a> {
         }
     }
 
-    /// Has the job begin.
+    /// Marks the job as loaded, so that its tasks can run.
     async fn finish(&mut self) -> Result<(), Status> {
         self.known.job = self.known.job.clone().with(&self.list);
         match send(self.gateway, job::loaded(&self.known, unix_ms())).await {

@@ -104,7 +104,7 @@ const METHODS: [(&str, &str, Kind); 63] = [
     ("grpc.health.v1.Health", "Check", Kind::Unary),
     ("grpc.health.v1.Health", "Watch", Kind::Server),
 ];
-/// Unary methods that wait for others, or go through all data: nobody calls them slow.
+/// Unary methods that wait for others, or go through all data: they are never reported as slow.
 const PATIENT: [&str; 8] = ["Lock", "Campaign", "Progress", "Compact", "Defragment", "Hash", "HashKV", "MoveLeader"];
 /// The codes of gRPC, by number, as the metric names them.
 const CODES: [&str; 17] = [
@@ -202,7 +202,7 @@ impl AllCalls {
         header(out, name, "histogram", "Time from the request to the end of the answer, by method.");
         for (at, method) in METHODS.iter().enumerate() {
             let took: Vec<&Histogram> = threads.iter().map(|calls| &calls.methods[at].took).collect();
-            // Those never called are left out: twenty lines each.
+            // Methods that were never called are left out, since each takes twenty lines.
             if took.iter().any(|took| !took.is_empty()) {
                 Histogram::write_sum(&took, out, name, &labels(*method));
             }
@@ -252,7 +252,7 @@ impl Call {
         self.kind() == Kind::Unary
     }
 
-    /// Whether somebody wants to know if it takes long.
+    /// Whether the call is reported if it is slow.
     pub(crate) fn should_be_quick(&self) -> bool {
         self.is_unary() && !PATIENT.contains(&METHODS[self.method].1)
     }
@@ -338,7 +338,7 @@ mod tests {
         for name in PATIENT {
             assert!(METHODS.iter().any(|(_, known, kind)| *known == name && *kind == Kind::Unary), "{name}");
         }
-        // And those of health, which are described elsewhere.
+        // Plus the two methods of the health service, which has its own descriptors.
         assert_eq!(METHODS.len(), known + 2);
     }
 }

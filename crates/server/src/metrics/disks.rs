@@ -1,4 +1,4 @@
-//! Room on the disks that hold the data and the log, and what is slow about them.
+//! Metrics of the disks that hold the data and the log: free space and slow flushes.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,9 +9,9 @@ use tracing::warn;
 use crate::metrics::line_limit::LineLimit;
 use crate::metrics::{Counter, header, line};
 
-/// A flush of the log that takes longer is worth a line: all writes wait for it.
+/// A flush of the log that takes longer causes a warning: all writes wait for it.
 pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(500);
-/// A flush of the engine that takes longer is worth a line. It writes some ten megabytes, and lets the log go first.
+/// A flush of the engine that takes longer causes a warning. It writes some ten megabytes, and lets the log go first.
 pub(crate) const SLOW_FLUSH: Duration = Duration::from_secs(10);
 
 /// One disk, in bytes.
@@ -38,17 +38,17 @@ pub(crate) struct Places {
 }
 
 impl Disks {
-    /// Asks the system. Not for a thread that somebody waits for: a disk that hangs may not answer.
+    /// Measures size and free space. Must not run on a latency-sensitive thread: it may block on a hung disk.
     pub(crate) fn measure(&self, places: &Places) {
         for (disk, place) in [(&self.data, &places.data), (&self.log, &places.log)] {
-            // What cannot be measured keeps its last figures; whoever writes there meets the error itself.
+            // On an error keep the last figures; the thread that writes there gets the error itself.
             let Ok(found) = rustix::fs::statvfs(place) else { continue };
             disk.free.store(found.f_bavail.saturating_mul(found.f_frsize), Ordering::Relaxed);
             disk.size.store(found.f_blocks.saturating_mul(found.f_frsize), Ordering::Relaxed);
         }
     }
 
-    /// Somebody waited so long for a file, or for a directory of files, to be on the disk.
+    /// Records how long the flush of a file or directory took; counts and logs it if that reaches `bound`.
     pub(crate) fn waited(&self, took: Duration, bound: Duration, place: impl FnOnce() -> String) {
         if took < bound {
             return;
@@ -76,7 +76,7 @@ impl Disks {
 }
 
 impl Places {
-    /// Those of a data directory; its log may be a link to another disk.
+    /// The paths of a data directory; its log may be a link to another disk.
     pub(crate) fn of(data_dir: &Path) -> Self {
         Self { data: data_dir.to_owned(), log: data_dir.join("wal") }
     }

@@ -1,4 +1,4 @@
-//! Keeps the log readable when the same thing happens very often.
+//! Rate-limits repeated log lines.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use crate::mutex::Locked;
 /// Lines of one kind in a second.
 const LINES_PER_SECOND: u32 = 5;
 
-/// Lines of one kind.
+/// The rate limit for one kind of log line.
 #[derive(Debug, Default)]
 pub(crate) struct LineLimit(Mutex<Lines>);
 

@@ -97,7 +97,7 @@ pub(crate) struct Metrics {
     pub(crate) refusals: Refusals,
     pub(crate) disks: Disks,
     pub(crate) commands_applied: Counter,
-    /// What they took in the log.
+    /// Bytes that the applied commands took in the log.
     pub(crate) command_bytes: Counter,
     pub(crate) proposals_failed: Counter,
     pub(crate) leader_changes: Counter,
@@ -129,12 +129,12 @@ pub(crate) struct Metrics {
 /// Values that are read, not counted.
 #[derive(Debug, Default)]
 pub(crate) struct Gauges {
-    /// Of this member.
+    /// The id of this member.
     pub(crate) member: NodeId,
     pub(crate) is_learner: bool,
     pub(crate) keys: u64,
     pub(crate) has_leader: bool,
-    /// Where there are several: how many, and how many of them have no leader.
+    /// With several partitions: how many, and how many of them have no leader.
     pub(crate) partitions: Option<(usize, usize)>,
     pub(crate) under_replicated: usize,
     pub(crate) complete_revision: i64,
@@ -263,8 +263,8 @@ impl Metrics {
     }
 }
 
-/// Both alarms of each member, so that a rule sees one that goes as well; then those that are no member's: of one that
-/// was removed, or of the whole cluster.
+/// Writes both alarms of each member, up or not, so that an alerting rule also sees one clear. Then writes the alarms
+/// of removed members and of the whole cluster.
 fn write_alarms(out: &mut String, members: &[NodeId], alarms: &[Alarm]) {
     let name = "sinew_alarm";
     header(out, name, "gauge", "Whether an alarm is up, by kind and member; member 0 is the whole cluster.");

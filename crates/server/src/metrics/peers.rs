@@ -35,7 +35,7 @@ impl Link {
     }
 }
 
-/// All other members.
+/// The traffic counters for all other members.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(Mutex<BTreeMap<NodeId, Arc<Link>>>);
 

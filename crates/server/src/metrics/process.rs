@@ -6,7 +6,7 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::metrics::{gauge, header, line};
 
-/// Writes all of it.
+/// Writes the process metrics.
 pub(crate) fn write(out: &mut String) {
     let limit = getrlimit(Resource::Nofile).current;
     if let Some(limit) = limit {

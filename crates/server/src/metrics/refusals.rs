@@ -1,4 +1,4 @@
-//! Writes that were surely not done, by reason. One whose outcome is unknown is none of them.
+//! Counts writes that were certainly not applied, by reason. Writes with an unknown outcome are not counted.
 
 use kernel::Refusal;
 use mvcc::Reject;
@@ -13,13 +13,13 @@ pub(crate) enum Reason {
     Corrupt,
     /// The quota is used up here, or the alarm `NOSPACE` is up.
     NoSpace,
-    /// It is larger than a request may be.
+    /// The write is larger than a request may be.
     TooLarge,
     /// Too much is under way.
     Overloaded,
-    /// No leader took it in time, or the leader changed.
+    /// No leader took the write in time, or the leader changed.
     NoLeader,
-    /// This member only learns.
+    /// This member is a learner.
     Learner,
     /// The request itself is wrong, or names what does not exist.
     Invalid,
@@ -48,7 +48,7 @@ impl Reason {
             Response::Refused(Refusal::Overloaded) => Some(Self::Overloaded),
             Response::Refused(Refusal::TooLarge) => Some(Self::TooLarge),
             Response::Refused(_) | Response::Superseded | Response::TimedOut => Some(Self::NoLeader),
-            // The gateway authorizes it again.
+            // The gateway authorizes the write again and retries it.
             Response::UsersChanged => None,
             Response::Unknown(_) | Response::Done | Response::Lease(_) => None,
             Response::ReadReady

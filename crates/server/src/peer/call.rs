@@ -1,8 +1,8 @@
-//! A question from one member to another at the peer port. Most of them clients may ask as well: a change of the
-//! members that only the leader makes, the fingerprint of a member's data.
+//! Remote calls ([`Question`]) between members at the peer port. Most are methods of the client API, such as a
+//! membership change that only the leader makes, or the hash of a member's data.
 //!
-//! Members trust each other there already, whatever clients have to show at the client port. A connection that begins
-//! with a question carries only questions and their answers, one after the other.
+//! Members trust each other there already, whatever credentials the client port requires. A connection that begins with
+//! a question carries only questions and their answers, one after the other.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may be without a question.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A question.
+/// The request of a call between members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Question {
     pub(crate) cluster: ClusterId,
@@ -37,7 +37,7 @@ pub(crate) struct Question {
     pub(crate) message: Bytes,
 }
 
-/// A question on its way to whoever answers it.
+/// A received question on its way to `grpc::member_calls`, with the channel for its answer.
 pub(crate) struct Asked {
     pub(crate) method: String,
     pub(crate) message: Bytes,
@@ -90,7 +90,7 @@ pub(crate) fn encode_answer(answer: &Result<Bytes, Status>, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads an answer; a member that refuses the connection says 2 and why, as in every greeting.
+/// Decodes an answer. Tag 2 with a reason is a refused connection, as in every greeting.
 pub(crate) fn decode_answer(body: Bytes) -> Result<Result<Bytes, Status>, DecodeError> {
     let mut reader = Reader::new(body);
     let answer = match reader.u8("answer")? {
@@ -132,7 +132,7 @@ impl Line {
         Err(failed)
     }
 
-    /// Asks, and waits for the answer. Without one, nobody knows what became of the question.
+    /// Asks, and waits for the answer. Without one, the outcome is unknown.
     pub(crate) async fn ask<M: Message, R: Message + Default>(
         &mut self,
         method: &str,
@@ -154,7 +154,7 @@ impl Line {
     }
 }
 
-/// Has the questions of one connection answered, the first of which has come; returns why it ended.
+/// Serves the questions of one connection, beginning with `first`; returns why the connection ended.
 pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesMut, first: Bytes) -> String {
     let mut body = first;
     loop {
@@ -183,7 +183,7 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
 async fn answer(questions: &mpsc::Sender<Asked>, question: Question) -> Result<Bytes, Status> {
     let (answer, answered) = oneshot::channel();
     let asked = Asked { method: question.method, message: question.message, answer };
-    // Nothing was done yet.
+    // Nothing was done yet, so the error may invite a retry.
     questions.try_send(asked).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
     answered.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("etcdserver: server stopped")))
 }

@@ -37,7 +37,7 @@ pub(crate) struct Dependencies {
     pub(crate) node_status: Arc<NodeStatus>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
-    /// Goes to whoever answers other members' questions.
+    /// Sends other members' questions to the client thread that answers them.
     pub(crate) questions: mpsc::Sender<Asked>,
 }
 
@@ -54,9 +54,9 @@ pub(crate) struct Shared {
     /// The incarnations of other members that are recorded on disk. Only blocking threads touch the file.
     pub(crate) noted: RefCell<BTreeMap<NodeId, u64>>,
     pub(crate) known: Arc<Mutex<KnownPeers>>,
-    /// Like `known`.
+    /// The recorded starts of this and other members. Only blocking threads touch the file.
     pub(crate) starts: Arc<Mutex<Starts>>,
-    /// What is said first on every connection.
+    /// The encoded list of this member's latest starts, sent before any message on every connection.
     pub(crate) introduction: RefCell<Vec<u8>>,
     pub(crate) own: OwnData,
     pub(crate) failure: Arc<Failure>,
@@ -65,7 +65,7 @@ pub(crate) struct Shared {
     pub(crate) peers: RefCell<BTreeMap<NodeId, Rc<Outgoing>>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
-    /// Goes to whoever answers other members' questions.
+    /// Sends other members' questions to the client thread that answers them.
     pub(crate) questions: mpsc::Sender<Asked>,
     pub(crate) accepted: Cell<usize>,
     /// The other members are being asked about an unknown node.

@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 /// Opens every hello: "SINEW" and the version of the peer protocol.
 const MAGIC: &[u8; 6] = b"SINEW\x01";
-/// The same where there are several partitions: a member of the first release knows nothing of them.
+/// The magic with several partitions, so that the first release, which does not support them, rejects the hello.
 const MAGIC_OF_PARTITIONS: &[u8; 6] = b"SINEW\x02";
 
-/// Of a name or URL.
+/// The size limit of a name or URL.
 const TEXT_BYTES_MAX: usize = 4096;
-/// Of the rules for partitions.
+/// The size limit of the partitioning rules.
 const RULES_BYTES_MAX: usize = 256 * 1024;
 
 /// How a node introduces itself.

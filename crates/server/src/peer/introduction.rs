@@ -1,11 +1,10 @@
-//! What a member says first on every connection that it sends on: its latest starts, see `storage::starts`.
+//! The first messages that a member sends on a connection: its latest starts, see `storage::starts`.
 //!
-//! Invariant: nothing that a member says is listened to before its starts are checked. A member of the first release
-//! says nothing of them, and passes over them: they are hidden in messages that it ignores, each of which holds 62
-//! bits.
+//! Invariant: no message of a member is processed before its starts are checked. The first release neither sends nor
+//! reads starts: they are encoded in messages that it ignores, each of which holds a word of 62 bits.
 //!
 //! ```text
-//! 0 | number of the last start | count, 8 bits      then so many times:      1 | id of a start, the last one last
+//! 0 | number of the last start | count, 8 bits      then `count` times:      1 | id of a start, oldest first
 //! 2 | id of a start of the receiver                 if it does not know it, its data is an old copy, and it must stop
 //! ```
 
@@ -14,19 +13,19 @@ use storage::starts::{LatestStarts, STARTS_MAX};
 
 use crate::peer::frame;
 
-/// Bits of an id and of a first word, below the two that say what it is.
+/// The payload bits of a word, below its two tag bits.
 const BITS: u32 = 60;
 const COUNT_BITS: u32 = 8;
 const LIST: u64 = 0;
 const ID: u64 = 1;
 const OUTDATED: u64 = 2;
 
-/// What a host says to another.
+/// A message between hosts, which the node never sees.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Said {
-    /// These are my latest starts.
+    /// The sender's latest starts.
     Starts(LatestStarts),
-    /// You have had this start, and it is not among those that you name.
+    /// The id of a start of the receiver that is missing from the receiver's own list.
     Outdated(u64),
 }
 
@@ -35,7 +34,7 @@ pub(crate) fn start_id() -> u64 {
     crate::clock::random() >> (u64::BITS - BITS)
 }
 
-/// The messages that say this, one after the other.
+/// Encodes `said` as a sequence of one-word messages.
 pub(crate) fn words(said: &Said) -> Vec<PeerMessage> {
     let word = |kind: u64, value: u64| PeerMessage::Host(kind << BITS | value);
     match said {
@@ -47,7 +46,7 @@ pub(crate) fn words(said: &Said) -> Vec<PeerMessage> {
     }
 }
 
-/// The same as frames.
+/// Encodes `said` as frames.
 pub(crate) fn frames(said: &Said) -> Vec<u8> {
     let mut out = Vec::new();
     for word in words(said) {
@@ -56,7 +55,7 @@ pub(crate) fn frames(said: &Said) -> Vec<u8> {
     out
 }
 
-/// Puts together what another host says, word by word.
+/// Reassembles another host's message from its words.
 #[derive(Default)]
 pub(crate) struct Hearing {
     starts: LatestStarts,
@@ -64,12 +63,12 @@ pub(crate) struct Hearing {
 }
 
 impl Hearing {
-    /// Whether more must follow before anything else.
+    /// Whether a list of starts is incomplete, so that no other message may come yet.
     pub(crate) const fn is_open(&self) -> bool {
         self.missing > 0
     }
 
-    /// Takes a word; answers what was said, once it is whole.
+    /// Takes a word; returns the message once it is complete.
     pub(crate) fn take(&mut self, word: u64) -> Result<Option<Said>, &'static str> {
         let value = word & ((1 << BITS) - 1);
         match word >> BITS {

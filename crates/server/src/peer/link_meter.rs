@@ -16,7 +16,7 @@ use crate::metrics::peers::Link;
 /// A heartbeat that is not answered within this time is given up, and the next one is timed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// Derives the per-peer metrics from the node's events and outgoing messages.
 pub(crate) struct LinkMeter {
     metrics: Arc<Metrics>,
     heartbeat_interval: Duration,

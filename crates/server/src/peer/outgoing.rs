@@ -74,7 +74,7 @@ impl Outgoing {
         has_room
     }
 
-    /// Has the queued messages sent.
+    /// Wakes the connection to send the queued messages.
     pub(crate) fn flush(&self) {
         self.ready.notify_one();
     }
@@ -120,7 +120,7 @@ impl Outgoing {
             // The connection before stops when it has sent what it took.
             self.ready.notify_one();
         }
-        // Every connection needs this event: on each, the node first says what it understands.
+        // Every connection needs this event: on each, the node first announces its level.
         self.inbox.push(Event::PeerConnected(self.peer));
         Turn { outgoing: self, number }
     }

@@ -1,5 +1,5 @@
-//! A member that runs for long counts as started anew from time to time, so that a copy of its data that is older than
-//! that can be told from the data itself. See `storage::starts`.
+//! A running member periodically records a new start, so that a copy of its data made before then can be recognized as
+//! stale. See `storage::starts`.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use crate::peer::context::Shared;
 use crate::peer::introduction::{self, Said};
 
 /// A copy is recognized if it is older than this, or than the latest start. The list of starts reaches back for 64
-/// times this; a member that was away for longer takes an old copy for the data.
+/// times this; a member that was away for longer cannot recognize a stale copy.
 const INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Notes another start of this member now and then, and tells all others.
+/// Records a new start of this member at each interval, and announces it to all peers.
 pub(super) async fn keep_renewing(shared: Rc<Shared>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -31,13 +31,13 @@ pub(super) async fn keep_renewing(shared: Rc<Shared>) {
                 warn!(%fault, "an old copy of this data could not be told from it for another hour");
                 continue;
             }
-            // The runtime ends.
+            // The runtime is shutting down.
             Err(_) => return,
         };
         let said = Said::Starts(latest);
         *shared.introduction.borrow_mut() = introduction::frames(&said);
         for peer in shared.peers.borrow().values() {
-            // Should the queue be full, the rest makes no sense to the peer: it hangs up, and hears all at the next
+            // If the queue is full, the peer gets an incomplete list, disconnects, and gets the whole list on the next
             // connection.
             let is_said = introduction::words(&said).iter().all(|word| peer.put(word));
             if !is_said {

@@ -26,21 +26,21 @@ const READ_BYTES: usize = 64 * 1024;
 /// Room below which a new buffer is taken for the next read.
 const READ_BYTES_MIN: usize = 4 * 1024;
 
-/// What to do about a URL that asks for TLS.
+/// The error for an `https://` peer URL on a node without peer certificates.
 pub(crate) const NO_CERTIFICATES: &str = "this node has no certificates for TLS with other members: set \
                                           --peer-trusted-ca-file, --peer-cert-file and --peer-key-file";
 
-/// How members speak to each other.
+/// The protocol of the peer port.
 pub(crate) const PEERS: Dialect = Dialect { who: "members", protocols: &[], is_tls, wants_tls };
 
-/// A frame may begin with the same byte as a TLS record, its length. But no first frame is so long that three bytes are
-/// equal.
+/// Whether the first bytes begin a TLS handshake. A frame's length may begin like a TLS record, but no first frame is
+/// long enough to match three bytes.
 fn is_tls(first: &[u8]) -> bool {
     let record = [tls::socket::HANDSHAKE, 3];
     first.iter().zip(record).all(|(byte, expected)| *byte == expected) && first.get(2).is_none_or(|byte| *byte != 0)
 }
 
-/// Members and those who want to join read a refusal in the same form.
+/// The refusal of plaintext on a TLS port, in a form that both members and joining nodes can decode.
 fn wants_tls(_first: &[u8]) -> Vec<u8> {
     let reason = "this port speaks TLS: the peer URL must begin with https:// (`sinew member update`)";
     let mut out = Vec::new();
@@ -60,7 +60,7 @@ pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socke
     certificates.peer.as_ref().ok_or(NO_CERTIFICATES)?.connect(stream, place.host(), PEERS.protocols).await
 }
 
-/// Sends all of it. TLS may otherwise keep the end for the next time.
+/// Writes and flushes: TLS may otherwise keep the last bytes in its buffer.
 pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), String> {
     let sent = async {
         stream.write_all(bytes).await?;
@@ -116,7 +116,7 @@ pub(crate) async fn read_more(stream: &mut (impl AsyncRead + Unpin), input: &mut
     match stream.read_buf(input).await {
         Ok(0) => Err(String::from("closed by the peer")),
         Ok(bytes) => Ok(bytes),
-        // With TLS, a process that was killed has said no goodbye.
+        // With TLS, a killed process sends no `close_notify`.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Err(String::from("closed by the peer")),
         Err(error) => Err(error.to_string()),
     }

@@ -44,7 +44,7 @@ const ACCEPTED_MAX: usize = 256;
 /// The connections of this node.
 pub(crate) struct Transport {
     shared: Rc<Shared>,
-    /// The directory's version when the members were last read from it.
+    /// The member list's version when the members were last read from it.
     version: Option<u64>,
     touched: Vec<NodeId>,
 }
@@ -145,7 +145,7 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
             Err(error) => {
                 link.failures.add(1);
                 outgoing.out_of_reach();
-                // Said once per reason, not once per attempt.
+                // Logged once per reason, not once per attempt.
                 if error != last_error {
                     warn!(peer = %member.name, id = %format_args!("{:x}", member.id.0), urls = ?member.peer_urls, %error, "cannot reach peer");
                     last_error = error;
@@ -214,10 +214,10 @@ async fn converse(shared: &Shared, member: &Member, stream: Socket, outgoing: &O
     part(ended, &mut writer).await
 }
 
-/// Why a conversation ended.
+/// Why a connection ended.
 struct Ended {
     reason: String,
-    /// The other one speaks from an old copy of its data: it does not know this start of its own.
+    /// A start of the peer that the peer itself does not know: it runs on a stale copy of its data.
     unknown: Option<Start>,
 }
 
@@ -227,7 +227,7 @@ impl From<String> for Ended {
     }
 }
 
-/// The last word to a member: it has to know if it must stop.
+/// Before a connection closes, tells a peer with stale data that it must stop. Returns the reason for closing.
 async fn part(ended: Ended, writer: &mut WriteHalf<Socket>) -> String {
     if let Some(start) = ended.unknown
         && let Err(error) = socket::send(writer, &introduction::frames(&Said::Outdated(start.id))).await
@@ -405,7 +405,7 @@ async fn hear(
     }
 }
 
-/// Does what another host's words ask for, before anything else that it says is listened to.
+/// Handles a peer's introduction, before any later message from that peer is processed.
 async fn on_introduction(shared: &Shared, id: NodeId, name: &str, said: Said) -> Result<(), Ended> {
     match said {
         Said::Starts(latest) => {

@@ -257,8 +257,8 @@ pub(crate) async fn check_incarnation(shared: &Shared, hello: &Hello) -> Result<
     )))
 }
 
-/// Compares what the peer says of its starts with what is noted, and notes the last one, durably. Answers a start that
-/// the peer does not know: then it speaks from an old copy of its data.
+/// Compares the peer's list of starts with the recorded one, and durably records the latest. Returns a start that the
+/// peer does not know, if any: then it runs on a stale copy of its data.
 pub(crate) async fn compare_starts(
     shared: &Shared,
     node: NodeId,
@@ -271,8 +271,8 @@ pub(crate) async fn compare_starts(
     met.map_err(|fault| format!("cannot note its last start: {fault}"))
 }
 
-/// Another member, `told_by`, has met this one at a start that it may not know. If so, this node has an old copy of its
-/// data: it stops, and does not start from that again.
+/// Member `told_by` reports an earlier start of this member. If this node does not know that start, its data is a stale
+/// copy: it stops, and refuses to start from that copy again.
 pub(crate) async fn admit_outdated(shared: &Shared, told_by: &str, start_id: u64) {
     let starts = Arc::clone(&shared.starts);
     let note = move || {
@@ -282,7 +282,7 @@ pub(crate) async fn admit_outdated(shared: &Shared, told_by: &str, start_id: u64
     };
     let fault = match tokio::task::spawn_blocking(note).await {
         Ok(Ok(Some(place))) => starts::outdated(&place, shared.me.id),
-        // It heard an earlier list after a later one, from another connection.
+        // The start is known: the peer got an older list after a newer one, on another connection.
         Ok(Ok(None)) => return,
         Ok(Err(fault)) => fault,
         Err(error) => Fault::Refused(error.to_string()),

@@ -20,13 +20,13 @@ tokio::task_local! {
 pub(crate) enum Stage {
     /// The request, until it is here as a whole.
     Receiving,
-    /// One of the few places for large reads and answers.
+    /// One of the few permits for large reads and answers.
     Queueing,
     /// The leader and the log: a write until it is decided, a read until it may be answered.
     Deciding,
-    /// A decided write, until it is carried out here.
+    /// A decided write, until it is applied here.
     Applying,
-    /// The state, and the answer that is made of it.
+    /// Reading the state and building the answer.
     Reading,
     /// The client, until it has taken the answer.
     Sending,
@@ -34,7 +34,7 @@ pub(crate) enum Stage {
 
 const STAGES: usize = Stage::Sending as usize + 1;
 
-/// One call on its way.
+/// The time that one call has spent in each stage.
 #[derive(Debug)]
 pub(crate) struct CallTiming {
     pub(crate) begun: Instant,
@@ -47,7 +47,7 @@ impl CallTiming {
         Arc::new(Self { begun, spent_us: Default::default(), request: OnceLock::new() })
     }
 
-    /// What the call waited for is over: all time that belongs to no stage yet belongs to this one.
+    /// Attributes to `stage` all elapsed time that belongs to no stage yet.
     pub(crate) fn passed(&self, stage: Stage) {
         let spent: u64 = self.spent_us.iter().map(|spent| spent.load(Ordering::Relaxed)).sum();
         let rest = micros(self.begun.elapsed()).saturating_sub(spent);
@@ -70,7 +70,7 @@ pub(crate) async fn follow<F: Future>(timing: Arc<CallTiming>, work: F) -> F::Ou
     TIMING.scope(timing, work).await
 }
 
-/// `work` as part of the call that this is, also if it runs as a task of its own.
+/// Attaches the current call's timing to `work`, so that it still applies in a spawned task.
 pub(crate) fn taken_along<F: Future>(work: F) -> impl Future<Output = F::Output> {
     let timing = TIMING.try_with(Arc::clone).ok();
     async move {
@@ -82,7 +82,7 @@ pub(crate) fn taken_along<F: Future>(work: F) -> impl Future<Output = F::Output>
 }
 
 fn with(note: impl FnOnce(&CallTiming)) {
-    // Without a timing there is nobody to tell.
+    // Outside a timed call there is nothing to record.
     TIMING.try_with(|timing| note(timing)).unwrap_or_default();
 }
 
@@ -100,7 +100,7 @@ impl Drop for Passing {
     }
 }
 
-/// Of the time that the call waited for a decision, the last part was taken by carrying it out.
+/// Moves `took`, the time spent applying, from the stage `Deciding` to `Applying`.
 pub(crate) fn applied(took: Duration) {
     with(|timing| {
         let deciding = &timing.spent_us[Stage::Deciding as usize];
@@ -110,14 +110,14 @@ pub(crate) fn applied(took: Duration) {
     });
 }
 
-/// The message of the request is here.
+/// Keeps the request's message for the log of slow requests.
 pub(crate) fn received(message: &Bytes) {
     with(|timing| {
         timing.request.get_or_init(|| message.clone());
     });
 }
 
-/// When the call began, or now: for those who want to know about when it is and not ask the clock again.
+/// An approximate current time that saves a clock read: the start of the call, or now outside a timed call.
 pub(crate) fn about_now() -> Instant {
     TIMING.try_with(|timing| timing.begun).unwrap_or_else(|_| Instant::now())
 }

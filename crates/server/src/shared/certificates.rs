@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tls::{Kept, Refreshed, Settings, Tls};
 use tracing::{info, warn};
 
-/// See the module.
+/// The TLS state of the client and peer ports.
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
     /// For clients.

@@ -1,4 +1,4 @@
-//! Who is connected, and how much each asks.
+//! The open client connections and their request rates.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::mutex::Locked;
 use crate::shared::sliding::Sliding;
 
-/// One connection of a client; never reused.
+/// The id of a client connection; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ConnectionId(u64);
 
@@ -46,7 +46,7 @@ struct Open {
 }
 
 impl Clients {
-    /// A client has connected. It counts until the answer is dropped.
+    /// Registers a connection until the returned guard is dropped.
     pub(crate) fn connected(&self, address: SocketAddr) -> Connected<'_> {
         let mut open = self.0.locked();
         let id = ConnectionId(open.next);

@@ -1,4 +1,4 @@
-//! What the room on this member's disks allows.
+//! Thresholds of free space on this member's disks, and what each level allows.
 //!
 //! ```text
 //! free space   an eighth of the disk, 256 MiB at most   writes that need space are refused, on all members
@@ -22,10 +22,10 @@ pub(crate) enum Room {
     Short,
 }
 
-/// Below so much free space writes are refused, on large disks and as a part of small ones.
+/// Writes are refused below this much free space, or below the disk's size divided by `LOW_PART` if that is less.
 const LOW_BYTES: u64 = 256 << 20;
 const LOW_PART: u64 = 8;
-/// The part of that below which the reserve is given up.
+/// The reserve is released below the low threshold divided by this.
 const SHORT_PART: u64 = 4;
 /// The reserve: enough to write out what is in memory, and to compact what is left after a large delete.
 const RESERVE_BYTES: u64 = 32 << 20;
@@ -47,8 +47,8 @@ pub(crate) fn fits_reserve(space: FreeSpace) -> bool {
     space.free_bytes >= low + low / 4 + reserve_bytes(space.total_bytes)
 }
 
-/// The room on a disk, after it was `before`. There must be somewhat more than the bound before a level is left, and
-/// room for a reserve that was given up, so that the levels do not change all the time.
+/// The level of a disk whose previous level was `before`. There is hysteresis against flapping: leaving a level takes
+/// somewhat more than its threshold, and room for a reserve that was released.
 pub(crate) fn room(before: Room, space: FreeSpace, reserved_bytes: u64) -> Room {
     let (low, reserve) = (low_bytes(space.total_bytes), reserve_bytes(space.total_bytes));
     let missing = reserve.saturating_sub(reserved_bytes);
@@ -83,12 +83,12 @@ impl DiskSpace {
         self.room.store(room as u8, Ordering::Relaxed);
     }
 
-    /// Whether the log has no room for what is to be written.
+    /// Records whether the log is blocked by a full disk.
     pub(crate) fn log_waits(&self, waits: bool) {
         self.log_waits.store(waits, Ordering::Relaxed);
     }
 
-    /// Whether this member can promise anything new.
+    /// Whether the log has space, so that this member can make new votes and entries durable.
     pub(crate) fn can_promise(&self) -> bool {
         !self.log_waits.load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
 //! Which prefixes are read and written most: a sketch of fixed size that is always on.
 //!
 //! It is the space-saving algorithm (Metwally et al., "Efficient computation of frequent and top-k elements in data
-//! streams", 2005) in sets of eight: a prefix that has no counter takes over the lowest one of its set. Only what was
-//! counted since is told, so nothing seems hotter than it is; a prefix that is never among the hot may be missing.
+//! streams", 2005) in sets of eight: a prefix that has no counter takes over the lowest one of its set. Only the count
+//! since then is reported, so nothing seems hotter than it is; a prefix that is never among the hot may be missing.
 //!
 //! Each client thread has a sketch of its own, so that counting never waits. One request costs a hash, a look at eight
 //! numbers and an addition.
@@ -26,11 +26,11 @@ const WAYS: usize = 8;
 /// Keys with large values that each thread remembers.
 const LARGEST_KEYS: usize = 16;
 
-/// What stands before the separator behind the second part of a key, and the separator: `/registry/pods/` of
-/// `/registry/pods/default/web`, `a/` of `a/b`. A key without any is its own prefix.
+/// A key's first two path segments, up to and including the slash: `/registry/pods/` of `/registry/pods/default/web`,
+/// `a/` of `a/b`. A key without a slash is its own prefix.
 pub(crate) fn prefix_of(key: &[u8]) -> &[u8] {
     let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
-    // One at the very beginning ends no part.
+    // A leading slash does not end a segment.
     let separators = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
     separators.take(PARTS).last().map_or(key, |(at, _)| &key[..=at])
 }
@@ -56,7 +56,7 @@ impl Prefix {
 /// Counters that prefixes with similar hashes share.
 #[derive(Debug, Clone)]
 struct Set {
-    /// 0 is nobody's.
+    /// 0 marks an unused counter.
     hashes: [u64; WAYS],
     counts: [u64; WAYS],
     /// What a counter had when its prefix took it over.
@@ -111,7 +111,7 @@ struct Counted {
     writes: Sketch,
 }
 
-/// What happens to the keys of a prefix in a second.
+/// The rates per second of a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct Heat {
     pub(crate) reads: f64,
@@ -129,21 +129,21 @@ pub(crate) struct ThreadHeat {
 #[derive(Debug)]
 struct Inner {
     counted: Sliding<Counted>,
-    /// Keys with the largest values written since somebody asked.
+    /// Keys with the largest values written since the last `take_largest`.
     largest: Vec<(usize, Bytes)>,
-    /// A smaller value is none of them.
+    /// The size that a value must exceed to enter `largest`.
     largest_from: usize,
 }
 
 impl ThreadHeat {
-    /// Somebody reads a key, or a range that begins with it.
+    /// Counts a read of a key, or of a range that begins with it.
     pub(crate) fn read(&self, key: &[u8], now: Instant) {
         let prefix = prefix_of(key);
         let hash = self.hasher.hash_one(prefix);
         self.inner.locked().counted.at(now).reads.add(prefix, hash, 0);
     }
 
-    /// Somebody writes a key, or deletes a range that begins with it.
+    /// Counts a write of a key, or a delete of a range that begins with it.
     pub(crate) fn written(&self, key: &[u8], value_bytes: usize, now: Instant) {
         let prefix = prefix_of(key);
         let hash = self.hasher.hash_one(prefix);
@@ -158,7 +158,7 @@ impl ThreadHeat {
 impl Inner {
     fn note_large(&mut self, key: &[u8], bytes: usize) {
         self.largest.retain(|(_, known)| known != key);
-        // Copied: it may be a slice of a much larger buffer.
+        // Copied: the key may be a slice of a much larger buffer.
         self.largest.push((bytes, Bytes::copy_from_slice(key)));
         self.largest.sort_unstable_by(|one, other| other.cmp(one));
         self.largest.truncate(LARGEST_KEYS);
@@ -173,7 +173,7 @@ impl Inner {
 pub(crate) struct HotPrefixes(Mutex<Vec<Arc<ThreadHeat>>>);
 
 impl HotPrefixes {
-    /// For one more thread.
+    /// Creates and registers the sketch of a client thread.
     pub(crate) fn for_thread(&self) -> Arc<ThreadHeat> {
         let inner = Inner { counted: Sliding::new(Instant::now()), largest: Vec::new(), largest_from: 0 };
         let heat = Arc::new(ThreadHeat { hasher: RandomState::new(), inner: Mutex::new(inner) });
@@ -181,7 +181,7 @@ impl HotPrefixes {
         heat
     }
 
-    /// The prefixes that were met lately, and the sum of everything.
+    /// The rates of recently seen prefixes, and the total rates.
     pub(crate) fn rates(&self, now: Instant) -> (BTreeMap<Vec<u8>, Heat>, Heat) {
         let (mut prefixes, mut all) = (BTreeMap::<Vec<u8>, Heat>::new(), Heat::default());
         for thread in &*self.0.locked() {

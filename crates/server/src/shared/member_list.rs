@@ -66,7 +66,7 @@ pub(crate) struct MemberList {
 }
 
 impl MemberList {
-    /// The directory of a new cluster, as the flags describe it.
+    /// The member list of a new cluster, as the flags describe it.
     pub(crate) fn founding(config: &Config) -> Result<Self, String> {
         let (cluster, members) = founders(&config.initial_cluster, &config.initial_cluster_token)?;
         let me = members.iter().find(|member| member.name == config.name);
@@ -74,7 +74,7 @@ impl MemberList {
         Ok(Self::known(config, cluster, me, members, true))
     }
 
-    /// The directory of a node that knows its own id. `members` are those it was told of; the node itself may be
+    /// The member list of a node that knows its own id. `members` are those it was told of; the node itself may be
     /// missing there.
     pub(crate) fn known(
         config: &Config,

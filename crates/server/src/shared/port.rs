@@ -1,7 +1,7 @@
-//! What is spoken at one address: plain text, TLS, or both. Every listener has its connections greeted here.
+//! Protocol detection and TLS handshakes for every listener. An address serves plaintext, TLS, or both.
 //!
-//! Invariant: a connection leaves this file only as the settings allow it. Whoever is refused is told why in words that
-//! its program can show, and so is the log, once a minute for each reason.
+//! Invariant: only connections that the settings allow are handed on. A refused client gets the reason in a form that
+//! it can display. Each reason is logged once a minute per client address.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -19,9 +19,9 @@ use crate::mutex::Locked;
 
 /// Handshakes under way at an address; more wait for their turn.
 const HANDSHAKES_MAX: usize = 128;
-/// The same for one machine: whatever it begins and does not end, it holds up itself.
+/// Handshakes under way per client address, so that a client that stalls them delays only itself.
 const HANDSHAKES_PER_MACHINE_MAX: usize = 32;
-/// How long a handshake may take from its turn on.
+/// How long a handshake may take once it has its permits.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a refused client may take to read why.
 const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,24 +32,24 @@ const TOLD_MAX: usize = 1024;
 /// Bytes that tell what a client speaks.
 const FIRST_BYTES: usize = 4;
 
-/// How the clients of a port speak.
+/// The protocol-specific parts of accepting a connection.
 pub(crate) struct Dialect {
-    /// For the log.
+    /// The port's name in log messages.
     pub(crate) who: &'static str,
     /// What may be spoken inside TLS (ALPN).
     pub(crate) protocols: &'static [&'static [u8]],
     /// Whether a client that begins like this speaks TLS.
     pub(crate) is_tls: fn(&[u8]) -> bool,
-    /// The answer to a client that begins like this, in plain text where TLS is spoken.
+    /// The reply to a plaintext client on a TLS port, given its first bytes.
     pub(crate) wants_tls: fn(&[u8]) -> Vec<u8>,
 }
 
-/// See the module.
+/// The TLS settings and handshake limits of one listening address.
 pub(crate) struct Port {
     pub(crate) speaks: Speaks,
     pub(crate) tls: Option<Arc<Tls>>,
     handshakes: Semaphore,
-    /// The turns of machines that have begun a handshake, or wait for one.
+    /// A semaphore for each client address with handshakes under way or waiting.
     machines: Mutex<HashMap<IpAddr, Arc<Semaphore>>>,
     told: Mutex<BTreeMap<(IpAddr, String), Instant>>,
 }
@@ -69,8 +69,8 @@ impl Port {
         }
     }
 
-    /// Finds out what a new connection speaks, and makes it one that can be served. A client must begin to speak in
-    /// `patience`.
+    /// Detects the protocol of a new connection and does the TLS handshake if needed; `None` if it is refused. The
+    /// first bytes must arrive within `patience`.
     pub(crate) async fn greet(
         &self,
         stream: TcpStream,
@@ -131,11 +131,11 @@ impl Port {
         }
     }
 
-    /// Waits until this machine may begin one more handshake; its turn ends when the answer is dropped.
+    /// Acquires one of this machine's handshake permits.
     async fn turn_of(&self, machine: IpAddr) -> OwnedSemaphorePermit {
         let turns = {
             let mut machines = self.machines.locked();
-            // Whoever waits or has a turn holds a reference.
+            // Each waiter and permit holds a reference, so this drops only unused semaphores.
             machines.retain(|_, turns| Arc::strong_count(turns) > 1);
             let turns = machines.entry(machine).or_insert_with(|| Arc::new(Semaphore::new(HANDSHAKES_PER_MACHINE_MAX)));
             Arc::clone(turns)
@@ -143,7 +143,7 @@ impl Port {
         turns.acquire_owned().await.expect("nobody closes it")
     }
 
-    /// Whether the log should say this now.
+    /// Whether this refusal is due to be logged as a warning.
     fn is_news(&self, from: IpAddr, reason: &str, now: Instant) -> bool {
         let mut told = self.told.locked();
         if told.len() >= TOLD_MAX {
@@ -159,8 +159,8 @@ impl Port {
     }
 }
 
-/// Sends a refusal and waits until the client has closed: closing a connection with bytes that were not read would take
-/// back those that are on their way.
+/// Sends a refusal and waits until the client has closed: closing a connection with unread input resets it, which may
+/// discard the refusal.
 async fn last_words(mut stream: TcpStream, words: &[u8]) {
     let said = async {
         stream.write_all(words).await?;
@@ -181,7 +181,7 @@ mod tests {
 
     use super::*;
 
-    /// What the future has by now.
+    /// Polls the future once.
     async fn by_now<T>(mut future: Pin<&mut impl Future<Output = T>>) -> Option<T> {
         poll_fn(|context| match future.as_mut().poll(context) {
             Poll::Ready(done) => Poll::Ready(Some(done)),

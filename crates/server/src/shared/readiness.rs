@@ -1,6 +1,6 @@
-//! How far the start of this member is, for everything that announces it.
+//! The startup progress of this member, for everything that reports it.
 
-/// How far the start of a member is.
+/// The startup progress of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Readiness {
     /// No leader is known: a majority of the members is not running yet.

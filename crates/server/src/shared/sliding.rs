@@ -1,16 +1,16 @@
-//! Counts over the last ten seconds, without remembering when each thing happened.
+//! A sliding-window counter over the last ten seconds, without a timestamp per event.
 //!
-//! Two counts are kept: of the window that runs, and of the one before, of which the part counts that is still within
-//! ten seconds.
+//! Two counts are kept: the current window's, and the previous one's, weighted by its overlap with the last ten
+//! seconds.
 
 use std::time::{Duration, Instant};
 
-/// How far back is counted.
+/// The length of the window.
 pub(crate) const WINDOW: Duration = Duration::from_secs(10);
-/// Rates in the first moments are not taken over less than this.
+/// The shortest time that a rate is averaged over, right after the start.
 const COVERED_MIN: Duration = Duration::from_secs(1);
 
-/// What was counted lately.
+/// The counts of the current and the previous window.
 #[derive(Debug)]
 pub(crate) struct Sliding<T> {
     since: Instant,
@@ -19,7 +19,7 @@ pub(crate) struct Sliding<T> {
     before: T,
 }
 
-/// Two counts, and by how much to multiply each to have what happens in a second.
+/// Two counts, each with the factor that turns it into its share of the rate per second.
 pub(crate) type Rates<'a, T> = [(&'a T, f64); 2];
 
 impl<T: Default> Sliding<T> {

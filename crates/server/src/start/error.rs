@@ -18,7 +18,7 @@ pub enum StartError {
         address: SocketAddr,
         /// What the address is for, such as "clients".
         who: &'static str,
-        /// The system's words.
+        /// The operating system's error.
         cause: std::io::Error,
     },
     /// A thread or a runtime cannot be made.

@@ -38,8 +38,8 @@ pub(super) struct Founder {
 }
 
 impl Founder {
-    /// Makes the directory `making` from the rows that `rows` gives; answers what that answers. The revision grows by
-    /// `bump`.
+    /// Makes the directory `making` from the rows that `rows` gives; returns the result of `rows`. The revision grows
+    /// by `bump`.
     pub(super) fn settle<T>(
         self,
         making: &Path,
@@ -66,7 +66,7 @@ impl Founder {
             true => fill_several(&engine, &mark, &self.partitioning, rows)?,
         };
 
-        // This comes late, because whoever removes `making` after a failure does not remove what is elsewhere.
+        // This comes late, because the cleanup after a failure removes only `making`, not a log outside it.
         if let Some(place) = &self.wal_dir {
             log_place::keep_in(&data, place)?;
         }
@@ -117,7 +117,7 @@ fn fill_several<T>(
     Ok(found)
 }
 
-/// Writes down that the logs begin behind `position`.
+/// Records that the logs begin after `position`.
 fn begin_logs(data: &DataDir, identity: &Identity, groups: &[GroupId], position: Position) -> Result<(), Fault> {
     let options = WalOptions { may_create: true, ..WalOptions::default() };
     let (mut wal, _) = Wal::open(data.disk(), identity.wal(), options)?;

@@ -38,7 +38,7 @@ use crate::shared::mailbox::{AnswerBatch, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::stores::Stores;
 
-/// What the node has to know of the stores before anything else.
+/// The events that load the stores' leases, transactions and levels into the node, before any other event.
 fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {
     let mut events = Vec::new();
     for (group, store) in stores.each() {
@@ -150,7 +150,7 @@ impl HostThreads<'_> {
         let certificates = Arc::clone(&self.context.certificates);
         let link_meter = LinkMeter::new(Arc::clone(self.metrics), config.heartbeat_interval);
         let outbox = Outbox::new(mailboxes);
-        // Name look-ups and notes about members block; one that hangs must not keep the others waiting.
+        // DNS lookups and disk writes about peers block; one that hangs must not keep the others waiting.
         let mut runtime = super::runtime("node", 8);
         threads.push(self.spawn("node", move || {
             let runtime = runtime.build_local(tokio::runtime::LocalOptions::default()).map_err(|error| Fault::Io {

@@ -68,7 +68,7 @@ pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<C
     Ok(Calling { member_list: Arc::new(member_list), incarnation, protocol, partitioning, unwritten })
 }
 
-/// What members agree on, as another member or the data directory has it.
+/// Parses the partitioning from another member or from the data directory; `None` is the default.
 pub(super) fn understood(agreement: Option<&str>) -> Result<Partitioning, String> {
     agreement
         .map_or(Ok(Partitioning::default()), |text| text.parse().map_err(|error: BadPartitioning| error.to_string()))

@@ -177,7 +177,7 @@ impl Server {
             let commit_protocol = config.commit_protocol;
             let gateway = Gateway { mailbox, hub, heat, context, who: Who::Member, commit_protocol };
             let listeners = clone_all(&client_listeners)?;
-            // The first thread gets all of them.
+            // The first thread gets all health and metrics listeners.
             let http_listeners = std::mem::take(&mut http_listeners);
             client_threads.push(client_thread::start(
                 number,
@@ -222,7 +222,7 @@ impl Server {
         &self.client_addresses
     }
 
-    /// How far the start is. This does not change any more once the member is ready.
+    /// The startup progress. This does not change any more once the member is ready.
     #[must_use]
     pub fn readiness(&self) -> watch::Receiver<Readiness> {
         self.readiness.clone()
@@ -258,7 +258,8 @@ impl Server {
         self.transfer([GROUP], None, until);
         let Control { context, .. } = &self.control;
         if context.stores.has_several() {
-            // The partitions are better off where the clock is. That would come by itself, but this node is going.
+            // Partition leaders belong on the leader of group 0, the clock. They would move there in time, but this
+            // node is stopping.
             let (me, leaders) = (context.member_list.me().id, context.node_status.leaders());
             let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GROUP));
             let led = leaders.iter().filter(|(group, leader)| *group != GROUP && *leader == Some(me));
@@ -266,7 +267,7 @@ impl Server {
         }
     }
 
-    /// Has groups led by another node, if there is one.
+    /// Transfers leadership of `groups` to another node, if there is one, and waits no longer than `until`.
     fn transfer(&self, groups: impl IntoIterator<Item = GroupId>, to: Option<NodeId>, until: Instant) {
         let Control { mailbox, node, .. } = &self.control;
         let request = |group| (mailbox.open(), Request::TransferLeadership { group, to });

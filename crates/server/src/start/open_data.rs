@@ -23,7 +23,7 @@ use crate::shared::stores::{self, Stores};
 pub(super) struct Opened {
     pub(super) stores: Arc<Stores>,
     pub(super) wal: Wal,
-    /// That of group 0 is the first.
+    /// The recovered groups, group 0 first.
     pub(super) groups: Vec<GroupStart>,
     /// Keeps the directory locked while the node runs.
     pub(super) member_list: DataDir,

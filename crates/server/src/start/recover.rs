@@ -38,13 +38,13 @@ pub struct Recovered {
     pub member: NodeId,
     /// Its name.
     pub name: String,
-    /// The keys that there are.
+    /// The number of keys.
     pub keys: u64,
     /// The last revision in its data.
     pub revision: Revision,
     /// The revision at which the new cluster goes on.
     pub continues_at: Revision,
-    /// Where the data before is now; nothing if this was only a look.
+    /// Where the old data was moved; `None` after a dry run.
     pub before: Option<PathBuf>,
     /// Where the log was, if that is outside the data directory; the new one is inside.
     pub log_was_in: Option<PathBuf>,
@@ -58,7 +58,7 @@ pub struct Recovered {
 pub fn recover(data_dir: &Path, bump: i64, only_look: bool) -> Result<Recovered, Fault> {
     let is_interrupted = recovery_swap::is_interrupted(data_dir)?;
     if !is_interrupted {
-        // Before anything is made there: the directory may be somebody else's.
+        // Check this before anything is created there: the path may not be a data directory.
         identity(data_dir)?;
     }
     let _lock = DataDir::lock(data_dir)?;
@@ -95,7 +95,7 @@ pub fn recover(data_dir: &Path, bump: i64, only_look: bool) -> Result<Recovered,
     recovered
 }
 
-/// What is due before the data directory is looked at: the end of an interrupted recovery, and the one that
+/// Runs before the data directory is opened: finishes an interrupted recovery, and does the one that
 /// `--force-new-cluster` asks for.
 pub(super) fn before_start(config: &Config) -> Result<(), StartError> {
     let data_dir = &config.data_dir;
@@ -131,8 +131,8 @@ pub(super) fn before_start(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Why the member is to be left alone, if it is: the flag may have stayed in a file since an earlier start, and the
-/// cluster may have grown again.
+/// The reason to ignore `--force-new-cluster`, if any: the flag may have stayed in a file since an earlier start, and
+/// the cluster may have grown again.
 fn is_alone(data_dir: &Path) -> Result<Option<String>, Fault> {
     let first = FirstMembers::read(&OsDisk::new(data_dir, SyncMode::Durable))?;
     if first.is_some_and(|first| first.token.is_some() && first.members.len() <= 1) {
@@ -186,8 +186,8 @@ impl Survivor {
         Ok(Self { identity, first, partitioning, engine, remains })
     }
 
-    /// Applies everything in the log that the copy of the engine does not have yet. Answers with the state of all
-    /// partitions together.
+    /// Applies everything in the log that the copy of the engine does not have yet. Returns the state of all partitions
+    /// together.
     fn replay(&self) -> Result<mvcc::State, Fault> {
         let mut has_data = false;
         for (group, remains) in &self.remains {
@@ -202,7 +202,7 @@ impl Survivor {
         mvcc::state(&*self.rows()?)
     }
 
-    /// Whether there is anything of the group.
+    /// Replays one group's log; returns whether the group has any state.
     fn replay_group(&self, space: Space, remains: &Remains) -> Result<bool, Fault> {
         let store = GroupEngine::new(Arc::clone(&self.engine), space);
         let mut machine = Machine::open(&store)?;
@@ -224,7 +224,7 @@ impl Survivor {
         Ok(machine.mark().is_some())
     }
 
-    /// All rows, as one store has them.
+    /// The rows of all partitions, as a single store.
     fn rows(&self) -> Result<Box<dyn View>, Fault> {
         if !self.partitioning.map.has_several() {
             return Ok(self.engine.stream_view(Space::FIRST));
@@ -276,7 +276,7 @@ fn identity(data_dir: &Path) -> Result<Identity, Fault> {
     })
 }
 
-/// The replica of a group whose log is read. Nothing here happens in time.
+/// The configuration of a replica whose log is only read; its timeouts are never used.
 fn replica(identity: &Identity, group: GroupId) -> Result<kernel::Config, Fault> {
     let found = identity.replicas.iter().find(|(its, ..)| *its == group);
     let (group, protocol, replica) = *found.ok_or_else(|| {

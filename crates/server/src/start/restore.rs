@@ -26,7 +26,7 @@ pub struct Summary {
     pub hash: u32,
     /// The revision.
     pub revision: i64,
-    /// All that is stored of keys: each version that can still be read, and each deletion.
+    /// The number of stored key versions that can still be read, and of deletions.
     pub keys: u64,
     /// Bytes of the file.
     pub bytes: u64,
@@ -57,13 +57,13 @@ pub(super) fn read(file: &Path, mut each: impl FnMut(Bytes, Bytes) -> Result<(),
 /// Verifies a snapshot and says what it holds.
 ///
 /// # Errors
-/// [`Fault::Refused`] if it is none; [`Fault::Corrupt`] if it is cut short or altered; [`Fault::Io`].
+/// [`Fault::Refused`] if the file is no snapshot; [`Fault::Corrupt`] if it is cut short or altered; [`Fault::Io`].
 pub fn summary(file: &Path) -> Result<Summary, Fault> {
     read(file, |_, _| Ok(()))
 }
 
-/// The restore works in a directory with this name inside an existing target: a mounted volume cannot be replaced,
-/// and else beside the target, with this suffix.
+/// The name of the restore's working directory inside an existing target, since a mounted volume cannot be replaced. If
+/// the target does not exist, the working directory is its sibling with this suffix.
 const MAKING: &str = ".restoring";
 /// The parts of a data directory. `IDENTITY` is moved last, since nothing is a data directory without it.
 const PARTS: [&str; 5] = ["wal", "engine", "snapshot", "MEMBERS", "IDENTITY"];
@@ -157,7 +157,7 @@ fn fill(
     let me = member_list.me();
     let mut partitioning = config.partitioning.clone().unwrap_or_default();
     if partitioning.map.has_several() {
-        // The identity says where their clock starts, and the file says that nearly at its end.
+        // An extra pass: the identity needs the clock's first revision, which is stored near the end of the file.
         partitioning.start = raised(&summary(file)?, bump);
     }
     let token = Some(config.initial_cluster_token.clone());

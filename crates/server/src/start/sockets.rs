@@ -11,7 +11,7 @@ use crate::client_port::listener::bind;
 use crate::config::{Listen, Speaks};
 use crate::shared::port::Port;
 
-/// A socket, and what is spoken there.
+/// A listening socket and its TLS settings.
 pub(super) type Bound<L = TcpListener> = (L, Arc<Port>);
 
 pub(super) fn listen(

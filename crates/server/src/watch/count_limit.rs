@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts the places that are taken.
+/// A counter with an upper limit.
 #[derive(Debug)]
 pub(crate) struct CountLimit {
     taken: AtomicUsize,

@@ -1,7 +1,7 @@
 //! The watches of one client thread: a [`Hub`], and the wakers of its streams.
 //!
 //! Invariant: a stream that has to wait registers its waker under the lock of the hub, so no change is missed. The
-//! answer to a question reaches the hub behind every step that was published before it.
+//! answer to a question reaches the hub after every step that was published before it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,7 +24,7 @@ use crate::shared::clients::ConnectionId;
 
 /// Changes given to the hub at once; other work of the thread runs in between.
 const CHANGES_AT_ONCE: usize = 64;
-/// A question that nobody could answer is asked again after this time.
+/// The delay before a failed query of the hub is retried.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// One client thread's watches.
@@ -38,10 +38,10 @@ pub(crate) struct LocalHub {
 
 struct Inner {
     hub: Hub,
-    /// What the hub wants to know, until it is asked.
+    /// The hub's queries to the cluster that are not sent yet.
     questions: Vec<Question>,
     wakers: BTreeMap<StreamId, Waker>,
-    /// Whose the open streams are.
+    /// The connection of each open stream.
     owners: BTreeMap<StreamId, ConnectionId>,
     next_stream: u64,
     stopping: bool,
@@ -178,13 +178,13 @@ impl LocalHub {
     }
 
     fn source_of(&self, create: &Create) -> Source {
-        // As for the hub, no key is the smallest one.
+        // As in the hub, an empty key means the smallest key.
         let key = if create.key.is_empty() { &[0][..] } else { &create.key };
         self.partitions.source_of(key, &create.range_end, create.start)
     }
 
-    /// Begins a watch. One from now on gets what follows `present`, if that is given; else what its partition applies
-    /// from now on.
+    /// Creates a watch. Without a start revision it begins after `present` if that is given, otherwise after its
+    /// partition's current revision.
     pub(crate) fn create(&self, stream: StreamId, create: &Create, present: Option<Revision>) -> Result<(), Fault> {
         let is_allowed = self.watches.take();
         let mut created = Ok(());
@@ -276,7 +276,7 @@ impl LocalHub {
         found
     }
 
-    /// Has every stream ask what it has to do next.
+    /// Wakes every stream that waits.
     pub(crate) fn wake_all(&self) {
         let wakers = std::mem::take(&mut self.lock().wakers);
         wake(wakers);
@@ -297,7 +297,7 @@ impl LocalHub {
         }
         while let Some(question) = inner.hub.next_question() {
             inner.questions.push(question);
-            // The task that asks has to hear of it.
+            // Wake `run`, which sends the questions.
             self.queue.arrived.notify_one();
         }
         let woken = inner.hub.take_woken();
@@ -317,7 +317,7 @@ fn is_one(partitions: &dyn Partitions) -> bool {
     partitions.groups() == [GroupId(0)]
 }
 
-/// Asks the cluster. Without an answer there is a pause, so that nobody asks without end.
+/// Sends the hub's question to the cluster. Pauses after a failure, so that retries do not spin.
 async fn ask(partitions: Arc<dyn Partitions>, question: Question) -> (Question, Option<Revision>) {
     let settled = partitions.settle(question.groups(partitions.groups())).await.ok();
     if settled.is_none() {

@@ -1,4 +1,4 @@
-//! The watches of a client thread over two partitions, whose clock and leaders the test holds.
+//! The watches of a client thread over two partitions, whose clock and leaders the test controls.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
@@ -150,7 +150,7 @@ impl Client {
         }
     }
 
-    /// The next response: the watch, or the revision that progress speaks of.
+    /// The next response, with its watch id, or with its revision if it reports progress.
     async fn next(&self) -> (i64, ResponseKind) {
         std::future::poll_fn(|task| self.poll(task)).await
     }
@@ -176,7 +176,7 @@ async fn a_watch_over_partitions_waits_for_all_and_one_of_a_partition_for_none()
     client.watch("a", "c").await;
     client.partitions.has_leader.send_replace(false);
     let revisions = [client.put("a"), client.put("b"), client.put("a")];
-    // The other one waits for the second partition.
+    // The range watch waits for the second partition.
     client.expect(0, &[revisions[0], revisions[2]]).await;
     client.partitions.has_leader.send_replace(true);
     client.expect(1, &revisions).await;

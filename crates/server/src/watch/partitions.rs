@@ -1,4 +1,4 @@
-//! What watches need to know about the partitions of the cluster, and whom they ask.
+//! The interface through which watches reach the cluster's partitions.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,22 +15,23 @@ use crate::errors;
 use crate::shared::mailbox::{Answer, Mailbox};
 use crate::shared::stores::Stores;
 
-/// A revision on its way, or why there is none now.
+/// The future of [`Partitions::settle`].
 pub(crate) type Settling = Pin<Box<dyn Future<Output = Result<Revision, Status>> + Send>>;
 
-/// One client thread's way to the partitions.
+/// One client thread's access to the partitions.
 pub(crate) trait Partitions: Send + Sync {
-    /// The groups that replicate them, ascending.
+    /// The groups that replicate the partitions, ascending.
     fn groups(&self) -> &[GroupId];
 
-    /// Where the keys from `key` on and below `range_end` lie, as etcd names ranges, and lay since `start`.
+    /// The partitions that hold this range, given as in etcd, or have held it since revision `start`.
     fn source_of(&self, key: &[u8], range_end: &[u8], start: Revision) -> Source;
 
     /// The stores of a source, as they are here and now.
     fn stores(&self, source: Source) -> Vec<Box<dyn View>>;
 
     /// Waits until this member has applied whatever will ever be at or below the present revision in these partitions,
-    /// and answers that revision, as [`node::Request::ReadAcross`] does. Without any, the clock alone is asked.
+    /// and returns that revision, as [`node::Request::ReadAcross`] does. If `groups` is empty, the clock alone is
+    /// asked.
     fn settle(&self, groups: Vec<GroupId>) -> Settling;
 }
 
@@ -81,7 +82,7 @@ impl Partitions for HeldPartitions {
         let (stores, mailbox) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox));
         Box::pin(async move {
             if !stores.has_several() {
-                // What is here is everything that a watch waits for.
+                // With one partition, a watch need not wait for more than the local state.
                 return stores.state().map(|state| state.revision).map_err(|fault| errors::fault(&fault));
             }
             match mailbox

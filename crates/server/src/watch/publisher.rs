@@ -55,7 +55,7 @@ impl Publisher {
         watches
     }
 
-    /// Has every stream check what it may still see.
+    /// Wakes every stream, so that it checks its permissions again.
     pub(crate) fn wake_all(&self) {
         self.hubs.iter().for_each(|hub| hub.wake_all());
     }

@@ -1,6 +1,6 @@
-//! How fast history grows, from looks at the store some minutes apart.
+//! How fast history grows, from samples of the store taken some minutes apart.
 //!
-//! Invariant: a load of a few minutes is no growth, and neither is data that is written for the first time.
+//! Invariant: neither a burst of a few minutes nor newly created keys count as growth.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,17 +9,17 @@ use base::{Instant, Revision};
 
 use crate::config::AutoCompaction;
 
-/// Looks that are remembered: a day of them.
+/// Samples that are kept: one day's worth.
 const LOOKS_MAX: usize = 145;
-/// Nothing is said about a load that was seen for fewer intervals: an hour of them.
+/// Intervals needed for an estimate: one hour's worth.
 const INTERVALS_MIN: usize = 6;
-/// So many intervals, those with the most history, do not count. A load of a few minutes touches two.
+/// How many of the busiest intervals are discarded. A burst of a few minutes spans at most two.
 const BURSTS: usize = 2;
 /// What a change takes in history beside its command: the event, the key once more, and numbers.
 const CHANGE_BYTES: u64 = 64;
 const DAY_S: u64 = 24 * 3600;
 
-/// What the store was like at one time.
+/// One sample of the store's counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Look {
     pub(super) at: Instant,
@@ -39,7 +39,7 @@ pub(super) struct Load {
     pub(super) daily: u64,
     /// Bytes of history that a revision adds.
     pub(super) per_revision: u64,
-    /// About as many revisions are history now.
+    /// The estimated number of revisions in history now.
     pub(super) revisions: u64,
 }
 
@@ -57,7 +57,7 @@ impl Look {
     }
 }
 
-/// The looks of the last day, oldest first.
+/// The samples of the last day, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Looks(VecDeque<Look>);
 
