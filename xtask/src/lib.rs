@@ -25,16 +25,16 @@ pub fn root() -> PathBuf {
     here.parent().expect("xtask lies in the workspace").to_path_buf()
 }
 
-/// Where cargo builds what lies at `root`.
+/// Cargo's target directory for the workspace at `root`.
 #[must_use]
 pub fn target(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from)
 }
 
-/// Runs cargo at `root`, in front of the person who runs the task.
+/// Runs cargo at `root`, with its output on the terminal.
 ///
 /// # Errors
-/// The line that could not be started or failed.
+/// The command line that could not be started or failed.
 pub fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Result<(), String> {
     let line = format!("cargo {}", arguments.join(" "));
     say(&format!("==> {line}"));
@@ -45,7 +45,7 @@ pub fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> R
     if status.success() { Ok(()) } else { Err(format!("{line} failed: {status}")) }
 }
 
-/// One line to the person who runs the task.
+/// Prints a line to standard error.
 #[expect(clippy::print_stderr, reason = "a developer tool talks to its user on standard error")]
 pub fn say(line: &str) {
     eprintln!("{line}");

@@ -38,7 +38,7 @@ pub mod v3lockpb {
 
 /// Sinew's own services: `Insight`, `Jobs`, `Partitions`.
 pub mod sinew {
-    /// Its first version.
+    /// Version 1 of these services.
     pub mod v1 {
         include!("gen/sinew.v1.rs");
     }

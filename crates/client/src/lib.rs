@@ -1,4 +1,4 @@
-//! Interactive transactions for applications: read, think, write; all at once or not at all.
+//! Interactive transactions for applications: read, compute, write, and commit atomically.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), client::Error> {
@@ -17,9 +17,11 @@
 //!
 //! Invariant: all reads of a transaction show one snapshot, with its own writes on top. It commits only if everything
 //! that it read is unchanged, ranges with their new and deleted keys too; or, under snapshot isolation, everything that
-//! it writes. What became of a commit is done, not done, or unknown, and can be asked for again if it was given an id.
+//! it writes. A commit succeeds, fails, or has an unknown outcome, which can be queried later if the transaction has an
+//! id.
 //!
-//! It needs nothing but the etcd API, so it works with any such store. On Sinew the keys may lie in any partitions.
+//! The crate needs nothing but the etcd API, so it works with any such store. On Sinew the keys may lie in any
+//! partitions.
 //!
 //! - `store`: what is asked of the cluster, and the connection to it.
 //! - `transaction`: reads and writes, and the request that commits them.
@@ -40,13 +42,13 @@ pub use transaction::{Isolation, Transaction};
 
 use outcome::Records;
 
-/// Why there is no answer.
+/// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The cluster cannot be reached, or refuses. Nothing was written.
     #[error("{}", .0.message())]
     Refused(tonic::Status),
-    /// Others were faster every time.
+    /// Every attempt conflicted with another write.
     #[error("the transaction met a conflict {0} times: others change what it reads; try again later")]
     Conflicts(u32),
     /// The user lacks a permission, perhaps the one for the record of this id. Nothing was written.
@@ -59,16 +61,16 @@ pub enum Error {
     /// It cannot be told whether the transaction was committed. If it has an id, [`Client::outcome`] may tell later.
     #[error("it is not known whether the transaction was committed")]
     Unknown(Option<TxnId>),
-    /// It is too large for one request.
+    /// The transaction is too large for one request.
     #[error(
         "the transaction needs {guards} guards and writes {writes} keys, and the server takes fewer in one request \
          (--max-txn-ops of each, 128 by default). Each key that was read needs a guard, also inside a range, and so do \
          each range and a name: read or write less, raise the limit, or use snapshot isolation"
     )]
     TooLarge {
-        /// Conditions.
+        /// The number of conditions.
         guards: usize,
-        /// Writes.
+        /// The number of writes.
         writes: usize,
     },
     /// Another transaction was committed under this id. Nothing was written now.
@@ -76,18 +78,18 @@ pub enum Error {
     IdUsed {
         /// The id.
         id: TxnId,
-        /// When the other one was committed.
+        /// The revision at which the other transaction was committed.
         revision: i64,
     },
     /// The outcome of this id was asked for, so nothing can be committed under it any more. Nothing was written.
     #[error("the outcome of {0} was asked for before this commit came: nothing was written; use another name")]
     IdClosed(TxnId),
-    /// The address is invalid, or nobody answers there.
+    /// The address is invalid or unreachable.
     #[error("{0}")]
     Address(String),
 }
 
-/// A way to the cluster. Copies share it.
+/// A handle to the cluster. Clones share the connection.
 #[derive(Debug)]
 pub struct Client<S = Wire> {
     store: Arc<S>,
@@ -104,12 +106,12 @@ impl Client {
     /// Connects to an endpoint, such as `http://127.0.0.1:2379`.
     ///
     /// # Errors
-    /// It is no address, or nobody answers there.
+    /// The address is invalid or unreachable.
     pub async fn connect(endpoint: &str) -> Result<Self, Error> {
         Self::connect_with(endpoint, Options::default()).await
     }
 
-    /// The same as a user, or with other deadlines.
+    /// Like [`Client::connect`], with credentials or other deadlines.
     ///
     /// # Errors
     /// As [`Client::connect`], or the password is wrong.
@@ -119,7 +121,7 @@ impl Client {
 }
 
 impl<S: Store> Client<S> {
-    /// Over a connection of the caller's.
+    /// Creates a client on a connection that the caller provides.
     #[must_use]
     pub fn over(store: S) -> Self {
         Self { store: Arc::new(store), records: Arc::default() }
@@ -128,15 +130,15 @@ impl<S: Store> Client<S> {
     /// Begins a serializable transaction, at the present state.
     ///
     /// # Errors
-    /// Nobody serves reads.
+    /// The cluster is unreachable or refuses the read.
     pub async fn begin(&self) -> Result<Transaction<S>, Error> {
         self.begin_with(Isolation::Serializable).await
     }
 
-    /// The same with another isolation.
+    /// Begins a transaction with the given isolation level.
     ///
     /// # Errors
-    /// Nobody serves reads.
+    /// The cluster is unreachable or refuses the read.
     pub async fn begin_with(&self, isolation: Isolation) -> Result<Transaction<S>, Error> {
         Transaction::begin(self.clone(), isolation).await
     }

@@ -19,7 +19,7 @@ pub use mutate::mutate;
 const RUNS: u64 = 20_000;
 /// The seed, unless `SINEW_FUZZ_SEED` says otherwise.
 const SEED: u64 = 1;
-/// Bytes a reader may have allocated at a time: this, and [`BYTES_PER_BYTE`] for each byte of input.
+/// Bytes a decoder may have allocated at a time: this, and [`BYTES_PER_BYTE`] for each byte of input.
 const BYTES_ALWAYS: u64 = 1024 * 1024;
 const BYTES_PER_BYTE: u64 = 16;
 
@@ -62,7 +62,7 @@ impl Fuzz {
         self
     }
 
-    /// Bytes a reader may allocate whatever the input, if it holds something large of its own.
+    /// Bytes a decoder may allocate whatever the input, if it holds something large of its own.
     #[must_use]
     pub const fn allocating(mut self, bytes: u64) -> Self {
         self.bytes_always = bytes;

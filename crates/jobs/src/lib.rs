@@ -1,7 +1,7 @@
 //! Jobs: lists of tasks that any number of workers run, each with a result that counts exactly once.
 //!
 //! Invariant: everything is an ordinary key, and every step one transaction that any client of the store could send.
-//! What is decided here is judged by the store: two that decide at once do no harm.
+//! The store checks each step's guard, so concurrent decisions do no harm.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -13,13 +13,14 @@
 //! | [`batch`] | many steps as one request |
 //! | [`queue`] | which task is claimed next |
 //! | [`crew`] | workers behind one session: what they claim, read and write |
-//! | [`crews`], [`fair_share`] | the same for several lanes or jobs, and which job gets the next free worker |
+//! | [`crews`], [`fair_share`] | crews for several lanes or jobs, and which job gets the next free worker |
 //! | [`keeper`] | housekeeping: takes back the tasks of lost workers, ends jobs |
 //! | [`clock`] | the median of the members' clocks, for deadlines and schedules |
-//! | [`cron`], [`schedule`] | times in cron's words; jobs that begin by themselves |
+//! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
 //! | [`count`], [`verify`] | how far a job is, and whether every task is accounted for |
 //!
-//! The crate sits on floor 2: no clock, file, thread or randomness. Its hosts are the command line and the server.
+//! The crate sits on floor 2 of ARCHITECTURE.md: no clock, file, thread or randomness. Its hosts are the command line
+//! and the server.
 
 pub mod batch;
 pub mod clock;

@@ -35,12 +35,12 @@ pub struct CommittedCommand {
 /// Why the outcome of a write is not known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Uncertainty {
-    /// It was proposed, but not committed in time.
+    /// The write was proposed, but not committed in time.
     Timeout,
-    /// It was forwarded to the leader, and the connection broke.
+    /// The write was forwarded to the leader, and the connection broke.
     ConnectionLost,
-    /// It was proposed, but this node missed the decision: a snapshot replaced the log there, or the leader's answer
-    /// came too late.
+    /// The write was proposed, but this node missed the decision: a snapshot replaced the log there, or the leader's
+    /// answer came too late.
     LeaderFailed,
 }
 
@@ -127,7 +127,7 @@ pub enum Effect {
         group: GroupId,
         /// The snapshot transfer.
         id: SnapshotId,
-        /// What it contains.
+        /// What the snapshot contains.
         mark: Mark,
     },
     /// Delete a partly received snapshot.

@@ -44,7 +44,7 @@ pub enum Request {
     /// Carry out a transaction over several partitions. Answered with [`crate::Response::Committed`], or with
     /// [`crate::Response::Aborted`] if it cannot run. Only with several partitions.
     Transact(Box<Transact>),
-    /// Tell of a transaction over several partitions, or of all that are open. Answered with
+    /// Report on a transaction over several partitions, or on all that are open. Answered with
     /// [`crate::Response::Transactions`].
     Transactions(TxnQuery),
     /// End a transaction over several partitions that may have lost its coordinator. Answered with
@@ -65,8 +65,8 @@ pub enum Request {
         /// What changes.
         change: Reconfiguration,
     },
-    /// Ask the leader, whose timers decide when leases end, about one. Answered with [`crate::Response::Lease`], see
-    /// [`LeaseAsk`].
+    /// A request about a lease, served by the leader, whose timers decide when leases end. Answered with
+    /// [`crate::Response::Lease`], see [`LeaseAsk`].
     Lease {
         /// Group 0, which has all leases.
         group: GroupId,
@@ -143,11 +143,11 @@ pub enum Event {
     TransactionsLoaded {
         /// The group.
         group: GroupId,
-        /// All of it.
+        /// All transaction records.
         kept: TxnRecords,
     },
-    /// What an [`crate::Effect::Apply`] did about such transactions, in order. Due before the [`Event::Applied`] that
-    /// covers it.
+    /// What an [`crate::Effect::Apply`] did to transactions over several partitions, in order. Due before the
+    /// [`Event::Applied`] that covers it.
     TransactionsChanged {
         /// The group.
         group: GroupId,

@@ -1,17 +1,17 @@
 //! Which partition holds a key: keys → directories → partitions.
 //!
 //! Invariant: the answer depends on the key, the number of partitions and the rules alone, and never changes between
-//! releases: all data lies where it says. Tests pin the hashes.
+//! releases: stored data is placed by it. Tests pin the hashes.
 //!
 //! A key belongs to a *directory*, the beginning of the key up to its first `/`, or up to a later one where a
 //! [`Rule`] says so. All keys of a directory lie in one partition, so a list, a watch or a transaction inside it
 //! concerns one replicated group.
 //!
-//! - `partition`: how many there are, and their numbers.
+//! - `partition`: how many partitions there are, and their numbers.
 //! - `rule`: what belongs together below a prefix.
 //! - `lane`: jobs that lie beside the keys that they are about.
-//! - `map`: the answer, for keys and for ranges.
-//! - `partitioning`: what all members agree on.
+//! - `map`: the lookup of keys and ranges.
+//! - `partitioning`: the settings that all members agree on.
 
 mod lane;
 mod map;

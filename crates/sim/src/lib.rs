@@ -7,7 +7,7 @@
 //!  config ──► plan: faults, operations (plain data, may be given) ──► world ──► report
 //!                                                                       │
 //!    schedule: one queue of everything ◄──► machine: disk, engine, process (node, log, apply, io)
-//!    network: links with weather, cuts, clogs     clients: one request each at a time, history
+//!    network: unreliable links, cuts, clogs       clients: one request each at a time, history
 //!    ledger: what is synced ── every promise      oracle: what all replicas agree on
 //! ```
 //!

@@ -10,7 +10,7 @@
 //! - [`free_space`]: the room on a disk, and a reserve of it; [`dir_watch`]: a data directory that disappears.
 //! - [`peers`]: recognizes a node that returned with an empty disk.
 //! - [`starts`]: recognizes a node that returned with an old copy of its data.
-//! - [`recovery_swap`]: recovered data takes the place of what it was made from.
+//! - [`recovery_swap`]: replaces a member's data with its recovered copy.
 //! - [`snapshot`]: the state machine's rows as a stream of chunks; [`snapshot_file`]: as a file.
 //!
 //! The crate stores the kernel's records and the state machine's rows; it decides nothing about either.

@@ -1,19 +1,19 @@
-//! TLS for every socket of Sinew: what the flags name is read, checked and kept up to date here.
+//! TLS for every socket of Sinew: loads, validates and reloads the files that the flags name.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | [`settings`] | what is to be served, and whom to trust: what flags say, checked |
 //! | [`files`] | certificates, keys and revocation lists, read from PEM files |
-//! | [`certificate`] | what one certificate says, in words and in time |
-//! | [`rules`] | who may come in, beyond a valid chain: revocation, allowed names |
-//! | [`verify`] | asks the library about the chain, then the rules; remembers whom it refused |
-//! | [`words`] | failed handshakes in words that say what to do |
+//! | [`certificate`] | the names and validity period of a certificate |
+//! | [`rules`] | checks beyond a valid chain: revocation, allowed names |
+//! | [`verify`] | verifies the chain with `rustls`, then the rules; remembers refused certificates |
+//! | [`words`] | error messages for failed handshakes that say what to do |
 //! | [`keeper`] | the current certificates, read again when the files change |
 //! | [`socket`] | a TCP connection with or without TLS |
 //! | [`issue`] | makes an authority and certificates: `sinew cert`, `--auto-tls`, tests |
 //!
 //! Invariant: a connection that this crate hands out was verified as its settings say. There is one way to build a
-//! configuration of the library, for all ports and all clients.
+//! `rustls` configuration, for all ports and all clients.
 
 pub mod certificate;
 pub mod files;

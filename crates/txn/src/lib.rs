@@ -1,7 +1,7 @@
 //! Transactions over several partitions: atomic, strictly serializable, at one revision.
 //!
-//! Invariant: what a transaction needs to end is in the logs of replicated groups, and anybody may end it. So the loss
-//! of a node holds nobody up for longer than an election.
+//! Invariant: everything needed to finish a transaction is in the logs of replicated groups, and any node may finish
+//! it. So the loss of a node blocks no transaction for longer than an election.
 //!
 //! ```text
 //!  client ─► Coordinator ──prepare──► Participant of each partition: locks, then a revision, then the log
@@ -11,15 +11,15 @@
 //! ```
 //!
 //! - `transaction`: names, ages, participants, and the three commit protocols.
-//! - `coordinator`: brings a transaction to its end, its own or somebody else's.
+//! - `coordinator`: drives its own transaction to commit or abort, or recovers another coordinator's.
 //! - `participant`: locks and waiting requests of a partition, and what its leader appends.
-//! - `apply` and `record`: what a group keeps, as a function of its log; `memory`: the same without an engine.
+//! - `apply` and `record`: what a group keeps, as a function of its log; `memory`: that state without an engine.
 //! - `entry`, `codec`: log entries and messages, and their bytes.
 //! - `footprint`, `locks`: sets of keys, and who holds them.
 //!
-//! What a transaction does is bytes to this crate: a [`Store`] reads them. Revisions come from a clock that the host
-//! asks. The crate sits on floor 1. Not handled here: deadlines, which are the host's, and requests to a single
-//! partition, except that they queue for the same locks.
+//! A transaction's operations are opaque bytes to this crate: a [`Store`] interprets them. Revisions come from a clock
+//! that the host asks. The crate sits on floor 1 of ARCHITECTURE.md. Not handled here: deadlines, which are the host's,
+//! and requests to a single partition, except that they queue for the same locks.
 
 mod apply;
 mod codec;
