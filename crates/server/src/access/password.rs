@@ -95,7 +95,10 @@ impl Passwords {
                 std::str::from_utf8(&hash.0).is_ok_and(|hash| bcrypt::verify(&password, hash).unwrap_or(false))
             }
             // As much work as for a user that exists.
-            None => bcrypt::hash(password, cost).is_err(),
+            None => {
+                drop(bcrypt::hash(password, cost));
+                false
+            }
         })
     }
 
@@ -156,6 +159,13 @@ mod tests {
             apply.execute(&add, false).expect("no fault");
         }
         Auth::clone(apply.auth())
+    }
+
+    #[tokio::test]
+    async fn a_hash_that_fails_signs_nobody_in() {
+        let auth = auth(&Passwords::new(CHEAP)).await;
+        let failing = Passwords::new(CHEAP - 1);
+        assert!(failing.check(&auth, "certified".to_owned(), "any".to_owned(), None, drop).await.is_err());
     }
 
     #[tokio::test]
