@@ -40,11 +40,12 @@ impl ReadView {
         }
     }
 
-    /// The same state, for a read that goes on later and must not hold on to old files meanwhile.
-    pub(crate) fn again(&self, stores: &Stores) -> Result<Self, ReadError> {
-        match self {
-            Self::First => Ok(Self::First),
-            Self::At(_, reach, revision) => Ok(Self::At(stores.at(*reach, *revision)?.into(), *reach, *revision)),
+    /// A function that opens the same state again, for a read that goes on later. It holds on to no files meanwhile.
+    pub(crate) fn reopener(&self) -> impl Fn(&Stores) -> Result<Self, ReadError> + use<> {
+        let at = if let Self::At(_, reach, revision) = self { Some((*reach, *revision)) } else { None };
+        move |stores| match at {
+            None => Ok(Self::First),
+            Some((reach, revision)) => Ok(Self::At(stores.at(reach, revision)?.into(), reach, revision)),
         }
     }
 }

@@ -36,12 +36,12 @@ pub(crate) async fn start(
     let verdict = gateway.allow(|| request.needs()).await?;
     let open = |view: &dyn View| RangeStream::open(view, request);
     let mut stream = read_view.look(&gateway.context.stores, open).map_err(|e| read_error(&e))?;
-    let mut now = Some(read_view.clone());
+    let (reopen, mut now) = (read_view.reopener(), Some(read_view));
     tokio::spawn(async move {
         let mut keys = FIRST_CHUNK_KEYS;
         loop {
             // The first chunk has the state that the stream began with; the next ones read history.
-            let seen = now.take().map_or_else(|| read_view.again(&gateway.context.stores), Ok);
+            let seen = now.take().map_or_else(|| reopen(&gateway.context.stores), Ok);
             let read = match seen {
                 Ok(seen) => read(&gateway, seen, stream, keys).await,
                 Err(error) => Err(read_error(&error)),
