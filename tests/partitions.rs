@@ -1,6 +1,6 @@
 //! Several partitions as users see them: one store, wherever its keys lie, whoever leads, and whichever member dies.
 
-use api::etcdserverpb::{RangeRequest, TxnRequest};
+use api::etcdserverpb::{LeaseLeasesRequest, RangeRequest, TxnRequest};
 use tonic::Code;
 
 use crate::client::{Client, get_request, prefix_request, put_op, revision};
@@ -216,6 +216,8 @@ fn lost_replicas_are_counted_and_the_last_member_reads_what_it_has() {
         lacking(&cluster, 0.0).await;
         // Three partitions stay idle, and nobody reads.
         let written = revision(client.put("a/1", "v").await.expect("a put").header.as_ref());
+        let leases = client.leases().lease_leases(LeaseLeasesRequest {}).await.expect("the leases").into_inner();
+        assert_eq!(revision(leases.header.as_ref()), written);
         cluster.kill((leader + 1) % 3);
         lacking(&cluster, 4.0).await;
         eventually("a follower's list of missing replicas", || async {

@@ -156,9 +156,9 @@ impl pb::lease_server::Lease for LeaseService {
         let gateway = self.gateway.asked_by(&request);
         let verdict = gateway.allow(|| vec![Need::User, Need::AllAttached(Right::Read)]).await?;
         // There may be millions: it is a large read like any other.
-        let read = |view: &dyn View| Ok((mvcc::state(view)?.revision, mvcc::leases(view)?));
-        let (revision, leases) =
-            gateway.read_apart(ReadView::First, read).await?.map_err(|fault: Fault| errors::fault(&fault))?;
+        let fault = |fault: Fault| errors::fault(&fault);
+        let leases = gateway.read_apart(ReadView::First, mvcc::leases).await?.map_err(fault)?;
+        let revision = gateway.context.stores.state().map_err(fault)?.revision;
         gateway.confirm(&verdict)?;
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: header(&self.gateway.context, revision),
