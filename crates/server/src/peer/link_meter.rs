@@ -12,6 +12,7 @@ use node::{Event, PeerMessage};
 
 use crate::metrics::Metrics;
 use crate::metrics::peers::Link;
+use crate::shared::GROUP;
 
 /// A heartbeat that is not answered within this time is given up, and the next one is timed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,7 +76,7 @@ impl LinkMeter {
     }
 }
 
-/// A leader's heartbeats to one peer.
+/// The heartbeats of group 0 to one peer. Partitions have numbers of their own, and pause when they are idle.
 #[derive(Debug, Default)]
 struct Pulse {
     /// Ballot and time of the last message to the peer.
@@ -87,7 +88,9 @@ struct Pulse {
 impl Pulse {
     /// Notes a message that is to be sent. Returns how long the leader had sent nothing before it.
     fn sends(&mut self, message: &PeerMessage, now: Instant) -> Option<Duration> {
-        let PeerMessage::Group(Message { ballot, body: Body::Append { entries, confirm_seq, .. }, .. }) = message
+        let PeerMessage::Group(Message {
+            group: GROUP, ballot, body: Body::Append { entries, confirm_seq, .. }, ..
+        }) = message
         else {
             return None;
         };
@@ -104,7 +107,9 @@ impl Pulse {
 
     /// Notes a message that arrived. Returns the round-trip time if it answers the timed heartbeat.
     fn receives(&mut self, message: &PeerMessage, now: Instant) -> Option<Duration> {
-        let PeerMessage::Group(Message { ballot, body: Body::AppendReply { confirm_seq, .. }, .. }) = message else {
+        let PeerMessage::Group(Message { group: GROUP, ballot, body: Body::AppendReply { confirm_seq, .. }, .. }) =
+            message
+        else {
             return None;
         };
         let (_, _, left) = self.timed.take_if(|timed| (timed.0, timed.1) == (*ballot, *confirm_seq))?;
