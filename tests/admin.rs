@@ -356,7 +356,7 @@ fn history_is_compacted_without_being_asked() {
 }
 
 #[test]
-fn upkeep_verbs_say_what_etcdctl_says() {
+fn admin_verbs_say_what_etcdctl_says() {
     if is_reference() {
         return; // It is not a client.
     }

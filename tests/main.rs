@@ -8,6 +8,7 @@
 //! reference fails is a wrong scenario. `SINEW_TEST_FLAGS` adds flags to every member, such as `--partitions 4`.
 //! `SINEW_TEST_SEED` replaces the seed of the random moments.
 
+mod admin;
 mod auth;
 mod auth_matrix;
 mod backup;
@@ -59,7 +60,6 @@ mod tls;
 mod top;
 mod transactions;
 mod upgrade;
-mod upkeep;
 mod watch;
 mod watch_verb;
 

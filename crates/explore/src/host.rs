@@ -455,7 +455,7 @@ impl Turn<'_> {
         let sights = &mut self.transition.sights;
         sights.add(Sight::Committed);
         sights.add_if(decided_under.is_some() && entry.origin < by, Sight::OldCommitted);
-        sights.add_if(!effective, Sight::Fenced);
+        sights.add_if(!effective, Sight::FailedOriginCheck);
         if entry.kind == EntryKind::Config && effective {
             let joint = replica.membership().is_joint() && replica.membership().index == entry.index;
             sights.add(if joint { Sight::JointEntered } else { Sight::JointLeft });

@@ -40,7 +40,7 @@ sights! {
     /// an entry of an older ballot was committed by a later leader
     OldCommitted,
     /// a committed entry came to nothing: the origin check
-    Fenced,
+    FailedOriginCheck,
     /// an append did not connect
     AppendRejected,
     /// entries nobody had committed were cut off

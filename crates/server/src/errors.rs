@@ -139,7 +139,7 @@ pub(crate) fn sign_in_failed() -> Status {
     Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password")
 }
 
-pub(crate) fn users_do_not_count() -> Status {
+pub(crate) fn auth_not_enabled() -> Status {
     Status::failed_precondition("etcdserver: authentication is not enabled")
 }
 

@@ -12,8 +12,11 @@
 //! | [`peer`] | connections with the other members |
 //! | [`watch`] | takes changes from the state machine to the watch streams of clients |
 //! | [`shared`] | state that several threads read |
-//! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
 //! | [`metrics`] | counters, and their text for Prometheus |
+//! | [`config`] | the checked settings of a member |
+//! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
+//! | [`errors`] | the errors that clients get, with etcd's codes and texts |
+//! | [`clock`], [`mutex`] | the time; locking that ignores poisoning |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). What each thread
 //! does is described in [`host`] and ARCHITECTURE.md.

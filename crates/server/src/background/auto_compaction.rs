@@ -118,7 +118,7 @@ async fn without_gaps(gateway: &Gateway, policy: AutoCompaction, due: Revision) 
     };
     let counted = async {
         let all = gateway.latest(Reach::All).await?;
-        let found = gateway.read_apart(all, move |view| mvcc::revision_before_last(view, kept)).await?;
+        let found = gateway.read_blocking(all, move |view| mvcc::revision_before_last(view, kept)).await?;
         found.map_err(|fault| crate::errors::fault(&fault))
     };
     // Retried in the next iteration.

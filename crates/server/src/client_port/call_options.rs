@@ -31,12 +31,12 @@ pub(crate) type Serving<'a> = Pin<Box<dyn Future<Output = Response<AnswerBody>> 
 
 /// The conditions of one call.
 #[derive(Debug)]
-pub(crate) struct Terms {
+pub(crate) struct CallOptions {
     timeout: Option<HeaderValue>,
     needs_leader: bool,
 }
 
-impl Terms {
+impl CallOptions {
     /// The conditions of a call; most calls have none.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
         let timeout = headers.get(&TIMEOUT).cloned();
@@ -174,10 +174,10 @@ mod tests {
     #[test]
     fn most_clients_ask_nothing() {
         let headers = |name: &HeaderName, value| HeaderMap::from_iter([(name.clone(), value)]);
-        assert!(Terms::read(&HeaderMap::new()).is_none());
-        assert!(Terms::read(&headers(&NEEDS_LEADER, HeaderValue::from_static("false"))).is_none());
-        assert!(Terms::read(&headers(&NEEDS_LEADER, HeaderValue::from_static("true"))).is_some());
-        assert!(Terms::read(&headers(&TIMEOUT, HeaderValue::from_static("1S"))).is_some());
+        assert!(CallOptions::read(&HeaderMap::new()).is_none());
+        assert!(CallOptions::read(&headers(&NEEDS_LEADER, HeaderValue::from_static("false"))).is_none());
+        assert!(CallOptions::read(&headers(&NEEDS_LEADER, HeaderValue::from_static("true"))).is_some());
+        assert!(CallOptions::read(&headers(&TIMEOUT, HeaderValue::from_static("1S"))).is_some());
     }
 
     #[tokio::test]

@@ -36,7 +36,7 @@ use tracing::{debug, warn};
 
 use crate::access::caller::{CertificateName, Origin};
 use crate::client_port::body::AnswerBody;
-use crate::client_port::call_terms::Terms;
+use crate::client_port::call_options::CallOptions;
 use crate::client_port::counted::{self, Received};
 use crate::client_port::open_calls::{OpenBody, OpenCalls};
 use crate::client_port::plain_http as plain;
@@ -230,14 +230,14 @@ impl Services {
         R: prost::Message + 'static,
     {
         Box::pin(async move {
-            let terms = Terms::read(request.headers());
+            let options = CallOptions::read(request.headers());
             let request = request.map(|body| counted::request(call.as_ref(), body));
             let serving = unary::serve(request, self.receive_max, |asked| handler(&self, asked));
-            let answer = match terms {
+            let answer = match options {
                 None => serving.await.map(AnswerBody::Unary),
-                Some(terms) => {
+                Some(options) => {
                     let serving = async { serving.await.map(AnswerBody::Unary) };
-                    Box::pin(terms.serve(&self.gateway.context, true, Box::pin(serving))).await
+                    Box::pin(options.serve(&self.gateway.context, true, Box::pin(serving))).await
                 }
             };
             Ok(counted::response(call, answer))
@@ -247,7 +247,7 @@ impl Services {
     /// A stream of watches.
     fn watch(self: Arc<Self>, connection: ConnectionId, request: Request<Incoming>, call: Option<Call>) -> Answering {
         Box::pin(async move {
-            let terms = Terms::read(request.headers());
+            let options = CallOptions::read(request.headers());
             let open = async {
                 let encoding = gzip::is_used(request.headers())?.then_some(GZIP);
                 let gateway = self.gateway.asked_with(request.headers(), request.extensions());
@@ -258,9 +258,9 @@ impl Services {
                 WatchStream::open(gateway, connection, requests).map(streaming::answer)
             };
             let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(AnswerBody::from) };
-            let answer = match terms {
+            let answer = match options {
                 None => opening.await,
-                Some(terms) => terms.serve(&self.gateway.context, false, Box::pin(opening)).await,
+                Some(options) => options.serve(&self.gateway.context, false, Box::pin(opening)).await,
             };
             Ok(counted::response(call, answer))
         })
@@ -269,7 +269,7 @@ impl Services {
     fn other(self: Arc<Self>, request: Request<Incoming>, call: Option<Call>) -> Answering {
         Box::pin(async move {
             let grpc = request.method() == http::Method::POST;
-            let terms = if grpc { Terms::read(request.headers()) } else { None };
+            let options = if grpc { CallOptions::read(request.headers()) } else { None };
             let request = request.map(|body| counted::request(call.as_ref(), body));
             let serving = async {
                 let path = request.uri().path();
@@ -283,11 +283,11 @@ impl Services {
                 let Ok(answer) = self.any(request, grpc).await;
                 answer
             };
-            let answer = match terms {
+            let answer = match options {
                 None => serving.await,
-                Some(terms) => {
+                Some(options) => {
                     let is_unary = call.as_ref().is_some_and(Call::is_unary);
-                    terms.serve(&self.gateway.context, is_unary, Box::pin(serving)).await
+                    options.serve(&self.gateway.context, is_unary, Box::pin(serving)).await
                 }
             };
             Ok(counted::response(call, answer))

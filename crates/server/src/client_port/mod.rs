@@ -4,14 +4,14 @@
 //! listener ── accepts connections, finds the service of a call
 //!   connection_limit, open_calls ── how many connections a node takes, and how many calls a thread
 //!   connection ── HTTP settings of one connection, over `authority` (reads) and `coalesced` (writes)
-//!     call_terms ── what the metadata asks of any call: a deadline, a leader
+//!     call_options ── what the metadata asks of any call: a deadline, a leader
 //!       unary, streaming ── gRPC messages in and out, with `gzip`; `counted` for the metrics, `slow_calls` for the log
 //! plain_http ── health, version and metrics; also on ports of their own, `probes`
 //! ```
 
 mod authority;
 mod body;
-mod call_terms;
+mod call_options;
 mod coalesced;
 mod connection;
 pub(crate) mod connection_limit;

@@ -88,7 +88,7 @@ impl Gateway {
         let stores = &self.context.stores;
         let read_view = self.readable(Reach::All, true, Revision(0)).await?;
         let parts = stores.groups(Reach::All).len();
-        let stored = self.read_apart(read_view, move |view| look(view, parts, candidates)).await?;
+        let stored = self.read_blocking(read_view, move |view| look(view, parts, candidates)).await?;
         let stored = Arc::new(stored.map_err(|fault| errors::fault(&fault))?);
         *last() = Some((Instant::now(), Arc::clone(&stored)));
         Ok(stored)

@@ -300,7 +300,7 @@ impl Gateway {
             };
             Ok((mvcc::state(view)?.revision, keys))
         };
-        let (revision, keys) = self.read_apart(read_view, read).await?.map_err(|fault| errors::fault(&fault))?;
+        let (revision, keys) = self.read_blocking(read_view, read).await?.map_err(|fault| errors::fault(&fault))?;
         self.confirm(&verdict)?;
         match keys {
             Some(None) => Err(errors::answer_too_large()),
@@ -351,7 +351,7 @@ impl Gateway {
         // With one partition the local store answers without contacting the leader, as in etcd.
         let read_view =
             if self.context.stores.has_several() { self.latest(Reach::All).await? } else { ReadView::First };
-        self.read_apart(read_view, move |view| mvcc::hash(view, revision)).await?.map_err(|error| read_error(&error))
+        self.read_blocking(read_view, move |view| mvcc::hash(view, revision)).await?.map_err(|error| read_error(&error))
     }
 
     /// Hands leadership to the given node, or to the most suitable one.
@@ -387,12 +387,12 @@ impl Gateway {
     }
 
     /// Runs a read that may take long or return much on a blocking thread, a few at a time.
-    pub(crate) async fn read_apart<T: Send + 'static>(
+    pub(crate) async fn read_blocking<T: Send + 'static>(
         &self,
         read_view: ReadView,
         read: impl FnOnce(&dyn View) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let place = place_of(&self.context.large_reads, 1).await?;
+        let place = acquire_permits(&self.context.large_reads, 1).await?;
         let stores = Arc::clone(&self.context.stores);
         let read = move || {
             let found = read_view.look(&stores, read);
@@ -405,8 +405,8 @@ impl Gateway {
 
     async fn large_range(&self, read_view: ReadView, request: RangeRequest) -> Result<Ranged, Status> {
         let metrics = Arc::clone(&self.context.metrics);
-        let read = move |view: &dyn View| metrics.time_apply(|| mvcc::range_whole(view, &request, ANSWER_BYTES_MAX));
-        let response = self.read_apart(read_view, read).await?;
+        let read = move |view: &dyn View| metrics.time_read(|| mvcc::range_whole(view, &request, ANSWER_BYTES_MAX));
+        let response = self.read_blocking(read_view, read).await?;
         let response = response.map_err(|error| read_error(&error))?.ok_or_else(errors::answer_too_large)?;
         let bytes: usize = response.result.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let permit = self.permit(bytes).await?;
@@ -417,14 +417,14 @@ impl Gateway {
     pub(crate) async fn permit(&self, bytes: usize) -> Result<Option<AnswerPermit>, Status> {
         match u32::try_from(bytes / SMALL_ANSWER_BYTES).unwrap_or(u32::MAX) {
             0 => Ok(None),
-            units => Ok(Some(AnswerPermit(Arc::new(place_of(&self.context.large_answers, units).await?)))),
+            units => Ok(Some(AnswerPermit(Arc::new(acquire_permits(&self.context.large_answers, units).await?)))),
         }
     }
 
     async fn large_txn(&self, read_view: ReadView, txn: Txn) -> Result<Outcome, Status> {
         let metrics = Arc::clone(&self.context.metrics);
-        let read = move |view: &dyn View| metrics.time_apply(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
-        let outcome = self.read_apart(read_view, read).await?;
+        let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
+        let outcome = self.read_blocking(read_view, read).await?;
         outcome.map_err(|fault| errors::fault(&fault))
     }
 
@@ -470,7 +470,7 @@ impl Gateway {
 }
 
 /// Runs work that must not stop half-way, even if the client goes away or its deadline passes.
-pub(crate) async fn seen_through<T: Send + 'static>(
+pub(crate) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     // The task fails only when the node stops; then nobody knows how far it came.
@@ -479,7 +479,7 @@ pub(crate) async fn seen_through<T: Send + 'static>(
 }
 
 /// Acquires permits, with a timeout: slow clients may hold the others for as long as they like.
-pub(crate) async fn place_of(places: &Arc<Semaphore>, units: u32) -> Result<OwnedSemaphorePermit, Status> {
+pub(crate) async fn acquire_permits(places: &Arc<Semaphore>, units: u32) -> Result<OwnedSemaphorePermit, Status> {
     let place = tokio::time::timeout(PLACE_TIMEOUT, Arc::clone(places).acquire_many_owned(units));
     match call_timing::waits(Stage::Queueing, place).await {
         Ok(Ok(place)) => Ok(place),

@@ -129,7 +129,7 @@ impl Gateway {
         let key = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix.clone() };
         let range_end = mvcc::end_of_prefix(prefix);
         let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-        let counted = self.read_apart(read_view, move |view| mvcc::range(view, &request)).await?;
+        let counted = self.read_blocking(read_view, move |view| mvcc::range(view, &request)).await?;
         Ok((revision, counted.map_err(|error| read_error(&error))?.result.count))
     }
 }

@@ -52,9 +52,9 @@ impl Gateway {
                     // Read the revision afterwards, so that it covers the deletion of the lease's keys.
                     Command::LeaseRevoke(_) => {
                         let decided = decided.await;
-                        (self.settle(any).await, decided)
+                        (self.read_barrier(any).await, decided)
                     }
-                    _ => tokio::join!(self.settle(any), decided),
+                    _ => tokio::join!(self.read_barrier(any), decided),
                 };
                 let now = now.unwrap_or_else(|_| self.context.stores.complete_to());
                 decided.map(|(_, result)| (now, result))
@@ -71,7 +71,7 @@ impl Gateway {
             return Err(Status::internal("only compactions concern all partitions"));
         };
         let rejected = |reject: Reject| Err(self.refused(reject.into(), errors::rejected(reject)));
-        let now = self.settle(Reach::All).await?;
+        let now = self.read_barrier(Reach::All).await?;
         if *floor > now {
             return rejected(Reject::FutureRevision);
         }

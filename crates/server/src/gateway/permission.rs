@@ -57,11 +57,11 @@ pub(super) struct Authorized {
 
 impl Gateway {
     /// A gateway that acts on behalf of the sender of `request`.
-    pub(crate) fn asked_by<M>(self: &Arc<Self>, request: &tonic::Request<M>) -> Arc<Self> {
+    pub(crate) fn for_caller<M>(self: &Arc<Self>, request: &tonic::Request<M>) -> Arc<Self> {
         self.asked_with(request.metadata().as_ref(), request.extensions())
     }
 
-    /// Like [`Self::asked_by`], for a request that is not decoded yet.
+    /// Like [`Self::for_caller`], for a request that is not decoded yet.
     pub(crate) fn asked_with(self: &Arc<Self>, headers: &HeaderMap, extensions: &Extensions) -> Arc<Self> {
         if !self.context.access.is_on() || extensions.get::<FromMember>().is_some() {
             return Arc::clone(self);
@@ -85,7 +85,7 @@ impl Gateway {
 
     /// The caller's identity by the local state; `None` if it is anonymous or authentication is disabled.
     pub(crate) fn identity(&self) -> Result<Option<Identity>, Status> {
-        self.judge(&[]).map(|(_, identity)| identity)
+        self.check_access(&[]).map(|(_, identity)| identity)
     }
 
     /// Checks the role that a method requires regardless of its request.
@@ -107,14 +107,14 @@ impl Gateway {
             return Ok(Verdict { generation: self.context.access.state.generation(), needs: None });
         };
         let needs = needs();
-        let judged = self.judge_lately(&needs).await;
+        let judged = self.check_access_fresh(&needs).await;
         self.note(caller, &needs, judged.as_ref().err());
         judged.map(|(generation, _)| Verdict { generation, needs: Some(needs) })
     }
 
     /// Checks `needs` against the local state; a refusal may be out of date.
     pub(crate) fn try_allow(&self, needs: &[Need]) -> Result<(), Status> {
-        let verdict = self.judge(needs).map(drop);
+        let verdict = self.check_access(needs).map(drop);
         if let (Ok(()), Some(caller)) = (&verdict, self.caller()) {
             self.note(caller, needs, None);
         }
@@ -127,7 +127,7 @@ impl Gateway {
             return Ok(());
         }
         match &verdict.needs {
-            Some(needs) => self.judge(needs).map(drop),
+            Some(needs) => self.check_access(needs).map(drop),
             None if !self.context.access.state.is_enabled() => Ok(()),
             // Authentication was enabled during the read.
             None => Err(errors::rejected(Reject::OldAuthRevision)),
@@ -135,7 +135,7 @@ impl Gateway {
     }
 
     /// Checks `needs` against the local state; returns that state's generation and the caller's identity.
-    pub(crate) fn judge(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
+    pub(crate) fn check_access(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
         let access = &self.context.access;
         let (generation, auth) = access.state.get();
         let Some(caller) = self.caller().filter(|_| auth.is_enabled()) else { return Ok((generation, None)) };
@@ -151,12 +151,12 @@ impl Gateway {
         Ok((generation, identity))
     }
 
-    /// Like [`Self::judge`], but catches up before it refuses: this member may not have applied a user or a permission
-    /// that another member has acknowledged.
-    pub(crate) async fn judge_lately(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
-        match self.judge(needs) {
+    /// Like [`Self::check_access`], but catches up before it refuses: this member may not have applied a user or a
+    /// permission that another member has acknowledged.
+    pub(crate) async fn check_access_fresh(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
+        match self.check_access(needs) {
             Err(refused) => match self.read_point().await {
-                Ok(()) => self.judge(needs),
+                Ok(()) => self.check_access(needs),
                 Err(_) => Err(refused),
             },
             allowed => allowed,
@@ -199,7 +199,7 @@ impl Gateway {
             Who::Member if state.is_enabled() && command.is_of_clients() => {
                 Some(Identity { user: mvcc::auth::ROOT.to_owned(), revision: state.get().1.revision() })
             }
-            Who::Client(_) if self.caller().is_some() => self.judge_lately(&command.needs()).await?.1,
+            Who::Client(_) if self.caller().is_some() => self.check_access_fresh(&command.needs()).await?.1,
             Who::Member | Who::Client(_) => None,
         };
         Ok(Authorized { who, at })

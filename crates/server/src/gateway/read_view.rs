@@ -90,7 +90,7 @@ impl Gateway {
             return self.read_point().await.map(|()| ReadView::First);
         }
         for _ in 0..TRIES {
-            let revision = self.settle(reach).await?;
+            let revision = self.read_barrier(reach).await?;
             match stores.at(reach, revision) {
                 Ok(view) => return Ok(ReadView::At(view.into(), reach, revision)),
                 Err(ReadError::Reject(Reject::Compacted)) => {}
@@ -109,7 +109,7 @@ impl Gateway {
             if self.context.node_status.look(|status| status.leader.is_none()) {
                 return stores.salvaged().map_err(|fault| errors::fault(&fault));
             }
-            let revision = self.settle(Reach::All).await?;
+            let revision = self.read_barrier(Reach::All).await?;
             // The leases of the snapshot's keys were granted earlier, in group 0: catch up on that group too.
             self.read_point().await?;
             match stores.parts_at(revision) {
@@ -122,7 +122,7 @@ impl Gateway {
 
     /// A revision up to which these partitions are complete here, and at which everything acknowledged before the call
     /// is to be seen.
-    pub(crate) async fn settle(&self, reach: Reach) -> Result<Revision, Status> {
+    pub(crate) async fn read_barrier(&self, reach: Reach) -> Result<Revision, Status> {
         let stores = &self.context.stores;
         let groups = stores.groups(reach);
         let request = Request::ReadAcross { groups: groups.clone() };
@@ -131,7 +131,7 @@ impl Gateway {
                 stores.completed(&groups, revision);
                 Ok(revision)
             }
-            answer => Err(self.unread(answer)),
+            answer => Err(self.read_failure(answer)),
         }
     }
 
@@ -140,12 +140,12 @@ impl Gateway {
     pub(crate) async fn read_point(&self) -> Result<(), Status> {
         match self.ask(Request::Read { group: crate::shared::GROUP }).await?.ok_or_else(errors::stopped)? {
             Answer::Node(Response::ReadReady) => Ok(()),
-            answer => Err(self.unread(answer)),
+            answer => Err(self.read_failure(answer)),
         }
     }
 
     /// Why a read cannot be answered.
-    fn unread(&self, answer: Answer) -> Status {
+    fn read_failure(&self, answer: Answer) -> Status {
         match answer {
             Answer::Node(response) => {
                 let metrics = &self.context.metrics;

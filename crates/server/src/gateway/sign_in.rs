@@ -25,7 +25,7 @@ impl Gateway {
         self.read_point().await?;
         let (_, auth) = self.context.access.state.get();
         if !auth.is_enabled() {
-            return Err(errors::users_do_not_count());
+            return Err(errors::auth_not_enabled());
         }
         let passwords = &self.context.access.passwords;
         // The token is bound to the state in which the password was right.

@@ -31,7 +31,7 @@ impl AuthService {
 
     /// Proposes the change that the request asks for.
     async fn change<M>(&self, request: Request<M>, change: impl FnOnce(M) -> AuthChange) -> Result<Header, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let revision = gateway.change_auth(change(request.into_inner())).await?;
         Ok(header(&self.gateway.context, revision))
     }
@@ -66,7 +66,7 @@ fn everything() -> authpb::Permission {
 #[tonic::async_trait]
 impl pb::auth_server::Auth for AuthService {
     async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Answer<pb::AuthenticateResponse> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = gateway.sign_in(name, password).await?;
         Ok(Response::new(pb::AuthenticateResponse { header: self.header()?, token }))
@@ -90,7 +90,7 @@ impl pb::auth_server::Auth for AuthService {
     }
 
     async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::AuthUserAddRequest { name, password, options, .. } = request.into_inner();
         if name.is_empty() {
             return Err(errors::rejected(Reject::UserEmpty));
@@ -104,11 +104,11 @@ impl pb::auth_server::Auth for AuthService {
     }
 
     async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answer<pb::AuthUserGetResponse> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let name = request.into_inner().name;
         let (auth, asks) = gateway.latest_auth().await?;
         if asks.is_none_or(|asks| asks.user != name) {
-            gateway.judge(&[Need::Root])?;
+            gateway.check_access(&[Need::Root])?;
         }
         let user = auth.user(&name).ok_or_else(|| errors::rejected(Reject::UserNotFound))?;
         let roles = user.roles.iter().cloned().collect();
@@ -116,7 +116,7 @@ impl pb::auth_server::Auth for AuthService {
     }
 
     async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Answer<pb::AuthUserListResponse> {
-        let (auth, _) = self.gateway.asked_by(&request).latest_auth().await?;
+        let (auth, _) = self.gateway.for_caller(&request).latest_auth().await?;
         let users = auth.users().map(str::to_owned).collect();
         Ok(Response::new(pb::AuthUserListResponse { header: self.header()?, users }))
     }
@@ -130,7 +130,7 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Answer<pb::AuthUserChangePasswordResponse> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::AuthUserChangePasswordRequest { name, password, .. } = request.into_inner();
         // An empty password disables this user's sign-in by password, as in etcd.
         let hash = match password.is_empty() {
@@ -163,12 +163,12 @@ impl pb::auth_server::Auth for AuthService {
     }
 
     async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answer<pb::AuthRoleGetResponse> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let name = request.into_inner().role;
         let (auth, asks) = gateway.latest_auth().await?;
         let user = asks.as_ref().and_then(|asks| auth.user(&asks.user));
         if user.is_none_or(|user| !user.roles.contains(&name)) {
-            gateway.judge(&[Need::Root])?;
+            gateway.check_access(&[Need::Root])?;
         }
         let role = auth.role(&name).ok_or_else(|| errors::rejected(Reject::RoleNotFound))?;
         let perm = if name == mvcc::auth::ROOT { vec![everything()] } else { role.iter().map(wire).collect() };
@@ -176,7 +176,7 @@ impl pb::auth_server::Auth for AuthService {
     }
 
     async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Answer<pb::AuthRoleListResponse> {
-        let (auth, _) = self.gateway.asked_by(&request).latest_auth().await?;
+        let (auth, _) = self.gateway.for_caller(&request).latest_auth().await?;
         let roles = auth.roles().map(str::to_owned).collect();
         Ok(Response::new(pb::AuthRoleListResponse { header: self.header()?, roles }))
     }
@@ -190,7 +190,7 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
         let perm = perm.ok_or_else(|| Status::invalid_argument("etcdserver: permission not given"))?;
         if Type::try_from(perm.perm_type).is_err() {

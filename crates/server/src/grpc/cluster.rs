@@ -14,7 +14,7 @@ use crate::access::caller::FromMember;
 use crate::errors;
 use crate::gateway::members;
 use crate::gateway::other_member::{OtherMember, PASSED_ON};
-use crate::gateway::{Gateway, seen_through};
+use crate::gateway::{Gateway, run_to_completion};
 use crate::shared::node_status::is_on_its_way;
 
 #[derive(Clone)]
@@ -96,8 +96,8 @@ impl ClusterService {
             // The leader trusts this member and does not authorize again, so users and roles must be as new as the
             // request.
             self.gateway.read_point().await?;
-            let asking = self.gateway.asked_by(&request);
-            asking.judge(&[Need::Root])?;
+            let asking = self.gateway.for_caller(&request);
+            asking.check_access(&[Need::Root])?;
             leader.speak_for(&asking).await?;
         }
         leader.ask(method, request.into_inner()).await.map(Response::new)
@@ -144,10 +144,10 @@ impl pb::cluster_server::Cluster for ClusterService {
         if let Some(leader) = self.leader(&request).await? {
             return self.pass_on(leader, ADD, request).await;
         }
-        let (gateway, request) = (self.gateway.asked_by(&request), request.into_inner());
+        let (gateway, request) = (self.gateway.for_caller(&request), request.into_inner());
         let is_learner = request.is_learner;
         let add = async move { members::add(&gateway, &request.peer_urls, is_learner).await };
-        let id = seen_through(add).await?;
+        let id = run_to_completion(add).await?;
         let mut members = self.members();
         // Every new member is a learner first, but the answer calls it one only if the caller asked for a learner.
         let new = members.iter_mut().filter(|member| member.id == id.0);
@@ -168,8 +168,8 @@ impl pb::cluster_server::Cluster for ClusterService {
             let leader = self.hand_over().await?;
             return self.pass_on(leader, REMOVE, request).await;
         }
-        let gateway = self.gateway.asked_by(&request);
-        seen_through(async move { members::remove(&gateway, id).await }).await?;
+        let gateway = self.gateway.for_caller(&request);
+        run_to_completion(async move { members::remove(&gateway, id).await }).await?;
         Ok(Response::new(pb::MemberRemoveResponse { header: self.header(), members: self.members() }))
     }
 
@@ -177,7 +177,7 @@ impl pb::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let request = request.into_inner();
         members::update(&gateway, NodeId(request.id), &request.peer_urls).await?;
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header(), members: self.members() }))
@@ -190,7 +190,7 @@ impl pb::cluster_server::Cluster for ClusterService {
         if let Some(leader) = self.leader(&request).await? {
             return self.pass_on(leader, PROMOTE, request).await;
         }
-        members::promote(&self.gateway.asked_by(&request), NodeId(request.get_ref().id)).await?;
+        members::promote(&self.gateway.for_caller(&request), NodeId(request.get_ref().id)).await?;
         Ok(Response::new(pb::MemberPromoteResponse { header: self.header(), members: self.members() }))
     }
 }

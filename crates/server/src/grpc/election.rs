@@ -49,11 +49,11 @@ fn leader_missing() -> Status {
 #[tonic::async_trait]
 impl pb::election_server::Election for ElectionService {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let lease = lock_queue::lease_for(&gateway, lease).await.map_err(lock_queue::second_hand)?;
+        let lease = lock_queue::lease_for(&gateway, lease).await.map_err(lock_queue::with_etcd_code)?;
         let acquired =
-            lock_queue::acquire(&gateway, name.clone(), lease, value).await.map_err(lock_queue::second_hand)?;
+            lock_queue::acquire(&gateway, name.clone(), lease, value).await.map_err(lock_queue::with_etcd_code)?;
         let (place, revision) = acquired.ok_or_else(not_leader)?;
         let leader = pb::LeaderKey { name, key: place.key, rev: place.created.0, lease: lease.0 };
         let header = header(&self.gateway.context, revision);
@@ -63,11 +63,11 @@ impl pb::election_server::Election for ElectionService {
     }
 
     async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::ProclaimRequest { leader, value } = request.into_inner();
         let pb::LeaderKey { key, rev, lease, .. } = leader.ok_or_else(leader_missing)?;
         let done = lock_queue::proclaim(&gateway, &key, Revision(rev), LeaseId(lease), value).await;
-        match done.map_err(lock_queue::second_hand)? {
+        match done.map_err(lock_queue::with_etcd_code)? {
             (revision, true) => {
                 Ok(Response::new(pb::ProclaimResponse { header: header(&self.gateway.context, revision) }))
             }
@@ -76,7 +76,7 @@ impl pb::election_server::Election for ElectionService {
     }
 
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let prefix = recipe::prefix_of(&request.into_inner().name);
         let response = gateway.range(recipe::first(&prefix)).await?.response;
         let kv = response.result.kvs.into_iter().next().ok_or_else(no_leader)?;
@@ -87,7 +87,7 @@ impl pb::election_server::Election for ElectionService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let prefix = recipe::prefix_of(&request.into_inner().name);
         let (sender, answers) = mpsc::channel(OBSERVED_AHEAD);
         let observer = Observer { gateway, prefix, sender };
@@ -103,10 +103,10 @@ impl pb::election_server::Election for ElectionService {
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let leader = request.into_inner().leader.ok_or_else(leader_missing)?;
         let left = gateway.txn(recipe::leave(&leader.key, Revision(leader.rev))).await;
-        let (revision, _) = left.map_err(lock_queue::second_hand)?;
+        let (revision, _) = left.map_err(lock_queue::with_etcd_code)?;
         Ok(Response::new(pb::ResignResponse { header: header(&self.gateway.context, revision) }))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::etcdserverpb as pb;
 use base::{Fault, LeaseId, Revision};
-use mvcc::{Command, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Right, View};
+use mvcc::{Command, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Right};
 use node::LeaseAsk;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -79,7 +79,7 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let request = request.into_inner();
         let (revision, granted) = grant(&gateway, LeaseId(request.id), request.ttl).await?;
         Ok(Response::new(pb::LeaseGrantResponse {
@@ -94,7 +94,7 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let revoke = LeaseRevoke { id: LeaseId(request.into_inner().id) };
         let (revision, _) = gateway.propose(&Command::LeaseRevoke(revoke)).await?;
         self.gateway.context.metrics.leases_revoked.add(1);
@@ -108,7 +108,7 @@ impl pb::lease_server::Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (started, mut renewals) = mpsc::channel(RENEWALS_AHEAD);
-        tokio::spawn(take_renewals(self.gateway.asked_by(&request), request.into_inner(), started));
+        tokio::spawn(take_renewals(self.gateway.for_caller(&request), request.into_inner(), started));
         let (sender, answers) = mpsc::channel(1);
         tokio::spawn(async move {
             while let Some(renewal) = renewals.recv().await {
@@ -126,7 +126,7 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::LeaseTimeToLiveRequest { id, keys: want_keys } = request.into_inner();
         let context = &self.gateway.context;
         let unknown = |revision| pb::LeaseTimeToLiveResponse {
@@ -153,11 +153,11 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let verdict = gateway.allow(|| vec![Need::User, Need::AllAttached(Right::Read)]).await?;
         // There may be millions: it is a large read like any other.
         let fault = |fault: Fault| errors::fault(&fault);
-        let leases = gateway.read_apart(ReadView::First, mvcc::leases).await?.map_err(fault)?;
+        let leases = gateway.read_blocking(ReadView::First, mvcc::leases).await?.map_err(fault)?;
         let revision = gateway.context.stores.state().map_err(fault)?.revision;
         gateway.confirm(&verdict)?;
         Ok(Response::new(pb::LeaseLeasesResponse {

@@ -22,11 +22,11 @@ pub(crate) struct LockService {
 #[tonic::async_trait]
 impl pb::lock_server::Lock for LockService {
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::LockRequest { name, lease } = request.into_inner();
-        let lease = lock_queue::lease_for(&gateway, lease).await.map_err(lock_queue::second_hand)?;
+        let lease = lock_queue::lease_for(&gateway, lease).await.map_err(lock_queue::with_etcd_code)?;
         let acquired =
-            lock_queue::acquire(&gateway, name, lease, Bytes::new()).await.map_err(lock_queue::second_hand)?;
+            lock_queue::acquire(&gateway, name, lease, Bytes::new()).await.map_err(lock_queue::with_etcd_code)?;
         // etcd's text and, by accident, its code.
         let (place, revision) = acquired.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         let header = header(&self.gateway.context, revision);
@@ -36,10 +36,10 @@ impl pb::lock_server::Lock for LockService {
     }
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let delete = DeleteRange { key: request.into_inner().key, ..DeleteRange::default() };
         let deleted = gateway.propose(&Command::DeleteRange(delete)).await;
-        let (revision, _) = deleted.map_err(lock_queue::second_hand)?;
+        let (revision, _) = deleted.map_err(lock_queue::with_etcd_code)?;
         Ok(Response::new(pb::UnlockResponse { header: header(&self.gateway.context, revision) }))
     }
 }

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use super::lease;
 use crate::errors;
-use crate::gateway::{Gateway, seen_through};
+use crate::gateway::{Gateway, run_to_completion};
 use crate::grpc::recipe::{self, Place, Store};
 use crate::shared::key_waits::On;
 
@@ -63,7 +63,7 @@ impl Drop for Contender {
 
 /// Gives a refusal the code that etcd's locks and elections send. In etcd they are clients of their own server, and a
 /// refusal loses its code on the way. Other errors keep their code, because clients decide by it whether to try again.
-pub(crate) fn second_hand(status: Status) -> Status {
+pub(crate) fn with_etcd_code(status: Status) -> Status {
     match status.code() {
         Code::InvalidArgument | Code::NotFound => Status::unknown(status.message()),
         Code::ResourceExhausted if status.message() == Reject::NoSpace.to_string() => Status::unknown(status.message()),
@@ -82,7 +82,7 @@ pub(crate) async fn lease_for(gateway: &Gateway, lease: i64) -> Result<LeaseId, 
 /// Joins the queue. If the client has gone away when that is done, the contender leaves again at once.
 async fn join(gateway: &Arc<Gateway>, name: Bytes, lease: LeaseId, value: Bytes) -> Result<Contender, Status> {
     let gateway = Arc::clone(gateway);
-    seen_through(async move {
+    run_to_completion(async move {
         let place = recipe::join(&*gateway, &name, lease, value).await?;
         Ok(Contender { gateway, place, stays: false })
     })

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 use super::header;
 use crate::config::API_VERSION;
 use crate::errors;
-use crate::gateway::{Context, Gateway, place_of};
+use crate::gateway::{Context, Gateway, acquire_permits};
 
 #[derive(Clone)]
 pub(crate) struct MaintenanceService {
@@ -130,7 +130,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
     }
 
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let request = request.into_inner();
         let alarms = match request.action() {
             pb::alarm_request::AlarmAction::Get => {
@@ -178,7 +178,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
     /// The member's own state, in the format of `sinew snapshot save`. Several partitions are one store in it.
     async fn snapshot(&self, _: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let context = Arc::clone(&self.gateway.context);
-        let place = place_of(&context.large_reads, 1).await?;
+        let place = acquire_permits(&context.large_reads, 1).await?;
         let parts = if context.stores.has_several() { Some(self.gateway.parts().await?) } else { None };
         let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
         let runtime = tokio::runtime::Handle::current();

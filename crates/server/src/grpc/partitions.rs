@@ -12,7 +12,7 @@ use super::transactions;
 use crate::access::caller::FromMember;
 use crate::errors;
 use crate::gateway::other_member::ask_each;
-use crate::gateway::{Gateway, seen_through};
+use crate::gateway::{Gateway, run_to_completion};
 use crate::shared::GROUP;
 
 #[derive(Clone)]
@@ -75,7 +75,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         let rule = text.parse().map_err(|error: BadRule| Status::invalid_argument(format!("sinew: {error}")))?;
         let gateway = Arc::clone(&self.gateway);
         // Half a rule would hold up writes until somebody completes it.
-        seen_through(async move { gateway.add_rule(&rule).await }).await?;
+        run_to_completion(async move { gateway.add_rule(&rule).await }).await?;
         Ok(Response::new(pb::AddRuleResponse {}))
     }
 

@@ -78,7 +78,7 @@ async fn read(
         let mut stream = stream;
         stream.chunk(view, keys, bytes).map(|chunk| (stream, chunk))
     };
-    gateway.read_apart(read_view, read).await?.map_err(|error| read_error(&error))
+    gateway.read_blocking(read_view, read).await?.map_err(|error| read_error(&error))
 }
 
 /// Header, `more` and `count` stand in the last chunk only.

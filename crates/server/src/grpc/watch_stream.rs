@@ -151,10 +151,10 @@ impl WatchStream {
 
     /// Ends the watches that users and roles do not allow any more. This comes before anything is sent, so the client
     /// hears of no change that was made after its permission was taken away.
-    fn judge_again(&mut self) -> Result<(), Status> {
+    fn check_access_again(&mut self) -> Result<(), Status> {
         let generation = self.gateway.context.access.state.generation();
         if std::mem::replace(&mut self.judged_at, generation) != generation {
-            let is_allowed = |span: &Span| self.gateway.judge(&[Need::Keys(Right::Read, span.clone())]).is_ok();
+            let is_allowed = |span: &Span| self.gateway.check_access(&[Need::Keys(Right::Read, span.clone())]).is_ok();
             self.hub.forbid(self.stream, &is_allowed, &self.state()?);
         }
         Ok(())
@@ -200,7 +200,7 @@ impl WatchStream {
             let asked = self.poll_request(task)? | self.poll_verdict(task)?;
             let read = self.poll_read(task)?;
             // After the page of history: it may hold changes that the client must not hear of any more.
-            self.judge_again()?;
+            self.check_access_again()?;
             let next = self.hub.next(self.stream, task.waker()).map_err(|Stopping| errors::stopped())?;
             match next {
                 Next::Response(response) => {

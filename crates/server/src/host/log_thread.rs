@@ -11,9 +11,9 @@ use tokio::sync::mpsc::UnboundedSender;
 use crate::host::log::{Batch, Log, LogJob};
 use crate::shared::disk_space::DiskSpace;
 
-/// How long the log must be idle before its upkeep (segments, garbage) runs; it also runs between busy batches.
+/// How long the log must be idle before its maintenance (segments, garbage) runs; it also runs between busy batches.
 const IDLE: Duration = Duration::from_millis(50);
-/// Flushes between two steps of upkeep on a busy log.
+/// Flushes between two steps of maintenance on a busy log.
 const UPKEEP_EVERY: u64 = 64;
 /// How often batches that wait for room on the disk are tried again.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
@@ -57,12 +57,12 @@ pub(crate) fn run(
     node: &UnboundedSender<Vec<Event>>,
     space: &DiskSpace,
 ) -> Result<(), Fault> {
-    let mut upkeep = SegmentSchedule { kept_up: 0, stepped: Instant::now(), seen: 0, more: false };
+    let mut schedule = SegmentSchedule { kept_up: 0, stepped: Instant::now(), seen: 0, more: false };
     let mut wait = Some(IDLE);
     loop {
         let first = match wait {
             Some(wait) => jobs.recv_timeout(wait),
-            None if log.prepare_to_sleep(upkeep.seen) => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            None if log.prepare_to_sleep(schedule.seen) => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             None => Err(RecvTimeoutError::Timeout),
         };
         let mut batches = Vec::new();
@@ -97,7 +97,7 @@ pub(crate) fn run(
             }
             batches = rest;
         }
-        wait = upkeep.look(log)?;
+        wait = schedule.look(log)?;
     }
 }
 

@@ -65,7 +65,7 @@ impl pb::jobs_server::Jobs for JobsService {
     type WorkStream = Pin<Box<dyn Stream<Item = Result<pb::WorkResponse, Status>> + Send>>;
 
     async fn work(&self, request: Request<Streaming<pb::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.is);
         let Some(Is::Hello(hello)) = first else {
@@ -96,25 +96,25 @@ impl pb::jobs_server::Jobs for JobsService {
         &self,
         request: Request<Streaming<pb::SubmitRequest>>,
     ) -> Result<Response<pb::SubmitResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let tasks = submit(&gateway, request.into_inner()).await?;
         Ok(Response::new(pb::SubmitResponse { tasks }))
     }
 
     async fn progress(&self, request: Request<pb::ProgressRequest>) -> Result<Response<pb::ProgressResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::ProgressRequest { job, wait } = request.into_inner();
         let told = if wait { answers::end(&gateway, &job).await? } else { answers::progress(&gateway, &job).await? };
         Ok(Response::new(told))
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         Ok(Response::new(pb::ListResponse { jobs: answers::list(&gateway).await? }))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeResponse>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let request = request.into_inner();
         let control = control(&request)?;
         loop {
@@ -132,7 +132,7 @@ impl pb::jobs_server::Jobs for JobsService {
     type ResultsStream = Pin<Box<dyn Stream<Item = Result<pb::ResultsResponse, Status>> + Send>>;
 
     async fn results(&self, request: Request<pb::ResultsRequest>) -> Result<Response<Self::ResultsStream>, Status> {
-        let gateway = self.gateway.asked_by(&request);
+        let gateway = self.gateway.for_caller(&request);
         let pb::ResultsRequest { job, failed } = request.into_inner();
         let known = find(&gateway, &job).await?;
         let (results, stream) = mpsc::channel(answers::RESULTS_MAX);

@@ -161,7 +161,7 @@ const SLOW: Duration = Duration::from_millis(100);
 
 impl Metrics {
     /// Runs a read that may take long.
-    pub(crate) fn time_apply<T>(&self, read: impl FnOnce() -> T) -> T {
+    pub(crate) fn time_read<T>(&self, read: impl FnOnce() -> T) -> T {
         let begun = Instant::now();
         let found = read();
         self.applied_in(begun.elapsed());

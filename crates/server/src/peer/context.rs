@@ -42,7 +42,7 @@ pub(crate) struct Dependencies {
 }
 
 /// What the data directory says of the other members, and of its own past.
-pub(crate) struct Acquaintances {
+pub(crate) struct PeerRecords {
     pub(crate) known: KnownPeers,
     pub(crate) starts: Starts,
 }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tracing::{debug, info, warn};
 
 use crate::peer::call::{self, Question};
-use crate::peer::context::{self, Acquaintances, Dependencies, OwnData, Shared};
+use crate::peer::context::{self, Dependencies, OwnData, PeerRecords, Shared};
 use crate::peer::frame;
 use crate::peer::hello::{Hello, Welcome};
 use crate::peer::inbox::Inbox;
@@ -53,7 +53,7 @@ impl Transport {
     /// Starts dialling all other members and accepting on `listeners`. Must be called inside a `LocalRuntime`.
     pub(crate) fn start(
         dependencies: Dependencies,
-        Acquaintances { known, starts }: Acquaintances,
+        PeerRecords { known, starts }: PeerRecords,
         own: OwnData,
         listeners: Vec<(TcpListener, Arc<Port>)>,
         inbox: Rc<Inbox>,

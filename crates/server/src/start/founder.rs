@@ -40,7 +40,7 @@ pub(super) struct Founder {
 impl Founder {
     /// Makes the directory `making` from the rows that `rows` gives; returns the result of `rows`. The revision grows
     /// by `bump`.
-    pub(super) fn settle<T>(
+    pub(super) fn write_data_dir<T>(
         self,
         making: &Path,
         bump: i64,

@@ -28,7 +28,7 @@ use crate::host::node_thread::NodeThread;
 use crate::metrics::Metrics;
 use crate::metrics::disks::Places;
 use crate::peer::call::Asked;
-use crate::peer::context::{Acquaintances, Dependencies, OwnData};
+use crate::peer::context::{Dependencies, OwnData, PeerRecords};
 use crate::peer::inbox::Inbox;
 use crate::peer::introduction;
 use crate::peer::link_meter::LinkMeter;
@@ -71,7 +71,7 @@ impl HostThreads<'_> {
         peer_listeners: Vec<Bound>,
         questions: mpsc::Sender<Asked>,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
-        let Opened { stores, wal, groups, member_list: data } = opened;
+        let Opened { stores, wal, groups, data } = opened;
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
@@ -79,7 +79,7 @@ impl HostThreads<'_> {
         };
         let known = KnownPeers::open(data.disk())?;
         let starts = Starts::begin(data.disk(), member_list.me().id, introduction::start_id())?;
-        let (met, data) = (Acquaintances { known, starts }, Arc::new(data));
+        let (met, data) = (PeerRecords { known, starts }, Arc::new(data));
         let known = known_to_node(&stores)?;
         member_list.reached(mvcc::level(&*stores.cluster())?);
         let clock_start = stores.has_several().then_some(stores.partitioning().start);

@@ -23,7 +23,7 @@ use crate::shared::peer_url;
 use crate::start::StartError;
 
 /// Which member this node is, and of which cluster.
-pub(crate) struct Calling {
+pub(crate) struct MemberIdentity {
     pub(crate) member_list: Arc<MemberList>,
     /// The random number of the data directory, which may have yet to be made.
     pub(crate) incarnation: u64,
@@ -44,7 +44,7 @@ pub fn knows_its_cluster(data_dir: &Path) -> bool {
 }
 
 /// Finds out which member this node is.
-pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<Calling, StartError> {
+pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<MemberIdentity, StartError> {
     if let Some(identity) = DataDir::identity_of(&config.data_dir)? {
         return remember(config, &identity);
     }
@@ -65,7 +65,7 @@ pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<C
         }
     };
     let unwritten = Some(FirstMembers { token, members: member_list.records() });
-    Ok(Calling { member_list: Arc::new(member_list), incarnation, protocol, partitioning, unwritten })
+    Ok(MemberIdentity { member_list: Arc::new(member_list), incarnation, protocol, partitioning, unwritten })
 }
 
 /// Parses the partitioning from another member or from the data directory; `None` is the default.
@@ -89,7 +89,7 @@ fn refuse_other_partitions(config: &Config, has: &Partitioning) -> Result<(), St
 
 /// Identifies the node by its data directory. An older directory has no list of the first members; the flags may supply
 /// it.
-fn remember(config: &Config, identity: &Identity) -> Result<Calling, StartError> {
+fn remember(config: &Config, identity: &Identity) -> Result<MemberIdentity, StartError> {
     let disk = Arc::new(OsDisk::new(&config.data_dir, SyncMode::Durable));
     let written = FirstMembers::read(&*disk)?;
     let unwritten = if written.is_some() { None } else { founded_by(config, identity) };
@@ -109,7 +109,7 @@ fn remember(config: &Config, identity: &Identity) -> Result<Calling, StartError>
     let member_list = Arc::new(MemberList::known(config, identity.cluster, identity.node, members, is_founder));
     let partitioning = understood(identity.partitioning.as_deref()).map_err(StartError::Config)?;
     refuse_other_partitions(config, &partitioning)?;
-    Ok(Calling { member_list, incarnation: identity.incarnation, protocol: None, partitioning, unwritten })
+    Ok(MemberIdentity { member_list, incarnation: identity.incarnation, protocol: None, partitioning, unwritten })
 }
 
 /// The first members according to the flags, if the cluster of this directory was founded with exactly these.
@@ -142,10 +142,10 @@ fn refuse_other_token(config: &Config, founded_with: Option<&str>) -> Result<(),
 pub(crate) fn find_others(
     config: &Config,
     certificates: &Certificates,
-    calling: &Calling,
+    member: &MemberIdentity,
     recovered: &Recovered,
 ) -> Result<(), StartError> {
-    let (member_list, membership) = (&calling.member_list, &recovered.mark.membership);
+    let (member_list, membership) = (&member.member_list, &recovered.mark.membership);
     let unknown: Vec<_> = membership.nodes.values().filter(|node| !member_list.contains(**node)).collect();
     if !unknown.is_empty() {
         warn!(members = ?unknown, "the data does not say where these members listen: name them in --initial-cluster");
@@ -154,7 +154,7 @@ pub(crate) fn find_others(
     if is_told || recovered.last.0 > 0 || !membership.nodes.is_empty() {
         return Ok(());
     }
-    let joined = join::ask(config, certificates, calling.incarnation).map_err(StartError::Config)?;
+    let joined = join::ask(config, certificates, member.incarnation).map_err(StartError::Config)?;
     member_list.meet(joined.members);
     Ok(())
 }

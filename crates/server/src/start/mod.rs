@@ -90,8 +90,8 @@ impl Server {
         let certificates = Certificates::load(config.client_tls.as_ref(), config.peer_tls.as_ref());
         let certificates = Arc::new(certificates.map_err(StartError::Config)?);
         let (client_tls, peer_tls) = (certificates.client.as_ref(), certificates.peer.as_ref());
-        let calling = identify(&config, &certificates)?;
-        let member_list = Arc::clone(&calling.member_list);
+        let member = identify(&config, &certificates)?;
+        let member_list = Arc::clone(&member.member_list);
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
         let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         let client_addresses = local_addresses(&client_listeners);
@@ -99,7 +99,7 @@ impl Server {
         member_list.heard_from(member_list.me().id, config.name.clone(), client_urls);
         let mut http_listeners = listen(&config.listen_http, client_tls, "health and metrics")?;
         let http_addresses = local_addresses(&http_listeners);
-        let opened = open_data::open(&config, &certificates, &calling)?;
+        let opened = open_data::open(&config, &certificates, &member)?;
         let status = open_data::initial_status(&opened);
         let consensus = opened.groups[0].config.protocol;
 

@@ -11,7 +11,7 @@ use storage::{DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, log
 use tracing::warn;
 
 use super::error::StartError;
-use super::identity::{self, Calling};
+use super::identity::{self, MemberIdentity};
 use crate::clock::random;
 use crate::config::Config;
 use crate::shared::GROUP;
@@ -26,15 +26,19 @@ pub(super) struct Opened {
     /// The recovered groups, group 0 first.
     pub(super) groups: Vec<GroupStart>,
     /// Keeps the directory locked while the node runs.
-    pub(super) member_list: DataDir,
+    pub(super) data: DataDir,
 }
 
 /// Opens the data directory, or makes it at the first start.
-pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calling) -> Result<Opened, StartError> {
-    let member_list = &calling.member_list;
+pub(super) fn open(
+    config: &Config,
+    certificates: &Certificates,
+    member: &MemberIdentity,
+) -> Result<Opened, StartError> {
+    let member_list = &member.member_list;
     let me = member_list.me();
     let replica = ReplicaId(me.id.0);
-    let protocol = match (config.consensus, calling.protocol) {
+    let protocol = match (config.consensus, member.protocol) {
         (Some(wanted), Some(theirs)) if wanted != theirs => {
             let advice = format!("--consensus {wanted}, but the cluster to join runs {theirs}: leave the flag out");
             return Err(StartError::Config(advice));
@@ -46,9 +50,9 @@ pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calli
         cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),
-        incarnation: calling.incarnation,
-        partitioning: calling.partitioning.agreement(),
-        replicas: stores::groups(&calling.partitioning.map)
+        incarnation: member.incarnation,
+        partitioning: member.partitioning.agreement(),
+        replicas: stores::groups(&member.partitioning.map)
             .into_iter()
             .map(|group| (group, protocol, replica))
             .collect(),
@@ -73,7 +77,7 @@ pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calli
     if let Some(torn) = log.torn() {
         warn!(file = %torn.file, offset = torn.offset, "cut an unfinished write off the end of the log");
     }
-    let stores = Arc::new(Stores::new(Arc::new(engine), calling.partitioning.clone())?);
+    let stores = Arc::new(Stores::new(Arc::new(engine), member.partitioning.clone())?);
     let mut groups = Vec::new();
     for (group, _) in stores.each() {
         let mark = match stores.engine().persisted_mark(mvcc::Space::of(group)?)? {
@@ -98,12 +102,12 @@ pub(super) fn open(config: &Config, certificates: &Certificates, calling: &Calli
         };
         groups.push(GroupStart { config, recovered });
     }
-    identity::find_others(config, certificates, calling, &groups[0].recovered)?;
-    if let Some(first) = &calling.unwritten {
+    identity::find_others(config, certificates, member, &groups[0].recovered)?;
+    if let Some(first) = &member.unwritten {
         first.write(&*data.disk())?;
     }
     data.finish_creation()?;
-    Ok(Opened { stores, wal, groups, member_list: data })
+    Ok(Opened { stores, wal, groups, data })
 }
 
 pub(crate) fn initial_membership(member_list: &MemberList) -> Membership {

@@ -50,19 +50,19 @@ pub struct Recovered {
     pub log_was_in: Option<PathBuf>,
 }
 
-/// Makes a cluster of one out of the data directory of a stopped member. With `only_look` it says what that would give,
+/// Makes a cluster of one out of the data directory of a stopped member. With `dry_run` it says what that would give,
 /// and changes nothing.
 ///
 /// # Errors
 /// [`Fault::Refused`] if this is no such directory, or it is in use; [`Fault::Corrupt`]; [`Fault::Io`].
-pub fn recover(data_dir: &Path, bump: i64, only_look: bool) -> Result<Recovered, Fault> {
+pub fn recover(data_dir: &Path, bump: i64, dry_run: bool) -> Result<Recovered, Fault> {
     let is_interrupted = recovery_swap::is_interrupted(data_dir)?;
     if !is_interrupted {
         // Check this before anything is created there: the path may not be a data directory.
         identity(data_dir)?;
     }
     let _lock = DataDir::lock(data_dir)?;
-    if !only_look {
+    if !dry_run {
         recovery_swap::resume(data_dir)?;
     } else if is_interrupted {
         return Err(Fault::Refused(format!(
@@ -83,9 +83,9 @@ pub fn recover(data_dir: &Path, bump: i64, only_look: bool) -> Result<Recovered,
             before: None,
             log_was_in: std::fs::read_link(data_dir.join("wal")).ok(),
         };
-        if !only_look {
+        if !dry_run {
             let made = staging.join("new");
-            survivor.settle(&made, bump, recovered.continues_at)?;
+            survivor.write_data_dir(&made, bump, recovered.continues_at)?;
             drop(survivor);
             recovered.before = Some(recovery_swap::swap_in(data_dir, &made)?);
         }
@@ -110,7 +110,7 @@ pub(super) fn before_start(config: &Config) -> Result<(), StartError> {
         warn!("--force-new-cluster: there is no data yet, so there is nothing to recover");
         return Ok(());
     }
-    if let Some(reason) = is_alone(data_dir)? {
+    if let Some(reason) = reason_to_skip(data_dir)? {
         warn!("--force-new-cluster: nothing is done, because {reason}; leave the flag out from now on");
         return Ok(());
     }
@@ -133,7 +133,7 @@ pub(super) fn before_start(config: &Config) -> Result<(), StartError> {
 
 /// The reason to ignore `--force-new-cluster`, if any: the flag may have stayed in a file since an earlier start, and
 /// the cluster may have grown again.
-fn is_alone(data_dir: &Path) -> Result<Option<String>, Fault> {
+fn reason_to_skip(data_dir: &Path) -> Result<Option<String>, Fault> {
     let first = FirstMembers::read(&OsDisk::new(data_dir, SyncMode::Durable))?;
     if first.is_some_and(|first| first.token.is_some() && first.members.len() <= 1) {
         return Ok(Some(format!(
@@ -235,7 +235,7 @@ impl Survivor {
 
     /// Makes the data directory of the new cluster. The cluster gets another identity, so that members of the old one
     /// that come back are refused; the member keeps its own, and its address.
-    fn settle(&self, made: &Path, bump: i64, start: Revision) -> Result<(), Fault> {
+    fn write_data_dir(&self, made: &Path, bump: i64, start: Revision) -> Result<(), Fault> {
         let node = self.identity.node;
         let known = mvcc::members(&*self.engine.view())?;
         let named = self.first.iter().flat_map(|first| &first.members);
@@ -257,7 +257,7 @@ impl Survivor {
             wal_dir: None,
         };
         let rows = self.rows()?;
-        founder.settle(made, bump, |take| {
+        founder.write_data_dir(made, bump, |take| {
             for row in rows.scan(Bound::Unbounded, Bound::Unbounded) {
                 let (key, value) = row?;
                 take(key, value)?;

@@ -171,7 +171,7 @@ fn fill(
         first: FirstMembers { token, members: member_list.records() },
         wal_dir: config.wal_dir.clone(),
     };
-    let found = founder.settle(making, bump, |each| read(file, each))?;
+    let found = founder.write_data_dir(making, bump, |each| read(file, each))?;
     Ok(raised(&found, bump))
 }
 

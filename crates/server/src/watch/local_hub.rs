@@ -170,7 +170,7 @@ impl LocalHub {
 
     /// The present revision of the whole store, by the clock. A watch of one partition can begin without it.
     pub(crate) async fn present(&self, create: &Create) -> Result<Option<Revision>, Status> {
-        let present = self.partitions.settle(Vec::new()).await;
+        let present = self.partitions.read_barrier(Vec::new()).await;
         match self.source_of(create) {
             Source::All => present.map(Some),
             Source::Partition(_) => Ok(present.ok()),
@@ -319,7 +319,7 @@ fn is_one(partitions: &dyn Partitions) -> bool {
 
 /// Sends the hub's question to the cluster. Pauses after a failure, so that retries do not spin.
 async fn ask(partitions: Arc<dyn Partitions>, question: Question) -> (Question, Option<Revision>) {
-    let settled = partitions.settle(question.groups(partitions.groups())).await.ok();
+    let settled = partitions.read_barrier(question.groups(partitions.groups())).await.ok();
     if settled.is_none() {
         tokio::time::sleep(ASK_AGAIN_AFTER).await;
     }

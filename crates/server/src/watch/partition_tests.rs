@@ -12,7 +12,7 @@ use mvcc::{Command, DeleteRange, Engine, GroupEngine, Machine, MemEngine, Put, S
 use node::watch::{Create, Next, ResponseKind, Source, StreamId};
 use tokio::sync::watch;
 
-use super::partitions::{Partitions, Settling};
+use super::partitions::{Partitions, PendingBarrier};
 use super::{CountLimit, LocalHub, Publisher};
 use crate::errors;
 use crate::shared::clients::Clients;
@@ -81,7 +81,7 @@ impl Partitions for Two {
         self.stores.iter().filter(|(group, _)| is_needed(**group)).map(|(_, (engine, _))| engine.view()).collect()
     }
 
-    fn settle(&self, groups: Vec<GroupId>) -> Settling {
+    fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
         self.asked.fetch_add(1, Ordering::SeqCst);
         let revision = Revision(self.clock.load(Ordering::SeqCst));
         let mut has_leader = self.has_leader.subscribe();

@@ -16,7 +16,7 @@ use crate::shared::mailbox::{Answer, Mailbox};
 use crate::shared::stores::Stores;
 
 /// The future of [`Partitions::settle`].
-pub(crate) type Settling = Pin<Box<dyn Future<Output = Result<Revision, Status>> + Send>>;
+pub(crate) type PendingBarrier = Pin<Box<dyn Future<Output = Result<Revision, Status>> + Send>>;
 
 /// One client thread's access to the partitions.
 pub(crate) trait Partitions: Send + Sync {
@@ -32,7 +32,7 @@ pub(crate) trait Partitions: Send + Sync {
     /// Waits until this member has applied whatever will ever be at or below the present revision in these partitions,
     /// and returns that revision, as [`node::Request::ReadAcross`] does. If `groups` is empty, the clock alone is
     /// asked.
-    fn settle(&self, groups: Vec<GroupId>) -> Settling;
+    fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier;
 }
 
 /// The newest revision in any store of a source, and the highest floor.
@@ -78,7 +78,7 @@ impl Partitions for HeldPartitions {
         }
     }
 
-    fn settle(&self, groups: Vec<GroupId>) -> Settling {
+    fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
         let (stores, mailbox) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox));
         Box::pin(async move {
             if !stores.has_several() {

@@ -3,9 +3,9 @@
 use api::etcdserverpb::{MemberAddRequest, MemberUpdateRequest};
 use clap::{Args, Subcommand};
 
+use super::admin::member_id;
 use super::client::Client;
 use super::kv::is_serializable;
-use super::upkeep::member_id;
 use super::{Failure, Settings, Streams};
 use crate::print::{Answer, Format};
 use crate::quote::quoted;

@@ -3,6 +3,7 @@
 //! A verb parses its arguments into a request of the wire protocol (pure, tested), sends it through [`client::Client`]
 //! and prints the answer with [`crate::print`]. Nothing here retries a write whose outcome is unknown.
 
+pub(crate) mod admin;
 mod backup;
 pub(crate) mod client;
 mod endpoint;
@@ -26,7 +27,6 @@ mod settings;
 mod snapshot;
 pub(crate) mod transport;
 pub(crate) mod txn;
-pub(crate) mod upkeep;
 mod users;
 mod watch;
 
@@ -80,15 +80,15 @@ pub(crate) enum Verb {
     /// Look at roles, and change what they allow
     Role(role::RoleArgs),
     /// Look at alarms, and clear them
-    Alarm(upkeep::AlarmArgs),
+    Alarm(admin::AlarmArgs),
     /// Give the room of deleted data back now
-    Defrag(upkeep::DefragArgs),
+    Defrag(admin::DefragArgs),
     /// Save the state to a file, look at it, start a new cluster from it
     Snapshot(snapshot::SnapshotArgs),
     /// Go back to an older version
-    Downgrade(upkeep::DowngradeArgs),
+    Downgrade(admin::DowngradeArgs),
     /// Make another member lead
-    MoveLeader(upkeep::MoveLeaderArgs),
+    MoveLeader(admin::MoveLeaderArgs),
     /// Print the version of this program and of the API
     Version,
 }
@@ -222,11 +222,11 @@ pub(crate) async fn run(verb: Verb, mut settings: Settings, streams: &mut Stream
         Verb::Auth(arguments) => users::auth(&arguments, &settings, streams).await,
         Verb::User(arguments) => users::user(&arguments, &settings, streams).await,
         Verb::Role(arguments) => role::run(&arguments, &settings, streams).await,
-        Verb::Alarm(arguments) => upkeep::alarm(&arguments, &settings, streams).await,
-        Verb::Defrag(arguments) => upkeep::defrag(&arguments, settings, streams).await,
+        Verb::Alarm(arguments) => admin::alarm(&arguments, &settings, streams).await,
+        Verb::Defrag(arguments) => admin::defrag(&arguments, settings, streams).await,
         Verb::Snapshot(arguments) => snapshot::run(&arguments, &settings, streams).await,
-        Verb::Downgrade(arguments) => upkeep::downgrade(&arguments, &settings, streams).await,
-        Verb::MoveLeader(arguments) => upkeep::move_leader(&arguments, &settings, streams).await,
+        Verb::Downgrade(arguments) => admin::downgrade(&arguments, &settings, streams).await,
+        Verb::MoveLeader(arguments) => admin::move_leader(&arguments, &settings, streams).await,
         Verb::Version => {
             writeln!(streams.out, "sinew version: {}", env!("CARGO_PKG_VERSION"))?;
             writeln!(streams.out, "API version: {API_VERSION}")?;

@@ -7,7 +7,7 @@ use api::etcdserverpb::{DeleteRangeResponse, LeaseTimeToLiveResponse, PutRespons
 use api::mvccpb::KeyValue;
 
 use super::{Answer, HashKv, Printed, Style, Version, duration, event_type, member_row, snapshot_row, status_row};
-use crate::ctl::upkeep::alarm_text;
+use crate::ctl::admin::alarm_text;
 
 /// Renders `answer`.
 pub(super) fn render(answer: &Answer, style: Style) -> Printed {

@@ -117,7 +117,7 @@ impl Spares {
 }
 
 impl Wal {
-    /// One bounded step of upkeep: gives back old segments, prepares the next ones. To be called
+    /// One bounded step of maintenance: gives back old segments, prepares the next ones. To be called
     /// after a sync and when idle; answers whether there is more to do right now. A step writes at most about 1 MiB.
     ///
     /// # Errors
@@ -232,7 +232,7 @@ impl Wal {
         self.collect()
     }
 
-    /// The segment to write to after the active one; made on the spot if upkeep did not keep up.
+    /// The segment to write to after the active one; made on the spot if maintenance did not keep up.
     pub(super) fn next_segment(&mut self) -> Result<(Segment, u64), Fault> {
         if self.spares.next.is_none() {
             while self.spares.ready.is_empty() {
