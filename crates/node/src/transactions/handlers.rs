@@ -145,9 +145,7 @@ impl Node {
             self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::NotLeader(None))));
             return;
         };
-        let mut due = Vec::new();
-        transactions.begin(now, Client::new(Some(ticket), now, deadline, transact), &mut due);
-        transactions.take(now, due, &mut self.effects);
+        transactions.parked.push_back(Client::new(Some(ticket), now, deadline, transact));
     }
 
     /// Has several partitions end leases at one revision. Nobody is told: it is seen in the state machines. It locks
@@ -240,6 +238,13 @@ impl Node {
         if std::mem::take(&mut transactions.is_interrupted) {
             let mut due = Vec::new();
             transactions.coordinators.repeat(now, true, &mut due);
+            transactions.take(now, due, &mut self.effects);
+        }
+        while self.can_ask_clock()
+            && let Some(client) = transactions.parked.pop_front()
+        {
+            let mut due = Vec::new();
+            transactions.begin(now, client, &mut due);
             transactions.take(now, due, &mut self.effects);
         }
         loop {

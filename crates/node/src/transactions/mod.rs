@@ -28,7 +28,7 @@ use bytes::Bytes;
 use txn::participant::Effect as Wanted;
 use txn::{Age, CommitProtocol, Footprint, To, TxnId};
 
-use coordinators::Coordinators;
+use coordinators::{Client, Coordinators};
 use site::Site;
 
 use crate::clock::handlers::Write;
@@ -67,6 +67,8 @@ pub(crate) struct Transactions {
     /// The partitions in which somebody holds locks or waits.
     lively: BTreeSet<GroupId>,
     coordinators: Coordinators,
+    /// Transactions that begin as soon as the clock can be asked. Nothing is sent yet, so they are surely not done.
+    parked: VecDeque<Client>,
     /// Transactions of this node that it does not look after any more, and that have just got locks.
     orphans: BTreeMap<TxnId, Instant>,
     /// On their way.
@@ -92,6 +94,7 @@ impl Transactions {
             sites: partitions.map(|group| (group, Site::new(group, now))).collect(),
             lively: BTreeSet::new(),
             coordinators: Coordinators::default(),
+            parked: VecDeque::new(),
             orphans: BTreeMap::new(),
             messages: VecDeque::new(),
             wanted: Vec::new(),
@@ -121,7 +124,7 @@ impl Transactions {
 
     /// Whether something here has a deadline.
     pub(crate) fn has_waiters(&self) -> bool {
-        !self.coordinators.is_empty() || !self.lively.is_empty() || !self.orphans.is_empty()
+        !self.coordinators.is_empty() || !self.lively.is_empty() || !self.orphans.is_empty() || !self.parked.is_empty()
     }
 
     /// Whether somebody waits for more to be applied.

@@ -11,6 +11,7 @@ use txn::{Entry, Progress, Txn, TxnId};
 
 use super::Transactions;
 use super::coordinators::Due;
+use crate::effect::Response;
 use crate::node::Node;
 
 /// For how long a transaction may be open whose coordinator is there: longer than its client waits.
@@ -109,6 +110,9 @@ impl Node {
     pub(crate) fn expire_transactions(&mut self, now: Instant) {
         let Some(transactions) = &mut self.transactions else { return };
         let mut due = Vec::new();
+        while let Some(client) = transactions.parked.pop_front_if(|client| client.deadline <= now) {
+            due.push(Due::Reply(client.ticket, Response::TimedOut));
+        }
         transactions.coordinators.expire(now, &mut due);
         transactions.coordinators.repeat(now, false, &mut due);
         // What this node still coordinates is not looked at.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use base::planted::{Defect, plant};
 use base::{NodeId, Prng, Revision};
 use kernel::Protocol;
-use node::{PeerMessage, Request, Response, Ticket};
+use node::{PeerMessage, Request, Response, Ticket, Transact, TxnPart};
 use world::{Answer, CLOCK, Cluster, partition};
 
 #[test]
@@ -89,7 +89,15 @@ fn without_the_clock_nothing_is_written_and_clients_are_told_so() {
     // The clock's group has no majority; the partitions go on.
     cluster.deaf = Some(CLOCK);
     cluster.run_for(Duration::from_secs(5));
-    let tickets = [cluster.write(others[0], partition(1)), cluster.write(others[1], partition(1)), cluster.read(node)];
+    let part = TxnPart::from(&mvcc::across::Part::ending(Vec::new()));
+    let parts = [(partition(1), part.clone()), (partition(2), part)].into();
+    let transact = Request::Transact(Box::new(Transact { protocol: txn::CommitProtocol::Parallel, parts }));
+    let tickets = [
+        cluster.request(node, transact),
+        cluster.write(others[0], partition(1)),
+        cluster.write(others[1], partition(1)),
+        cluster.read(node),
+    ];
     cluster.run_for(Duration::from_secs(8));
     for ticket in tickets {
         assert_eq!(cluster.answer(ticket), Some(&Answer::Node(Response::TimedOut)), "{ticket:?}");

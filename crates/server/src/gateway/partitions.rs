@@ -13,7 +13,7 @@ use node::clock::authorized_at;
 use node::routing::{LeaseCopies, Route, Routing};
 use node::{LeaseAsk, Response, Uncertainty};
 use placement::Reach;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Gateway;
 use crate::errors;
@@ -39,22 +39,13 @@ impl Gateway {
             Route::Together => self.transact(command, routing, authorized).await,
             Route::Group(GROUP) => {
                 let any = routing.map().partitions_of(b"", b"");
-                let decided = async {
-                    let decided = self.decide(GROUP, payload).await;
-                    if let Command::LeaseRevoke(revoke) = command {
-                        // Wait whatever the outcome was: the answer implies that none of the lease's keys is left.
-                        let ended = self.ask_about_lease(revoke.id, LeaseAsk::WaitUntilEnded).await;
-                        ended.map_err(|_| errors::refused(&Response::Unknown(Uncertainty::Timeout)))?;
-                    }
-                    decided
-                };
                 let (now, decided) = match command {
                     // Read the revision afterwards, so that it covers the deletion of the lease's keys.
-                    Command::LeaseRevoke(_) => {
-                        let decided = decided.await;
-                        (self.read_barrier(any).await, decided)
+                    Command::LeaseRevoke(revoke) => {
+                        let decided = self.revoke_everywhere(revoke.id, payload).await?;
+                        (self.read_barrier(any).await, Ok(decided))
                     }
-                    _ => tokio::join!(self.read_barrier(any), decided),
+                    _ => tokio::join!(self.read_barrier(any), self.decide(GROUP, payload)),
                 };
                 let now = now.unwrap_or_else(|_| self.context.stores.complete_to());
                 decided.map(|(_, result)| (now, result))
@@ -63,6 +54,16 @@ impl Gateway {
                 self.write_under_leases(partition, command, authorized_at(authorized, &payload)).await
             }
         }
+    }
+
+    /// Revokes a lease, and waits until its keys are gone. "Not found" implies that too, so it waits as well.
+    async fn revoke_everywhere(&self, lease: LeaseId, payload: Bytes) -> Result<(Revision, OutcomeResult), Status> {
+        let decided = self.decide(GROUP, payload).await;
+        if decided.as_ref().err().is_none_or(|status| status.code() == Code::NotFound) {
+            let ended = self.ask_about_lease(lease, LeaseAsk::WaitUntilEnded).await;
+            ended.map_err(|_| errors::refused(&Response::Unknown(Uncertainty::Timeout)))?;
+        }
+        decided
     }
 
     /// Raises the floor of every partition. If that is cut short, the next compaction completes it.
