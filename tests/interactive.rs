@@ -107,6 +107,24 @@ fn a_lost_answer_never_makes_a_transaction_run_twice() {
 }
 
 #[test]
+fn a_transaction_that_always_conflicts_is_tried_as_often_as_asked() {
+    run(async {
+        let cluster = Cluster::start_with(1, &SIXTEEN).await;
+        let plain = cluster.client(0);
+        let client = Client::over(Unreliable { channel: plain.channel(), next: Arc::default() });
+        let done = client.run(Retries { tries: 3, ..Retries::default() }, async |txn| {
+            txn.get("read").await?;
+            plain.put("read", "changed").await.expect("a put");
+            txn.put("written", "1");
+            Ok(())
+        });
+        assert!(matches!(done.await, Err(Error::Conflicts(3))));
+        assert_eq!(plain.get("read").await.expect("a read").kvs[0].version, 3);
+        assert!(plain.get("written").await.expect("a read").kvs.is_empty());
+    });
+}
+
+#[test]
 fn a_user_needs_permission_for_the_keys_and_with_a_name_for_the_record() {
     run(async {
         let cluster = Cluster::start_with(1, &[&SIXTEEN[..], &["--bcrypt-cost=4"]].concat()).await;

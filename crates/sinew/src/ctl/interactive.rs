@@ -104,7 +104,12 @@ pub(super) async fn run(
         }
         streams.out.flush()?;
     }
-    let reason = match (txn.commit().await.map_err(failed)?, id) {
+    let outcome =
+        txn.commit().await.map_err(|error| match (matches!(error, client::Error::Refused(_)), failed(error)) {
+            (true, Failure::Request(reason)) => Failure::Request(format!("{reason}; nothing was written")),
+            (_, failure) => failure,
+        });
+    let reason = match (outcome?, id) {
         (Outcome::Done(revision), _) => return committed(revision, streams),
         (Outcome::NotDone, _) => {
             "not committed, and it never will be: others have changed what it depends on, or its request was lost"

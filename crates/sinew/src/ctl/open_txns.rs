@@ -77,6 +77,11 @@ pub(super) async fn run(verb: &OpenVerb, settings: &Settings, streams: &mut Stre
                 tokio::time::sleep(LOOK).await;
                 found = one(&client, id).await?;
             }
+            if found.age_ms > 0 {
+                return Err(Failure::Request(format!(
+                    "{id} is still open: a partition that it needs may have no leader; see `sinew txn show {id}`"
+                )));
+            }
             vec![found]
         }
     };
