@@ -236,6 +236,7 @@ fn of_members() -> Vec<Row> {
         row("sinew.v1.Jobs/Submit", submission(), ROOT),
         row("sinew.v1.Jobs/Progress", sinew::ProgressRequest { job: "none".to_owned(), wait: false }, ROOT),
         row("sinew.v1.Jobs/List", sinew::ListRequest {}, ROOT),
+        row("sinew.v1.Jobs/Time", sinew::TimeRequest {}, USER),
         row("sinew.v1.Jobs/Change", change(), ROOT),
         row("sinew.v1.Jobs/Results", sinew::ResultsRequest { job: "none".to_owned(), failed: false }, ROOT),
         row("etcdserverpb.Maintenance/Downgrade", pb::DowngradeRequest::default(), ROOT),

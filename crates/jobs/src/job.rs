@@ -16,6 +16,8 @@ use crate::txn;
 
 /// Tasks of one job.
 pub const TASKS_MAX: usize = 10_000_000;
+/// What a task takes in the store beside its payload and target.
+const TASK_SPACE_BYTES: u64 = 500;
 /// Tasks written by one request.
 const LOAD_TASKS_MAX: usize = 1_500;
 /// Tasks in one group of such a request: with two operations each, and the groups, at most 128.
@@ -226,7 +228,8 @@ impl List {
         self.tasks = self.tasks.saturating_add(1);
         self.priorities.insert(task.priority);
         self.has_keys |= task.key.is_some();
-        self.space_bytes += 500 + (task.payload.len() + task.target.as_ref().map_or(0, String::len)) as u64;
+        self.space_bytes +=
+            TASK_SPACE_BYTES + (task.payload.len() + task.target.as_ref().map_or(0, String::len)) as u64;
     }
 
     /// How many tasks there are.
@@ -235,16 +238,18 @@ impl List {
         self.tasks
     }
 
-    /// Whether these are too many for what is free: a job may take half of it.
+    /// Whether these are too many for what is free: a job may take half of it. `announced` is how many tasks
+    /// there will be, if more are to come.
     ///
     /// # Errors
     /// Says what to do.
-    pub fn check_room(&self, stored_bytes: u64, quota_bytes: u64) -> Result<(), String> {
+    pub fn check_room(&self, announced: u32, stored_bytes: u64, quota_bytes: u64) -> Result<(), String> {
         let free = quota_bytes.saturating_sub(stored_bytes);
-        if quota_bytes == 0 || self.space_bytes <= free / 2 {
+        let needed = self.space_bytes + u64::from(announced.saturating_sub(self.tasks)) * TASK_SPACE_BYTES;
+        if quota_bytes == 0 || needed <= free / 2 {
             return Ok(());
         }
-        let (needed, free) = (self.space_bytes >> 20, free >> 20);
+        let (needed, free) = (needed >> 20, free >> 20);
         Err(format!(
             "the job would take about {needed} MiB, which is more than half of the {free} MiB that are free, and \
              nothing was submitted: make smaller jobs, compact, or raise --quota-backend-bytes"
@@ -261,6 +266,12 @@ impl List {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tasks_that_are_announced_count_before_they_come() {
+        assert!(List::default().check_room(20_000, 0, 20_000_000).is_ok());
+        assert!(List::default().check_room(20_001, 0, 20_000_000).is_err());
+    }
 
     fn tasks(count: usize, bytes: usize) -> Vec<Task> {
         vec![Task { payload: vec![b'x'; bytes].into(), ..Task::default() }; count]

@@ -387,6 +387,16 @@ pub mod insight_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Has nothing to say.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeRequest {}
+/// The time of jobs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeResponse {
+    /// Milliseconds since 1970.
+    #[prost(uint64, tag = "1")]
+    pub unix_ms: u64,
+}
 /// A piece of a list of tasks. The first one says what the job is to be like.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubmitRequest {
@@ -1003,6 +1013,25 @@ pub mod jobs_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Jobs", "Results"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// The time by which deadlines and retention go: the median of the members' clocks.
+        pub async fn time(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TimeRequest>,
+        ) -> std::result::Result<tonic::Response<super::TimeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Jobs/Time");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Jobs", "Time"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1066,6 +1095,11 @@ pub mod jobs_server {
             &self,
             request: tonic::Request<super::ResultsRequest>,
         ) -> std::result::Result<tonic::Response<Self::ResultsStream>, tonic::Status>;
+        /// The time by which deadlines and retention go: the median of the members' clocks.
+        async fn time(
+            &self,
+            request: tonic::Request<super::TimeRequest>,
+        ) -> std::result::Result<tonic::Response<super::TimeResponse>, tonic::Status>;
     }
     /// Work for any number of workers, each task counted once.
     #[derive(Debug)]
@@ -1406,6 +1440,49 @@ pub mod jobs_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Jobs/Time" => {
+                    #[allow(non_camel_case_types)]
+                    struct TimeSvc<T: Jobs>(pub Arc<T>);
+                    impl<T: Jobs> tonic::server::UnaryService<super::TimeRequest>
+                    for TimeSvc<T> {
+                        type Response = super::TimeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TimeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Jobs>::time(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TimeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

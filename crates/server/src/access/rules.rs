@@ -76,6 +76,7 @@ const RULES: &[(&str, Rule)] = &[
     ("sinew.v1.Jobs/List", Rule::Request),
     ("sinew.v1.Jobs/Change", Rule::Request),
     ("sinew.v1.Jobs/Results", Rule::Request),
+    ("sinew.v1.Jobs/Time", Rule::User),
     ("v3lockpb.Lock/Lock", Rule::Request),
     ("v3lockpb.Lock/Unlock", Rule::Request),
     ("v3electionpb.Election/Campaign", Rule::Request),

@@ -179,7 +179,7 @@ async fn admitted(gateway: &Gateway, known: &Known, schedule: &str, at: Revision
     let list = List::of(&tasks);
     if get(gateway, known.place_of(0).load()).await?.is_none() {
         let quota = u64::try_from(gateway.context.quota.quota_for_etcd()).unwrap_or(0);
-        list.check_room(gateway.context.stored_bytes(), quota).map_err(Status::failed_precondition)?;
+        list.check_room(0, gateway.context.stored_bytes(), quota).map_err(Status::failed_precondition)?;
     }
     Ok((tasks, list))
 }

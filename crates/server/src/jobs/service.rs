@@ -18,12 +18,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::crew_host::{CrewHost, Event};
+use super::member_clocks::MemberClocks;
 use super::submit::submit;
 use super::{answers, find, hello, unix_ms};
-use crate::errors;
 use crate::gateway::Gateway;
 use crate::grpc::convert;
 use crate::mutex::Locked;
+use crate::{clock, errors};
 
 /// Runs that one worker may name: those under way, and as many whose report was not answered.
 const HELD_MAX: usize = 2 * ROOM_MAX;
@@ -36,12 +37,19 @@ type Crews = Mutex<BTreeMap<(Option<String>, Vec<String>), mpsc::UnboundedSender
 pub(crate) struct JobsService {
     gateway: Arc<Gateway>,
     crews: Arc<Crews>,
+    clocks: tokio::sync::Mutex<MemberClocks>,
     next: AtomicU64,
 }
 
 impl JobsService {
     pub(crate) fn new(gateway: Arc<Gateway>) -> Self {
-        Self { gateway, crews: Arc::default(), next: AtomicU64::new(0) }
+        Self { gateway, crews: Arc::default(), clocks: tokio::sync::Mutex::default(), next: AtomicU64::new(0) }
+    }
+
+    /// The time that most members agree on; this member's own while too few of them have answered.
+    async fn now_ms(&self) -> u64 {
+        let agreed = self.clocks.lock().await.current(&self.gateway).await;
+        agreed.map_or_else(unix_ms, |agreed| agreed.now_ms(clock::now()))
     }
 
     /// The crew for these jobs, which is started if there is none.
@@ -97,7 +105,7 @@ impl pb::jobs_server::Jobs for JobsService {
         request: Request<Streaming<pb::SubmitRequest>>,
     ) -> Result<Response<pb::SubmitResponse>, Status> {
         let gateway = self.gateway.for_caller(&request);
-        let tasks = submit(&gateway, request.into_inner()).await?;
+        let tasks = submit(&gateway, self.now_ms().await, request.into_inner()).await?;
         Ok(Response::new(pb::SubmitResponse { tasks }))
     }
 
@@ -119,7 +127,7 @@ impl pb::jobs_server::Jobs for JobsService {
         let control = control(&request)?;
         loop {
             let known = find(&gateway, &request.job).await?;
-            let step = control.step(&known, unix_ms()).map_err(Status::failed_precondition)?;
+            let step = control.step(&known, self.now_ms().await).map_err(Status::failed_precondition)?;
             // The guard fails if the job was changed concurrently; then try again.
             if gateway.txn(step).await?.1.succeeded {
                 let state =
@@ -127,6 +135,10 @@ impl pb::jobs_server::Jobs for JobsService {
                 return Ok(Response::new(pb::ChangeResponse { state }));
             }
         }
+    }
+
+    async fn time(&self, _: Request<pb::TimeRequest>) -> Result<Response<pb::TimeResponse>, Status> {
+        Ok(Response::new(pb::TimeResponse { unix_ms: self.now_ms().await }))
     }
 
     type ResultsStream = Pin<Box<dyn Stream<Item = Result<pb::ResultsResponse, Status>> + Send>>;

@@ -37,19 +37,23 @@ struct Submission<'a> {
 }
 
 /// Takes a list of tasks. Returns how many there were.
-pub(super) async fn submit(gateway: &Gateway, mut requests: Streaming<pb::SubmitRequest>) -> Result<u32, Status> {
+pub(super) async fn submit(
+    gateway: &Gateway,
+    now_ms: u64,
+    mut requests: Streaming<pb::SubmitRequest>,
+) -> Result<u32, Status> {
     let first = requests.message().await?.unwrap_or_default();
     let Some(definition) = first.job else {
         return Err(Status::invalid_argument("the first message says what the job is to be like"));
     };
-    let mut submission = Submission::begin(gateway, &definition).await?;
+    let mut submission = Submission::begin(gateway, &definition, now_ms).await?;
     let done = submission.take_all(first.tasks, requests, &definition).await;
     if let Err(status) = &done
         && submission.is_made
         && [Code::InvalidArgument, Code::ResourceExhausted].contains(&status.code())
     {
         // If this fails, the job is removed like every job that never gets all its tasks.
-        let _ = send(gateway, job::remove(&submission.known, unix_ms())).await;
+        let _ = send(gateway, job::remove(&submission.known, now_ms)).await;
     }
     done
 }
@@ -103,10 +107,9 @@ fn task(new: pb::NewTask) -> Result<Task, String> {
 }
 
 impl<'a> Submission<'a> {
-    async fn begin(gateway: &'a Gateway, definition: &pb::Definition) -> Result<Self, Status> {
+    async fn begin(gateway: &'a Gateway, definition: &pb::Definition, now_ms: u64) -> Result<Self, Status> {
         let name = &definition.name;
         keys::check_name(name).map_err(Status::invalid_argument)?;
-        let now_ms = unix_ms();
         let rules = rules(definition, now_ms)?;
         for other in &rules.after {
             find(gateway, other).await?;
@@ -233,7 +236,7 @@ impl<'a> Submission<'a> {
         }
         // There may be no quota.
         let quota = u64::try_from(self.gateway.context.quota.quota_for_etcd()).unwrap_or(0);
-        self.list.check_room(self.stored_bytes, quota).map_err(Status::resource_exhausted)?;
+        self.list.check_room(self.known.job.tasks, self.stored_bytes, quota).map_err(Status::resource_exhausted)?;
         while job::chunk(&self.waiting) < self.waiting.len() {
             self.write().await?;
         }

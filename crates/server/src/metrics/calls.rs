@@ -39,7 +39,7 @@ impl Kind {
 }
 
 /// All methods that are served, those called most first; a test compares them with the committed descriptors.
-const METHODS: [(&str, &str, Kind); 63] = [
+const METHODS: [(&str, &str, Kind); 64] = [
     ("etcdserverpb.KV", "Range", Kind::Unary),
     ("etcdserverpb.KV", "Put", Kind::Unary),
     ("etcdserverpb.KV", "Txn", Kind::Unary),
@@ -101,6 +101,7 @@ const METHODS: [(&str, &str, Kind); 63] = [
     ("sinew.v1.Jobs", "List", Kind::Unary),
     ("sinew.v1.Jobs", "Change", Kind::Unary),
     ("sinew.v1.Jobs", "Results", Kind::Server),
+    ("sinew.v1.Jobs", "Time", Kind::Unary),
     ("grpc.health.v1.Health", "Check", Kind::Unary),
     ("grpc.health.v1.Health", "Watch", Kind::Server),
 ];

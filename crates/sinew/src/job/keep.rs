@@ -8,15 +8,16 @@ use mvcc::Op;
 use tokio::time::sleep;
 
 use super::link::Link;
-use super::now_ms;
+use super::time::{self, now_ms};
 use crate::ctl::Failure;
 
 /// Between two rounds in which there is nothing to do.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A job as it is now.
+/// A job as it is now. Afterwards [`now_ms`] is the time that the job goes by.
 pub(super) async fn job(link: &Link, name: &str) -> Result<Known, Failure> {
     let found = link.get(keys::job(name)).await?;
+    time::synchronize(link).await?;
     let Some(found) = found else {
         return Err(Failure::Request(format!("there is no job {name:?}; `sinew job list` shows those there are")));
     };
@@ -25,6 +26,7 @@ pub(super) async fn job(link: &Link, name: &str) -> Result<Known, Failure> {
 
 /// One round for one job. Returns whether there was something to do.
 pub(super) async fn round(link: &Link, known: &Known, prng: &mut Prng) -> Result<bool, Failure> {
+    time::synchronize(link).await?;
     if !keeper::may_need(known, now_ms()) {
         return Ok(false);
     }

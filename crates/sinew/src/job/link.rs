@@ -11,6 +11,8 @@ use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use api::sinew::v1::TimeRequest;
+use api::sinew::v1::jobs_client::JobsClient;
 use base::Revision;
 use bytes::Bytes;
 use jobs::{Answer, txn};
@@ -107,6 +109,27 @@ impl Link {
                 Answer::Unknown if Instant::now() >= give_up => return Err(Failure::Request(self.trouble())),
                 Answer::Unknown => sleep(PAUSE).await,
             }
+        }
+    }
+
+    /// The time that jobs go by, in milliseconds since 1970; `None` if the server does not know jobs.
+    pub(super) async fn time(&self) -> Result<Option<u64>, Failure> {
+        let give_up = Instant::now() + self.patience;
+        loop {
+            let open = self.open().await?;
+            let mut request = Request::new(TimeRequest {});
+            *request.metadata_mut() = open.metadata;
+            request.set_timeout(self.patience);
+            let status = match JobsClient::new(open.channel).time(request).await {
+                Ok(answer) => return Ok(Some(answer.into_inner().unix_ms)),
+                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+                Err(status) => status,
+            };
+            if is_lasting(&status) || Instant::now() >= give_up {
+                return Err(Failure::Request(describe(&status)));
+            }
+            self.failed(describe(&status));
+            sleep(PAUSE).await;
         }
     }
 

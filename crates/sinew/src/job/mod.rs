@@ -13,15 +13,15 @@ mod scheduled;
 mod status;
 mod stream;
 mod submit;
+mod time;
 mod verify;
 mod wire;
 mod work;
 mod worker;
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use clap::{Args, Subcommand};
 
+use self::time::now_ms;
 use crate::ctl::{Failure, Settings, Streams};
 use crate::print::Format;
 
@@ -84,10 +84,4 @@ pub(crate) async fn run(arguments: JobArgs, settings: &Settings, streams: &mut S
         JobVerb::Verify(arguments) => verify::run(&arguments, settings, streams).await,
         JobVerb::Schedule(arguments) => schedule::run(&arguments, settings, streams).await,
     }
-}
-
-/// Milliseconds since 1970.
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

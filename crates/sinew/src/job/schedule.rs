@@ -123,6 +123,10 @@ pub(super) async fn run(
         rules: arguments.rules.rules(0)?,
         from_keys: arguments.source.from_keys.clone(),
     };
+    if !super::time::synchronize(&link).await? {
+        let reason = "this server starts no jobs by itself: schedules need Sinew; nothing was written";
+        return Err(Failure::Request(reason.to_owned()));
+    }
     submit::check(&link, &schedule.rules, &List::of(&tasks)).await?;
     link.ask(&schedule::save(name, &schedule, text.as_bytes())).await?;
     list(&link, Some(name), streams).await

@@ -101,7 +101,8 @@ fn progress(known: &Known, counts: Counts, rate: Option<f64>) -> String {
     let mut line = format!("{}  [{bar}]  {percent:.1}%", known.name);
     if let Some(rate) = rate.filter(|rate| *rate >= 0.05) {
         let left = Duration::from_secs_f64((counts.left() as f64 / rate).min(1e9));
-        line += &format!("   {}/s   about {} left", grouped(rate.round() as u64), spoken(left));
+        let rate = if rate < 1.0 { format!("{rate:.1}") } else { grouped(rate.round() as u64) };
+        line += &format!("   {rate}/s   about {} left", spoken(left));
     }
     line += &match known.job.state {
         JobState::Open => format!("   {} at work", grouped(counts.running)),

@@ -56,6 +56,9 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
         return Err(Failure::Usage(format!("{count} tasks are more than a job may have ({most}): make several jobs")));
     }
     let list = List::of(&tasks);
+    // Wrong rules are refused without a server.
+    arguments.rules.rules(0)?;
+    super::time::synchronize(&link).await?;
     let now_ms = now_ms();
     let rules = arguments.rules.rules(now_ms)?;
     check(&link, &rules, &list).await?;
@@ -102,7 +105,7 @@ pub(super) async fn check(link: &Link, rules: &Rules, list: &List) -> Result<(),
     let StatusResponse { db_size, db_size_quota, .. } = link.client.status().await?;
     // Older versions of etcd do not tell their quota.
     let [stored, quota] = [db_size, db_size_quota].map(|bytes| u64::try_from(bytes).unwrap_or(0));
-    list.check_room(stored, quota).map_err(Failure::Request)
+    list.check_room(0, stored, quota).map_err(Failure::Request)
 }
 
 /// Makes the job, or finds the one that an earlier try made.

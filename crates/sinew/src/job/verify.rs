@@ -41,6 +41,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
         Some(kv) => jobs::Known::read(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?,
         None => keep::job(&link, &arguments.job).await?,
     };
+    super::time::synchronize(&link).await?;
     let mut check = verify::Check::new(known.clone());
     for (range, has_values) in check.ranges() {
         let request = RangeRequest { revision, keys_only: !has_values, ..range };
