@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use base::{Defect, NodeId};
+use base::{Defect, GroupId, NodeId};
 use kernel::Protocol;
 
 use crate::config::{Config, Profile};
 use crate::fault::{Fault, Weather};
 use crate::plan::{Plan, PlannedFault, WARM_UP_US, plan};
+use crate::workload::{Intent, PlannedOperation};
 
 /// What goes wrong in a hunt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,6 +30,8 @@ pub enum Aim {
     OldCopy,
     /// Every message takes about as long as an election timeout, and many are lost.
     LongWays,
+    /// A lease ends while one of its partitions is silent, and all nodes restart before that one is back.
+    StrandedLease,
 }
 
 /// Where the simulator looks for a defect.
@@ -98,6 +101,7 @@ impl Aim {
             Self::EmptyReturn => "empty return",
             Self::OldCopy => "old copy",
             Self::LongWays => "long ways",
+            Self::StrandedLease => "stranded lease",
         }
     }
 
@@ -133,6 +137,11 @@ impl Aim {
             }
             Self::EmptyReturn => push(3_000_000, Fault::Wipe { node, down_us: 200_000 }),
             Self::OldCopy => push(3_000_000, Fault::OldCopy { node, after_us: 3_000_000 }),
+            Self::StrandedLease => {
+                plan.operations = lease_with_keys(config.clients, node);
+                push(3_000_000, Fault::Silence { group: GroupId(1 + config.seed % 4), for_us: 13_000_000 });
+                nodes().for_each(|node| push(15_000_000, Fault::Crash { node, power: false, down_us: 100_000 }));
+            }
             Self::LongWays => {
                 let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
                 let links = links.filter(|(from, to)| from != to).collect();
@@ -143,6 +152,13 @@ impl Aim {
         }
         Plan { faults, ..plan }
     }
+}
+
+/// A client puts keys on a lease in the third second after the warm-up, and lets the lease run out.
+fn lease_with_keys(client: u64, node: NodeId) -> Vec<PlannedOperation> {
+    let intents = [Intent::Grant { ttl_s: 3 }].into_iter().chain((0..4).map(|key| Intent::Attach { key }));
+    let times = (WARM_UP_US + 2_000_000..).step_by(200_000);
+    intents.zip(times).map(|(intent, at)| PlannedOperation { at, client, node, patience_us: 200_000, intent }).collect()
 }
 
 const fn hunt(defect: Defect, protocol: Protocol, profile: Profile, seeds: u64) -> Hunt {
@@ -212,6 +228,6 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::ReadPastPrepared, By::Raft, On::Network, 20),
         hunt(D::CopyWithoutNote, By::Raft, On::Network, 40),
         hunt(D::EndForgotten, By::Raft, On::Network, 200),
-        hunt(D::RemovedTooSoon, By::Raft, On::Network, 200),
+        sharp(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

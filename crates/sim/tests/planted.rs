@@ -96,6 +96,11 @@ fn a_level_that_members_do_not_understand_is_found_when_they_reach_it() {
 }
 
 #[test]
+fn a_lease_that_is_removed_before_its_keys_is_found() {
+    hunted(Defect::RemovedTooSoon, &[FailureKind::History]);
+}
+
+#[test]
 fn a_recovery_that_forgets_the_end_of_the_log_is_found() {
     hunted(Defect::LogEndForgotten, &[FailureKind::Recovery]);
 }
