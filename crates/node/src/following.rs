@@ -39,7 +39,9 @@ impl Node {
         // Anything else is on its way.
         let is_settled = !members.is_joint() && members.index <= first.applied;
         let leads_first = first.leading().is_some();
-        let is_removed = first.replica.is_removed();
+        // After a restart only the membership says so: no leader talks to a removed replica.
+        let is_outside = leader.is_none() && !members.nodes.values().any(|node| *node == me);
+        let is_removed = first.replica.is_removed() || is_outside;
         let leads = |id: &GroupId| *id != CLOCK_GROUP && self.groups[id].leading().is_some();
         let led: Vec<GroupId> = match leader {
             // The others have its members already.
