@@ -20,6 +20,15 @@ const MASKED: [&str; 9] = [
     "took",
     "remaining",
 ];
+/// Steps, by a part of their name, whose answers have more numbers that differ from run to run. A member answers these
+/// calls with the revision that it has applied, which may lag behind the client's last write; and time runs.
+const MASKED_IN_STEPS: [(&str, &[&str]); 5] = [
+    ("LeaseTimeToLive", &["revision", "ttl"]),
+    ("lease timetolive", &["revision"]),
+    ("LeaseLeases", &["revision"]),
+    ("LeaseKeepAlive", &["revision"]),
+    ("keep alive", &["revision"]),
+];
 /// Digits from which on a number is an identifier: members, clusters and leases have random ones.
 const ID_DIGITS_MIN: usize = 12;
 /// Differences shown of one comparison.
@@ -155,10 +164,18 @@ pub(super) fn without_revisions(text: &str) -> String {
 
 /// The lines with masks where clusters may differ.
 fn masked(text: &str) -> Vec<String> {
-    text.lines().map(|line| masked_line(line.trim_end())).collect()
+    let mut also: &[&str] = &[];
+    let mask = |line: &str| {
+        if line.starts_with("== ") {
+            also = MASKED_IN_STEPS.iter().find(|(step, _)| line.contains(step)).map_or(&[], |(_, names)| names);
+        }
+        masked_line(line.trim_end(), also)
+    };
+    text.lines().map(mask).collect()
 }
 
-fn masked_line(line: &str) -> String {
+/// Masks identifiers, and the numbers behind the names in [`MASKED`] and in `also`.
+fn masked_line(line: &str, also: &[&str]) -> String {
     let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_' || letter == '.';
     let mut out = String::with_capacity(line.len());
     let (mut rest, mut name) = (line, String::new());
@@ -166,11 +183,12 @@ fn masked_line(line: &str) -> String {
         let word_length = rest.find(|letter| !is_word(letter)).unwrap_or(rest.len());
         let (word, behind) = rest.split_at(word_length);
         let is_number = word.starts_with(|letter: char| letter.is_ascii_digit());
+        let is_positive = word != "0" && !out.ends_with('-');
         if is_id(word) {
             // etcdctl fills those with leading zeros up with spaces.
             out.truncate(out.trim_end_matches(' ').len() + usize::from(out.ends_with(' ')));
             out.push_str("<id>");
-        } else if is_number && word != "0" && MASKED.contains(&name.as_str()) {
+        } else if is_number && is_positive && MASKED.iter().chain(also).any(|masked| *masked == name) {
             out.push_str("<n>");
         } else {
             out.push_str(word);
@@ -260,8 +278,21 @@ mod tests {
             ("value: deadbeefcafe", "value: deadbeefcafe"),
             ("create_revision: 123", "create_revision: 123"),
         ] {
-            assert_eq!(masked_line(line), expected);
+            assert_eq!(masked_line(line, &[]), expected);
         }
+    }
+
+    #[test]
+    fn a_member_may_lag_in_its_answers_about_leases_and_in_no_others() {
+        let told = |step: &str, revision: u8, ttl: i8| format!("== {step}\nheader:<revision:{revision}> TTL:{ttl}\n");
+        let same = |step, revision, ttl| {
+            KnownDifferences::default().compare("go", &told(step, 17, 59), &told(step, revision, ttl)).is_ok()
+        };
+        assert!(same("/etcdserverpb.Lease/LeaseTimeToLive", 16, 58));
+        assert!(!same("/etcdserverpb.Lease/LeaseTimeToLive", 17, -1));
+        assert!(!same("/etcdserverpb.Lease/LeaseTimeToLive", 0, 59));
+        assert!(!same("keep alive", 17, 58));
+        assert!(!same("/etcdserverpb.KV/Put", 16, 59));
     }
 
     const REFERENCE: &str = "== put\nOK\n== get\na\nrevision: 2\n== version\n3.5.1\n";
