@@ -9,10 +9,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
 use crate::history::{
-    Bytes, DeleteRange, History, KeyValue, Numbering, Op, Operation, Put, Request, Response, Revision, Txn,
+    Bytes, DeleteRange, History, KeyValue, Numbering, Op, Operation, Put, Request, Response, Revision, Span, Txn,
 };
 use crate::replay::timeline::modifies;
-use crate::span::Span;
 use crate::store::{Store, pair};
 use crate::time::floors;
 

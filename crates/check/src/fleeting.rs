@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Bytes, History, Lock, Request};
-use crate::span::Span;
+use crate::history::{Bytes, History, Lock, Request, Span};
 
 /// All of them.
 pub(crate) struct Fleeting<'a> {

@@ -17,7 +17,6 @@ pub mod replay;
 pub mod session;
 mod shown;
 pub mod snapshot;
-pub mod span;
 mod store;
 mod time;
 pub mod verdict;

@@ -9,8 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Bytes, History, Level, Numbering, Operation, Request, Revision};
-use crate::span::Span;
+use crate::history::{Bytes, History, Level, Numbering, Operation, Request, Revision, Span};
 use crate::verdict::{Impossible, Options, Verdict};
 
 /// Client, node and number of the connection.

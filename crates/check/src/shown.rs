@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Bytes, KeyValue, Op, Operation, Range, Request, Response, Txn};
-use crate::span::Span;
+use crate::history::{Bytes, KeyValue, Op, Operation, Range, Request, Response, Span, Txn};
 
 /// Pairs of one moment.
 #[derive(Default)]

@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 
 use crate::history::{
     Bytes, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, Op, Put, Range, Request, Response, Revision,
-    SortOrder, SortTarget, Txn,
+    SortOrder, SortTarget, Span, Txn,
 };
-use crate::span::Span;
 
 /// What is stored about a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -3,7 +3,7 @@
 //!
 //! Every answer that shows both keys of a pair shows at most one that exists. O(size of the answers).
 
-use crate::history::{Bytes, History, Workload};
+use crate::history::{Bytes, History, Span, Workload};
 use crate::shown::{Shown, shown};
 use crate::verdict::{Impossible, Verdict};
 
@@ -25,9 +25,9 @@ pub fn check(history: &History) -> Verdict {
     Verdict::Possible { judged }
 }
 
-fn is_about(span: &crate::span::Span<'_>, prefix: &Bytes) -> bool {
+fn is_about(span: &Span<'_>, prefix: &Bytes) -> bool {
     match span {
-        crate::span::Span::Key(key) => key.starts_with(prefix),
+        Span::Key(key) => key.starts_with(prefix),
         span => span.contains(prefix),
     }
 }

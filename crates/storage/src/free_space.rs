@@ -1,4 +1,4 @@
-//! How much room a file system has, and a file that keeps some of it for bad times.
+//! A file that keeps some of the room on a file system for bad times.
 //!
 //! Freeing space takes space: the engine writes new tables before it removes old ones, and a delete goes through the
 //! log. When other programs, or this one, have filled the disk, [`ReserveFile::release`] gives back enough for that.
@@ -9,36 +9,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use base::Fault;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::disk::{DISK_FULL, io_fault};
+use crate::disk::{DISK_FULL, FreeSpace, io_fault};
 
 /// The name of the reserve in a data directory.
 const RESERVE: &str = "RESERVE";
 /// `st_blocks` counts in this unit, whatever the file system uses.
 const STAT_BLOCK_BYTES: u64 = 512;
-
-/// The room on a file system.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FreeSpace {
-    /// Bytes that this process may still write.
-    pub free_bytes: u64,
-    /// Its size.
-    pub total_bytes: u64,
-}
-
-impl FreeSpace {
-    /// The room on the file system that holds `path`; `None` if it does not tell, as some network file systems.
-    ///
-    /// # Errors
-    /// [`Fault::Io`], for example if `path` is gone.
-    pub fn at(path: &Path) -> Result<Option<Self>, Fault> {
-        let found = statvfs(path).map_err(|error| io_fault("statvfs", path, &error.into()))?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        let space = Self { free_bytes: bytes(found.f_bavail), total_bytes: bytes(found.f_blocks) };
-        Ok((space.total_bytes > 0).then_some(space))
-    }
-}
 
 /// The fault of a write that is not even tried, because it would fill the disk that holds `path`.
 pub(crate) fn no_room(operation: &'static str, path: &Path, free_bytes: u64, needed_bytes: u64) -> Fault {

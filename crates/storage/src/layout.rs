@@ -5,6 +5,8 @@
 //! IDENTITY   who the directory belongs to, see [`Identity`]; text, replaced atomically, with a checksum
 //! MEMBERS    the members that the node was told of first, see [`crate::first_members`]
 //! PEERS      which data the other nodes spoke from, see [`crate::peers`]
+//! STARTS     the latest starts of this member, see [`crate::starts`]
+//! RESERVE    space set aside for a full disk, see [`crate::free_space`]
 //! wal/       the write-ahead log, or a link to it, see [`crate::log_place`]
 //! engine/    the state machine's rows      snapshot/  free for transfers
 //! fixtures/  certificates that the member makes for itself, before anything else is here
@@ -27,13 +29,12 @@ use kernel::Protocol;
 use rustix::fs::FlockOperation;
 
 use crate::disk::{Disk, OsDisk, SyncMode, create_directories, io_fault, read_file, replace_file};
-use crate::log_place::is_bare;
 use crate::private;
 use crate::wal::WalIdentity;
 
 const LOCK: &str = "LOCK";
 /// What a new file system has.
-pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 const IDENTITY: &str = "IDENTITY";
 /// Called as in etcd. Asking for a place in a running cluster already takes a certificate.
 const CERTIFICATES: &str = "fixtures";
@@ -444,4 +445,14 @@ fn check(path: &Path, found: &Identity, expected: &Identity) -> Result<(), Fault
         }
     }
     Ok(())
+}
+
+/// Whether a directory has nothing in it but what a new file system has.
+pub(crate) fn is_bare(directory: &Path) -> io::Result<bool> {
+    for entry in fs::read_dir(directory)? {
+        if entry?.file_name() != LOST_AND_FOUND {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

@@ -7,7 +7,7 @@
 //! - [`layout`]: the data directory: its identity and its lock.
 //! - [`first_members`]: the initial members of the cluster.
 //! - [`log_place`]: a write-ahead log on a separate disk.
-//! - [`free_space`]: the room on a disk, and a reserve of it; [`dir_watch`]: a data directory that disappears.
+//! - [`free_space`]: a reserve of room on a disk; [`dir_watch`]: a data directory that disappears.
 //! - [`peers`]: recognizes a node that returned with an empty disk.
 //! - [`starts`]: recognizes a node that returned with an old copy of its data.
 //! - [`recovery_swap`]: replaces a member's data with its recovered copy.
@@ -33,10 +33,10 @@ pub mod starts;
 pub mod wal;
 
 pub use dir_watch::DirWatch;
-pub use disk::{Disk, File, MemDisk, OsDisk};
+pub use disk::{Disk, File, FreeSpace, MemDisk, OsDisk};
 pub use engine::{Built, EngineBuilder, EngineOptions, LsmEngine, Pressure};
 pub use first_members::FirstMembers;
-pub use free_space::{FreeSpace, ReserveFile};
+pub use free_space::ReserveFile;
 pub use layout::{DataDir, Identity};
 pub use peers::KnownPeers;
 pub use snapshot::{Chunk, SnapshotReader, SnapshotWriter};

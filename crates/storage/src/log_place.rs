@@ -5,14 +5,13 @@
 //! promises.
 
 use std::fs;
-use std::io;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use base::Fault;
 
 use crate::disk::{create_directories, io_fault, sync_name};
-use crate::layout::{DataDir, LOST_AND_FOUND};
+use crate::layout::{DataDir, is_bare};
 
 const LOG: &str = "wal";
 
@@ -80,16 +79,6 @@ pub fn keep_in(data: &DataDir, place: &Path) -> Result<(), Fault> {
 
 fn is_same(one: &Path, other: &Path) -> bool {
     matches!((fs::canonicalize(one), fs::canonicalize(other)), (Ok(one), Ok(other)) if one == other)
-}
-
-/// Whether a directory has nothing in it but what a new file system has.
-pub(crate) fn is_bare(directory: &Path) -> io::Result<bool> {
-    for entry in fs::read_dir(directory)? {
-        if entry?.file_name() != LOST_AND_FOUND {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use super::paths::paths;
 use super::source::{SourceFile, is_generated};
 
 /// The crates in which this holds. It grows, crate by crate, and never shrinks.
-const LAYERED_CRATES: &[&str] = &["api", "base", "client", "explore", "fuzz", "placement", "server", "tls", "txn"];
+const LAYERED_CRATES: &[&str] =
+    &["api", "base", "check", "client", "explore", "fuzz", "placement", "server", "storage", "tls", "txn"];
 
 /// For each room the rooms that it names, each with the first place, file and line.
 type Arrows = BTreeMap<String, BTreeMap<String, (PathBuf, usize)>>;

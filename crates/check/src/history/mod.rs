@@ -9,6 +9,7 @@ mod file;
 mod request;
 mod response;
 mod show;
+mod span;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,7 @@ pub use request::{
     SortOrder, SortTarget, Txn, Watch,
 };
 pub use response::{Event, KeyValue, Outcome, Response, WatchBatch};
+pub use span::{Bounds, Span};
 
 /// A revision of the store.
 pub type Revision = i64;

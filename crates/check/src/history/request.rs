@@ -5,8 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Bytes, Revision};
-use crate::span::Span;
+use super::{Bytes, Revision, Span};
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()

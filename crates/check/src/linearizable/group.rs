@@ -10,9 +10,8 @@ use super::state::State;
 use crate::fleeting::Fleeting;
 use crate::history::{
     Bytes, Compare, CompareResult, CompareTarget, DeleteRange, History, KeyValue, Level, Op, Operation, Outcome, Put,
-    Range, Request, Response, Txn,
+    Range, Request, Response, Span, Txn,
 };
-use crate::span::Span;
 
 /// An operation as a group sees it.
 pub(super) struct Call<'a> {

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use crate::history::Bytes;
-use crate::span::Span;
+use crate::history::{Bytes, Span};
 
 /// Value and version.
 pub(super) type Pair = (Bytes, i64);

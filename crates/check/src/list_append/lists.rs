@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Bytes, History, Op, Operation, Outcome, Request, Response, Txn};
+use crate::history::{Bytes, History, Op, Operation, Outcome, Request, Response, Span, Txn};
 use crate::shown::shown;
 use crate::verdict::Impossible;
 
@@ -231,7 +231,7 @@ fn keys<'a>(history: &'a History, prefixes: &[&Bytes]) -> BTreeSet<&'a Bytes> {
     let mut keys = BTreeSet::new();
     for operation in &history.operations {
         for span in operation.request.spans() {
-            if let crate::span::Span::Key(key) = span {
+            if let Span::Key(key) = span {
                 keys.insert(key);
             }
         }

@@ -11,10 +11,9 @@ use std::collections::BTreeMap;
 
 use super::{Contender, grant, guard, show};
 use crate::history::{
-    Bytes, DeleteRange, Event, History, Lease, Lock, Op, Operation, Outcome, Request, Response, Revision, Txn,
+    Bytes, DeleteRange, Event, History, Lease, Lock, Op, Operation, Outcome, Request, Response, Revision, Span, Txn,
 };
 use crate::lease;
-use crate::span::Span;
 use crate::verdict::{Impossible, Options};
 
 /// Judges how long each grant lasted.

@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::search::{Decision, Search, Unknown, only_key};
 use super::slots::{Job, all_fit, fill};
 use super::timeline::Event;
-use crate::history::{Bytes, Request, Revision};
-use crate::span::Span;
+use crate::history::{Bytes, Request, Revision, Span};
 use crate::verdict::Impossible;
 
 impl<'a> Search<'a> {

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::slots::Job;
 use super::timeline::{Event, Fact, Item, Timeline, modifies};
-use crate::history::{Bytes, CompareTarget, History, Op, Operation, Put, Range, Request, Response, Revision, Txn};
-use crate::span::Span;
+use crate::history::{
+    Bytes, CompareTarget, History, Op, Operation, Put, Range, Request, Response, Revision, Span, Txn,
+};
 use crate::store::Store;
 use crate::time::Floor;
 use crate::verdict::{Impossible, Options, Verdict};

@@ -7,8 +7,7 @@
 use std::borrow::Cow;
 
 use crate::fleeting::Fleeting;
-use crate::history::{Compare, History, Operation, Outcome, Request, Response, Txn};
-use crate::span::Span;
+use crate::history::{Compare, History, Operation, Outcome, Request, Response, Span, Txn};
 
 /// The operations that have nothing to do with keys that may go unseen, but as a condition.
 ///

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use super::course::{Course, compactions};
 use crate::changes::{After, Changes};
 use crate::fleeting::Fleeting;
-use crate::history::{Bytes, Event, History, KeyValue, Op, Operation, Outcome, Request, Revision, Txn};
-use crate::span::Span;
+use crate::history::{Bytes, Event, History, KeyValue, Op, Operation, Outcome, Request, Revision, Span, Txn};
 use crate::verdict::Impossible;
 
 /// All that is known and said.

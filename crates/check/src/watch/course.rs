@@ -4,8 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::history::{Bytes, Event, History, Operation, Outcome, Request, Revision, Watch, WatchBatch};
-use crate::span::Span;
+use crate::history::{Bytes, Event, History, Operation, Outcome, Request, Revision, Span, Watch, WatchBatch};
 use crate::verdict::Impossible;
 
 /// A watch whose order is right.

@@ -7,6 +7,7 @@
 mod mem;
 mod os;
 mod path;
+mod space;
 mod unchanged;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ pub use mem::{MemDisk, WriteFault};
 pub(crate) use os::io_fault;
 pub use os::{OsDisk, SyncMode};
 pub use path::{create_directories, sync_name};
+pub use space::FreeSpace;
 pub use unchanged::UnchangedDisk;
 
 /// How a [`Fault::Io`]'s cause starts when the disk has no room left.

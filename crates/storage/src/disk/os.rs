@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use base::Fault;
 
+use super::FreeSpace;
 use super::{DISK_FULL, Disk, File};
-use crate::free_space::FreeSpace;
 
 /// Whether writes are forced to stable storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -14,7 +14,8 @@ use base::Fault;
 use tracing::debug;
 
 use super::early_writeback::{TABLES, numbers};
-use crate::free_space::{FreeSpace, no_room};
+use crate::disk::FreeSpace;
+use crate::free_space::no_room;
 
 /// After a failure for want of space the same kind of work rests for so long.
 const REST: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@
 
 use std::ops::Bound;
 
-use crate::history::Bytes;
+use super::Bytes;
 
 /// Where a span begins and ends, as ordered maps want it.
 pub type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
