@@ -7,8 +7,8 @@
 //! | [`certificate`] | the names and validity period of a certificate |
 //! | [`rules`] | checks beyond a valid chain: revocation, allowed names |
 //! | [`verify`] | verifies the chain with `rustls`, then the rules; remembers refused certificates |
-//! | [`words`] | error messages for failed handshakes that say what to do |
-//! | [`keeper`] | the current certificates, read again when the files change |
+//! | [`messages`] | error messages for failed handshakes that say what to do |
+//! | [`reload`] | the current certificates, read again when the files change |
 //! | [`socket`] | a TCP connection with or without TLS |
 //! | [`issue`] | makes an authority and certificates: `sinew cert`, `--auto-tls`, tests |
 //!
@@ -18,14 +18,14 @@
 pub mod certificate;
 pub mod files;
 pub mod issue;
-pub mod keeper;
+pub mod messages;
+pub mod reload;
 pub mod rules;
 pub mod settings;
 pub mod socket;
 mod verify;
-pub mod words;
 
 pub use certificate::Facts;
-pub use keeper::{Kept, Refreshed, Tls};
+pub use reload::{Kept, Refreshed, Tls};
 pub use settings::{Allowed, Certificate, Pair, Settings, Suites};
 pub use socket::Socket;

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::certificate::Facts;
-use crate::words::{Side, explain};
+use crate::messages::{Side, explain};
 
 /// The first byte that a client sends if it speaks TLS.
 pub const HANDSHAKE: u8 = 0x16;

@@ -36,7 +36,7 @@ const NOBODY: NodeId = NodeId(0);
 
 /// What a member said about a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Said {
+enum HashReply {
     /// The hash of its state, and the compaction floor on which the hash depends.
     Hash { hash: u32, compacted: Revision },
     /// It has applied the log in which the revision was reached, and did not reach it.
@@ -75,7 +75,7 @@ struct Doubt {
 
 impl Doubt {
     /// What follows from what was `said` at `now`, in a cluster of size `members`.
-    fn step(&mut self, now: Instant, said: &BTreeMap<NodeId, Said>, members: usize) -> ComparisonStep {
+    fn step(&mut self, now: Instant, said: &BTreeMap<NodeId, HashReply>, members: usize) -> ComparisonStep {
         match judge(said, Some(members)) {
             // Those who differ may be among the members that were not compared this time.
             Verdict::Same if said.len() < members => ComparisonStep::Nothing,
@@ -133,13 +133,13 @@ pub(crate) async fn run(gateway: Gateway, interval: Duration, mut stop: watch::R
 }
 
 /// Asks all members about the latest revision.
-async fn ask(gateway: &Gateway, me: NodeId) -> Result<(Revision, BTreeMap<NodeId, Said>), Status> {
+async fn ask(gateway: &Gateway, me: NodeId) -> Result<(Revision, BTreeMap<NodeId, HashReply>), Status> {
     gateway.read_point().await?;
     let own = gateway.hash(Revision(0)).await?;
     let revision = own.revision;
     // Read after the revision was seen, so a member that has applied as much must have reached the revision.
     let reached_at = applied(gateway)?;
-    let mut said = BTreeMap::from([(me, Said::Hash { hash: own.hash, compacted: own.compacted })]);
+    let mut said = BTreeMap::from([(me, HashReply::Hash { hash: own.hash, compacted: own.compacted })]);
     let member_list = Arc::clone(&gateway.context.member_list);
     for member in member_list.members().into_iter().filter(|member| member.id != me) {
         match tokio::time::timeout(ASK_TIMEOUT, ask_one(gateway, member.id, revision, reached_at)).await {
@@ -160,7 +160,7 @@ fn applied(gateway: &Gateway) -> Result<Index, Status> {
     Ok(mark.position.index)
 }
 
-async fn ask_one(gateway: &Gateway, id: NodeId, revision: Revision, reached_at: Index) -> Result<Said, String> {
+async fn ask_one(gateway: &Gateway, id: NodeId, revision: Revision, reached_at: Index) -> Result<HashReply, String> {
     let mut member = OtherMember::reach(&gateway.context, id).await?;
     // The status comes first, because the member may catch up between the two requests.
     let status = member.ask("/etcdserverpb.Maintenance/Status", StatusRequest::default()).await;
@@ -169,9 +169,9 @@ async fn ask_one(gateway: &Gateway, id: NodeId, revision: Revision, reached_at: 
     let answer = member.ask("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision: revision.0 }).await;
     match answer {
         Ok(HashKvResponse { hash, compact_revision, .. }) => {
-            Ok(Said::Hash { hash, compacted: Revision(compact_revision) })
+            Ok(HashReply::Hash { hash, compacted: Revision(compact_revision) })
         }
-        Err(status) if has_applied && is_future(&status) => Ok(Said::NotReached),
+        Err(status) if has_applied && is_future(&status) => Ok(HashReply::NotReached),
         Err(status) => Err(status.to_string()),
     }
 }
@@ -183,7 +183,7 @@ fn is_future(status: &Status) -> bool {
 /// The answers of one comparison, for log messages.
 struct Seen {
     revision: Revision,
-    said: BTreeMap<NodeId, Said>,
+    said: BTreeMap<NodeId, HashReply>,
 }
 
 /// Raises the alarms that follow from a comparison.
@@ -237,7 +237,7 @@ async fn change(gateway: &Gateway, member: NodeId, raise: bool) -> bool {
 }
 
 /// Who is wrong, if more than half agree: of `out_of` members, or of those that could be compared with each other.
-fn judge(said: &BTreeMap<NodeId, Said>, out_of: Option<usize>) -> Verdict {
+fn judge(said: &BTreeMap<NodeId, HashReply>, out_of: Option<usize>) -> Verdict {
     // Each question with its answers, and who gave them. The first is whether the revision was reached. Members with
     // different compaction floors hash different history, so each floor is a question of its own.
     let mut questions: BTreeMap<Option<Revision>, BTreeMap<u32, BTreeSet<NodeId>>> = BTreeMap::new();
@@ -246,11 +246,11 @@ fn judge(said: &BTreeMap<NodeId, Said>, out_of: Option<usize>) -> Verdict {
     };
     for (&member, said) in said {
         match *said {
-            Said::Hash { hash, compacted } => {
+            HashReply::Hash { hash, compacted } => {
                 answer(None, 1, member);
                 answer(Some(compacted), hash, member);
             }
-            Said::NotReached => answer(None, 0, member),
+            HashReply::NotReached => answer(None, 0, member),
         }
     }
     let (mut wrong, mut open) = (BTreeSet::new(), None);
@@ -278,10 +278,10 @@ mod tests {
     /// Member, hash, compaction floor. A hash of zero stands for none.
     type Answer = (u64, u32, i64);
 
-    fn said(answers: &[Answer]) -> BTreeMap<NodeId, Said> {
+    fn said(answers: &[Answer]) -> BTreeMap<NodeId, HashReply> {
         let said = answers.iter().map(|(member, hash, floor)| {
-            let hashed = Said::Hash { hash: *hash, compacted: Revision(*floor) };
-            (NodeId(*member), if *hash == 0 { Said::NotReached } else { hashed })
+            let hashed = HashReply::Hash { hash: *hash, compacted: Revision(*floor) };
+            (NodeId(*member), if *hash == 0 { HashReply::NotReached } else { hashed })
         });
         said.collect()
     }

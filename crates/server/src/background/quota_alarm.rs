@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::gateway::Gateway;
-use crate::host::maintenance::Upkeep;
+use crate::host::maintenance::Maintenance;
 use crate::shared::disk_space::Room;
 
 /// How often the figures are looked at while no write exceeds the quota.
@@ -84,7 +84,7 @@ fn step_of_quota(taken: u64, quota: u64, is_up: bool, warned: bool) -> AlarmActi
 
 /// Raises and clears the alarm of this member until `stop` changes.
 pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
-    let (storage, upkeep) = (Arc::clone(&gateway.context.quota), Arc::clone(&gateway.context.upkeep));
+    let (storage, maintenance) = (Arc::clone(&gateway.context.quota), Arc::clone(&gateway.context.maintenance));
     let quota = storage.quota_bytes;
     let mine = Alarm { member: gateway.context.member_list.me().id, kind: AlarmKind::NoSpace };
     let mut memory = Memory::default();
@@ -109,7 +109,7 @@ pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
                     quota, "space gets tight: compact history and delete keys, or raise --quota-backend-bytes"
                 );
                 memory.warned = true;
-                upkeep.make_room();
+                maintenance.make_room();
             }
             AlarmAction::Raise => change(&gateway, mine, true, disk).await,
             AlarmAction::Clear => {
@@ -117,16 +117,16 @@ pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
                 change(&gateway, mine, false, disk).await;
             }
         }
-        make_room(&upkeep, is_up, &mut memory);
+        make_room(&maintenance, is_up, &mut memory);
     }
 }
 
 /// While the alarm is up, frees the space of compacted history at once.
-fn make_room(upkeep: &Upkeep, is_up: bool, memory: &mut Memory) {
-    let swept = upkeep.swept_to();
+fn make_room(maintenance: &Maintenance, is_up: bool, memory: &mut Memory) {
+    let swept = maintenance.swept_to();
     if is_up && memory.made_room_at != Some(swept) {
         memory.made_room_at = Some(swept);
-        upkeep.make_room();
+        maintenance.make_room();
     }
     if !is_up {
         memory.made_room_at = None;

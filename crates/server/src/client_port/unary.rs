@@ -38,25 +38,25 @@ where
     F: Future<Output = Result<Response<R>, Status>>,
 {
     let (head, body) = request.into_parts();
-    let is_packed = match gzip::is_used(&head.headers) {
-        Ok(is_packed) => is_packed,
+    let is_compressed = match gzip::is_used(&head.headers) {
+        Ok(is_compressed) => is_compressed,
         Err(status) => return status.into_http(),
     };
-    let packs = is_packed && gzip::is_accepted(&head.headers);
-    let message = match call_timing::waits(Stage::Receiving, receive(body, bytes_max, is_packed)).await {
+    let compresses = is_compressed && gzip::is_accepted(&head.headers);
+    let message = match call_timing::waits(Stage::Receiving, receive(body, bytes_max, is_compressed)).await {
         Ok(message) => message,
         Err(status) => return status.into_http(),
     };
     let request = Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message);
     match handler(request).await {
-        Ok(response) if packs => Box::pin(packed_answer(response)).await,
+        Ok(response) if compresses => Box::pin(compressed_answer(response)).await,
         Ok(response) => answer(response),
         Err(status) => status.into_http(),
     }
 }
 
-/// The one message of a call, which may be compressed if the call `is_packed`.
-async fn receive<B, M>(mut body: B, bytes_max: usize, is_packed: bool) -> Result<M, Status>
+/// The one message of a call, which may be compressed if the call `is_compressed`.
+async fn receive<B, M>(mut body: B, bytes_max: usize, is_compressed: bool) -> Result<M, Status>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
@@ -68,7 +68,7 @@ where
         // Clients send no trailers that mean anything.
         let Ok(data) = frame.into_data() else { continue };
         whole = if whole.is_empty() { data } else { joined(whole, &data) };
-        check_prefix(&whole, bytes_max, is_packed)?;
+        check_prefix(&whole, bytes_max, is_compressed)?;
     }
     if whole.is_empty() {
         return Err(Status::internal("a call without a message"));
@@ -76,9 +76,9 @@ where
     if whole.len() < PREFIX_BYTES || whole.len() < PREFIX_BYTES + length(&whole) {
         return Err(Status::internal("the request ended in the middle of its message"));
     }
-    let is_packed = whole.get_u8() != 0;
+    let is_compressed = whole.get_u8() != 0;
     whole.advance(PREFIX_BYTES - 1);
-    if is_packed {
+    if is_compressed {
         whole = gzip::unpack(&whole, bytes_max)?;
     }
     call_timing::received(&whole);
@@ -97,11 +97,11 @@ fn length(whole: &[u8]) -> usize {
 }
 
 /// Refuses an invalid message as soon as its first bytes show it.
-fn check_prefix(whole: &[u8], bytes_max: usize, is_packed: bool) -> Result<(), Status> {
+fn check_prefix(whole: &[u8], bytes_max: usize, is_compressed: bool) -> Result<(), Status> {
     if whole.len() < PREFIX_BYTES {
         return Ok(());
     }
-    if whole[0] > u8::from(is_packed) {
+    if whole[0] > u8::from(is_compressed) {
         return Err(Status::internal("a message with the compressed flag, but no grpc-encoding was specified"));
     }
     let length = length(whole);
@@ -143,7 +143,7 @@ fn answer<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
 }
 
 /// Like `answer`, but compresses the message.
-async fn packed_answer<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
+async fn compressed_answer<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
     let mut answer = answer(response);
     if let Left::Message(message) = std::mem::take(&mut answer.body_mut().left) {
         answer.body_mut().left = Left::Message(gzip::pack(message).await);

@@ -43,7 +43,7 @@ use crate::config::ClientPing;
 use crate::errors;
 use crate::gateway::fence::Fences;
 use crate::gateway::permission::Authorized;
-use crate::host::maintenance::Upkeep;
+use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::GROUP;
@@ -81,7 +81,7 @@ pub(crate) struct Context {
     pub(crate) max_request_bytes: usize,
     pub(crate) quota: Arc<StorageQuota>,
     pub(crate) disk: Arc<DiskSpace>,
-    pub(crate) upkeep: Arc<Upkeep>,
+    pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) admission: Admission,
     pub(crate) access: Access,
     pub(crate) lease_ids: LeaseIds,

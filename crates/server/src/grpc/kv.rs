@@ -157,7 +157,7 @@ impl pb::kv_server::Kv for KvService {
         let request = request.into_inner();
         let (revision, _) = gateway.propose(&convert::compact_request(&request)).await?;
         if request.physical {
-            self.gateway.context.upkeep.swept(Revision(request.revision)).await;
+            self.gateway.context.maintenance.swept(Revision(request.revision)).await;
         }
         Ok(Response::new(pb::CompactionResponse { header: header(&self.gateway.context, revision) }))
     }

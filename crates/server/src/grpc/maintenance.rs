@@ -150,8 +150,8 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
 
     /// The engine frees space all the time. A client that asks for this waits until all of it is freed.
     async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
-        let upkeep = &self.gateway.context.upkeep;
-        upkeep.made_room(upkeep.make_room()).await;
+        let maintenance = &self.gateway.context.maintenance;
+        maintenance.made_room(maintenance.make_room()).await;
         // etcd sends this answer without a header.
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
@@ -191,7 +191,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
             // Omit the token secret: it would let any holder of the file sign in as any user.
             let mut reader = SnapshotReader::new(rows).without(mvcc::auth::is_secret);
             let mut frames = SnapshotFrames::default();
-            let mut left = context.upkeep.sizes.taken();
+            let mut left = context.maintenance.sizes.taken();
             loop {
                 let piece = match reader.next_chunk() {
                     Ok(None) => break,

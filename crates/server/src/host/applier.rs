@@ -1,5 +1,5 @@
 //! Runs decided commands on the state machines, and reports the results to clients, watches and the node. The apply
-//! thread does this; the node thread may run a command that costs little, see [`ApplyHand`].
+//! thread does this; the node thread may run a command that costs little, see [`ApplyDispatcher`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
@@ -15,7 +15,7 @@ use tracing::info;
 
 use crate::access::state::AuthState;
 use crate::host::applied_events::AppliedEvents;
-use crate::host::maintenance::Upkeep;
+use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::mutex::Locked;
 use crate::shared::GROUP;
@@ -69,7 +69,7 @@ pub(crate) struct Dependencies {
     pub(crate) stores: Arc<Stores>,
     pub(crate) data: Arc<DataDir>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) upkeep: Arc<Upkeep>,
+    pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) key_waits: Arc<KeyWaits>,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) quota: Arc<StorageQuota>,
@@ -111,8 +111,8 @@ impl Applier {
     }
 
     /// Wakes the maintenance thread.
-    pub(crate) fn wake_upkeep(&self) {
-        self.dependencies.upkeep.wake();
+    pub(crate) fn wake_maintenance(&self) {
+        self.dependencies.maintenance.wake();
     }
 
     /// Runs the commands of each group in one atomic batch and answers the clients that wait for them.
@@ -165,8 +165,8 @@ impl Applier {
         outbox.flush();
         self.dependencies.stores.report_gap();
         self.dependencies.applied.push(events);
-        if self.dependencies.stores.engine().wants_upkeep() {
-            self.dependencies.upkeep.wake();
+        if self.dependencies.stores.engine().wants_maintenance() {
+            self.dependencies.maintenance.wake();
         }
         Ok(())
     }
@@ -227,12 +227,12 @@ impl Applier {
         if group == GROUP {
             self.dependencies.quota.alarmed(machine.alarms());
         }
-        self.dependencies.upkeep.compacted(compacted);
+        self.dependencies.maintenance.compacted(compacted);
         if members_changed {
             self.dependencies.member_list.load(mvcc::members(&*store.view())?);
             // Flushed at once: after a restart the node needs these addresses to reach the others, before it can apply
             // the rest of the log.
-            self.dependencies.upkeep.flush();
+            self.dependencies.maintenance.flush();
         }
         let took = started.elapsed();
         self.dependencies.metrics.engine_write.observe(took);
@@ -317,13 +317,13 @@ impl Order {
 
 /// The node thread's side of the applier. While the disk is quick, the node thread runs a single small command itself:
 /// waking the apply thread would take longer.
-pub(crate) struct ApplyHand {
+pub(crate) struct ApplyDispatcher {
     applier: Arc<Applier>,
     thread: UnboundedSender<ApplyJob>,
     order: Order,
 }
 
-impl ApplyHand {
+impl ApplyDispatcher {
     pub(crate) fn new(applier: Arc<Applier>, thread: UnboundedSender<ApplyJob>) -> Self {
         Self { applier, thread, order: Order::default() }
     }

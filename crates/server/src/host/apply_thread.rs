@@ -55,7 +55,7 @@ impl ApplyThread {
             if *self.stop.borrow() {
                 return ControlFlow::Break(());
             }
-            self.applier.wake_upkeep();
+            self.applier.wake_maintenance();
             std::thread::sleep(STALL_PAUSE);
         }
         ControlFlow::Continue(())

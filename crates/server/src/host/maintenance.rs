@@ -44,7 +44,7 @@ struct Wanted {
 
 /// Other threads use this to ask for maintenance, and to wait for it.
 #[derive(Debug)]
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     wanted: Mutex<Wanted>,
     changed: Condvar,
     swept: watch::Sender<Revision>,
@@ -53,7 +53,7 @@ pub(crate) struct Upkeep {
     pub(crate) sizes: Arc<Sizes>,
 }
 
-impl Upkeep {
+impl Maintenance {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             wanted: Mutex::default(),
@@ -128,9 +128,9 @@ impl Upkeep {
     }
 }
 
-/// Runs until [`Upkeep::stop`].
+/// Runs until [`Maintenance::stop`].
 pub(crate) fn run(
-    upkeep: &Upkeep,
+    maintenance: &Maintenance,
     stores: &Stores,
     node: &UnboundedSender<Vec<Event>>,
     (metrics, places): &(Arc<Metrics>, Places),
@@ -138,10 +138,10 @@ pub(crate) fn run(
     let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
     // Measure before the first write, so that the quota holds for it, too.
     let engine = stores.engine();
-    measure(upkeep, engine);
+    measure(maintenance, engine);
     metrics.disks.measure(places);
-    while upkeep.wait() {
-        let everything = std::mem::take(&mut upkeep.wanted.locked().flush);
+    while maintenance.wait() {
+        let everything = std::mem::take(&mut maintenance.wanted.locked().flush);
         let begun = Instant::now();
         if everything {
             if_it_fits(engine.flush_all())?;
@@ -161,8 +161,8 @@ pub(crate) fn run(
             // The node thread is gone only while the process stops.
             drop(node.send(events));
         }
-        sweep(upkeep, stores)?;
-        measure(upkeep, engine);
+        sweep(maintenance, stores)?;
+        measure(maintenance, engine);
         metrics.disks.measure(places);
     }
     Ok(())
@@ -176,9 +176,9 @@ fn if_it_fits<T: Default>(done: Result<T, Fault>) -> Result<T, Fault> {
     }
 }
 
-fn measure(upkeep: &Upkeep, engine: &LsmEngine) {
+fn measure(maintenance: &Maintenance, engine: &LsmEngine) {
     let stats = engine.stats();
-    upkeep.sizes.measured(stats.disk_bytes, stats.memtable_bytes);
+    maintenance.sizes.measured(stats.disk_bytes, stats.memtable_bytes);
 }
 
 /// When to repeat a full compaction for which the disk had no room. Whoever asked for it does not wait for that.
@@ -199,25 +199,25 @@ impl Again {
     }
 }
 
-/// Compacts until [`Upkeep::stop`], on a thread of its own: a compaction takes seconds, and flushes must not wait for
-/// it.
-pub(crate) fn compact(upkeep: &Upkeep, engine: &LsmEngine) -> Result<(), Fault> {
+/// Compacts until [`Maintenance::stop`], on a thread of its own: a compaction takes seconds, and flushes must not wait
+/// for it.
+pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(), Fault> {
     // Clients come first. If compaction falls behind, writers are slowed down, and leave the processor to it.
     let lower = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
     if let Err(error) = lower {
         tracing::debug!(%error, "compaction runs at normal priority");
     }
     let mut again = Again::default();
-    while !upkeep.wanted.locked().stop {
-        let asked = upkeep.wanted.locked().full;
-        let makes_room = asked > *upkeep.compacted_fully.borrow() || again.is_due();
+    while !maintenance.wanted.locked().stop {
+        let asked = maintenance.wanted.locked().full;
+        let makes_room = asked > *maintenance.compacted_fully.borrow() || again.is_due();
         if makes_room {
             again.tried(if_it_fits(engine.compact_fully().map(|()| true))?);
         }
         let worked = if_it_fits(engine.compact())?;
         if makes_room {
-            upkeep.compacted_fully.send_replace(asked);
-            upkeep.wake();
+            maintenance.compacted_fully.send_replace(asked);
+            maintenance.wake();
         }
         if !worked {
             std::thread::sleep(COMPACTION_PAUSE);
@@ -227,18 +227,18 @@ pub(crate) fn compact(upkeep: &Upkeep, engine: &LsmEngine) -> Result<(), Fault> 
 }
 
 /// Removes what the floors allow. What is gone everywhere is below the lowest floor.
-fn sweep(upkeep: &Upkeep, stores: &Stores) -> Result<(), Fault> {
+fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
     let mut lowest = None;
     for group in stores.groups(Reach::All) {
-        let Some(floor) = sweep_one(upkeep, stores.engine(), &**stores.of(group))? else { return Ok(()) };
+        let Some(floor) = sweep_one(maintenance, stores.engine(), &**stores.of(group))? else { return Ok(()) };
         lowest = Some(lowest.map_or(floor, |lowest: Revision| lowest.min(floor)));
     }
-    upkeep.swept.send_replace(lowest.expect("there is a partition"));
+    maintenance.swept.send_replace(lowest.expect("there is a partition"));
     Ok(())
 }
 
 /// Returns the floor below which everything is gone now, or nothing if it has to go on later.
-fn sweep_one(upkeep: &Upkeep, engine: &LsmEngine, store: &dyn Engine) -> Result<Option<Revision>, Fault> {
+fn sweep_one(maintenance: &Maintenance, engine: &LsmEngine, store: &dyn Engine) -> Result<Option<Revision>, Fault> {
     loop {
         let floor = mvcc::state(&*store.view())?.compacted;
         let piece = mvcc::sweep(&*store.view(), SWEEP_EVENTS)?;
@@ -248,7 +248,7 @@ fn sweep_one(upkeep: &Upkeep, engine: &LsmEngine, store: &dyn Engine) -> Result<
         if piece.done {
             return Ok(Some(floor));
         }
-        if upkeep.wanted.locked().stop {
+        if maintenance.wanted.locked().stop {
             return Ok(None);
         }
         if_it_fits(engine.flush_sealed())?;

@@ -13,7 +13,7 @@ use tracing::info;
 
 use crate::clock;
 use crate::host::applied_events::AppliedEvents;
-use crate::host::applier::{ApplyHand, Decided};
+use crate::host::applier::{ApplyDispatcher, Decided};
 use crate::host::io_thread::IoJob;
 use crate::host::log::{Batch, LogWriter};
 use crate::host::timer::Timer;
@@ -42,7 +42,7 @@ pub(crate) struct NodeThread {
     pub(crate) log: LogWriter,
     /// The turn's records, not yet on disk.
     pub(crate) unwritten: Vec<Batch>,
-    pub(crate) apply: ApplyHand,
+    pub(crate) apply: ApplyDispatcher,
     pub(crate) applied: Arc<AppliedEvents>,
     pub(crate) io: Sender<IoJob>,
     pub(crate) outbox: Outbox,

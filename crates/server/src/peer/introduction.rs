@@ -22,7 +22,7 @@ const OUTDATED: u64 = 2;
 
 /// A message between hosts, which the node never sees.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Said {
+pub(crate) enum HostMessage {
     /// The sender's latest starts.
     Starts(LatestStarts),
     /// The id of a start of the receiver that is missing from the receiver's own list.
@@ -35,19 +35,19 @@ pub(crate) fn start_id() -> u64 {
 }
 
 /// Encodes `said` as a sequence of one-word messages.
-pub(crate) fn words(said: &Said) -> Vec<PeerMessage> {
+pub(crate) fn words(said: &HostMessage) -> Vec<PeerMessage> {
     let word = |kind: u64, value: u64| PeerMessage::Host(kind << BITS | value);
     match said {
-        Said::Starts(starts) => {
+        HostMessage::Starts(starts) => {
             let count = word(LIST, starts.last << COUNT_BITS | starts.ids.len() as u64);
             std::iter::once(count).chain(starts.ids.iter().map(|id| word(ID, *id))).collect()
         }
-        Said::Outdated(start_id) => vec![word(OUTDATED, *start_id)],
+        HostMessage::Outdated(start_id) => vec![word(OUTDATED, *start_id)],
     }
 }
 
 /// Encodes `said` as frames.
-pub(crate) fn frames(said: &Said) -> Vec<u8> {
+pub(crate) fn frames(said: &HostMessage) -> Vec<u8> {
     let mut out = Vec::new();
     for word in words(said) {
         frame::put(&mut out, |out| word.encode(out));
@@ -69,7 +69,7 @@ impl Hearing {
     }
 
     /// Takes a word; returns the message once it is complete.
-    pub(crate) fn take(&mut self, word: u64) -> Result<Option<Said>, &'static str> {
+    pub(crate) fn take(&mut self, word: u64) -> Result<Option<HostMessage>, &'static str> {
         let value = word & ((1 << BITS) - 1);
         match word >> BITS {
             LIST if !self.is_open() => {
@@ -83,9 +83,9 @@ impl Hearing {
             ID if self.is_open() => {
                 self.starts.ids.push(value);
                 self.missing -= 1;
-                Ok((!self.is_open()).then(|| Said::Starts(std::mem::take(&mut self.starts))))
+                Ok((!self.is_open()).then(|| HostMessage::Starts(std::mem::take(&mut self.starts))))
             }
-            OUTDATED if !self.is_open() => Ok(Some(Said::Outdated(value))),
+            OUTDATED if !self.is_open() => Ok(Some(HostMessage::Outdated(value))),
             _ => Err("a list of starts that makes no sense"),
         }
     }
@@ -97,7 +97,7 @@ mod tests {
 
     use super::*;
 
-    fn heard(said: &Said) -> Vec<Option<Said>> {
+    fn heard(said: &HostMessage) -> Vec<Option<HostMessage>> {
         let mut input = BytesMut::from(&frames(said)[..]);
         let mut hearing = Hearing::default();
         let mut heard = Vec::new();
@@ -110,9 +110,9 @@ mod tests {
 
     #[test]
     fn what_is_said_is_heard_once_it_is_whole() {
-        let starts = Said::Starts(LatestStarts { last: 300, ids: vec![(1 << BITS) - 1, 0, 7] });
+        let starts = HostMessage::Starts(LatestStarts { last: 300, ids: vec![(1 << BITS) - 1, 0, 7] });
         assert_eq!(heard(&starts), [None, None, None, Some(starts)]);
-        assert_eq!(heard(&Said::Outdated(7)), [Some(Said::Outdated(7))]);
+        assert_eq!(heard(&HostMessage::Outdated(7)), [Some(HostMessage::Outdated(7))]);
         assert!(start_id() < 1 << BITS);
     }
 

@@ -288,7 +288,7 @@ fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Res
 }
 
 fn converse(mut stream: impl Read + Write, request: &JoinRequest) -> Result<JoinAnswer, String> {
-    let text = |error: std::io::Error| tls::words::explain(&error, None, tls::words::Side::Dialling);
+    let text = |error: std::io::Error| tls::messages::explain(&error, None, tls::messages::Side::Dialling);
     let mut out = Vec::new();
     frame::put(&mut out, |out| request.encode(out));
     stream.write_all(&out).map_err(text)?;

@@ -9,7 +9,7 @@ use tracing::{debug, warn};
 
 use crate::mutex::Locked;
 use crate::peer::context::Shared;
-use crate::peer::introduction::{self, Said};
+use crate::peer::introduction::{self, HostMessage};
 
 /// A copy is recognized if it is older than this, or than the latest start. The list of starts reaches back for 64
 /// times this; a member that was away for longer cannot recognize a stale copy.
@@ -34,7 +34,7 @@ pub(super) async fn keep_renewing(shared: Rc<Shared>) {
             // The runtime is shutting down.
             Err(_) => return,
         };
-        let said = Said::Starts(latest);
+        let said = HostMessage::Starts(latest);
         *shared.introduction.borrow_mut() = introduction::frames(&said);
         for peer in shared.peers.borrow().values() {
             // If the queue is full, the peer gets an incomplete list, disconnects, and gets the whole list on the next

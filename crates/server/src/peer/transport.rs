@@ -25,7 +25,7 @@ use crate::peer::context::{self, Dependencies, OwnData, PeerRecords, Shared};
 use crate::peer::frame;
 use crate::peer::hello::{Hello, Welcome};
 use crate::peer::inbox::Inbox;
-use crate::peer::introduction::{self, Hearing, Said};
+use crate::peer::introduction::{self, Hearing, HostMessage};
 use crate::peer::join::JoinRequest;
 use crate::peer::outgoing::Outgoing;
 use crate::peer::renewal::keep_renewing;
@@ -64,7 +64,7 @@ impl Transport {
             member_list,
             noted: RefCell::new(known.noted().clone()),
             known: Arc::new(Mutex::new(known)),
-            introduction: RefCell::new(introduction::frames(&Said::Starts(starts.own().clone()))),
+            introduction: RefCell::new(introduction::frames(&HostMessage::Starts(starts.own().clone()))),
             starts: Arc::new(Mutex::new(starts)),
             own,
             failure,
@@ -230,7 +230,7 @@ impl From<String> for Ended {
 /// Before a connection closes, tells a peer with stale data that it must stop. Returns the reason for closing.
 async fn part(ended: Ended, writer: &mut WriteHalf<Socket>) -> String {
     if let Some(start) = ended.unknown
-        && let Err(error) = socket::send(writer, &introduction::frames(&Said::Outdated(start.id))).await
+        && let Err(error) = socket::send(writer, &introduction::frames(&HostMessage::Outdated(start.id))).await
     {
         debug!(%error, "a member with an old copy of its data was not told; it is when it connects again");
     }
@@ -406,15 +406,15 @@ async fn hear(
 }
 
 /// Handles a peer's introduction, before any later message from that peer is processed.
-async fn on_introduction(shared: &Shared, id: NodeId, name: &str, said: Said) -> Result<(), Ended> {
+async fn on_introduction(shared: &Shared, id: NodeId, name: &str, said: HostMessage) -> Result<(), Ended> {
     match said {
-        Said::Starts(latest) => {
+        HostMessage::Starts(latest) => {
             let Some(start) = vetting::compare_starts(shared, id, latest).await? else { return Ok(()) };
             let reason = String::from("it has an old copy of its data, and lacks what it has acknowledged since");
             warn!(peer = %name, id = %format_args!("{:x}", id.0), %reason, "peer refused");
             Err(Ended { reason, unknown: Some(start) })
         }
-        Said::Outdated(start_id) => {
+        HostMessage::Outdated(start_id) => {
             vetting::admit_outdated(shared, name, start_id).await;
             Err(String::from("it does not listen to this node").into())
         }

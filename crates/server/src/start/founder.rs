@@ -106,7 +106,7 @@ fn fill_several<T>(
         splitter.take(key, value)?;
         if let Some(batch) = splitter.batch(BATCH_BYTES) {
             engine.write(batch)?;
-            while engine.wants_upkeep() && engine.maintain()? {}
+            while engine.wants_maintenance() && engine.maintain()? {}
         }
         Ok(())
     })?;

@@ -17,13 +17,13 @@ use crate::clock::{self, random};
 use crate::config::Config;
 use crate::gateway::Context;
 use crate::host::applied_events::AppliedEvents;
-use crate::host::applier::{self, Applier, ApplyHand};
+use crate::host::applier::{self, Applier, ApplyDispatcher};
 use crate::host::apply_thread::ApplyThread;
 use crate::host::disk_thread::DiskThread;
 use crate::host::io_thread::IoThread;
 use crate::host::log::{Log, LogWriter};
 use crate::host::log_thread;
-use crate::host::maintenance::{self, Upkeep};
+use crate::host::maintenance::{self, Maintenance};
 use crate::host::node_thread::NodeThread;
 use crate::metrics::Metrics;
 use crate::metrics::disks::Places;
@@ -54,7 +54,7 @@ fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {
 pub(super) struct HostThreads<'a> {
     pub(super) failure: &'a Arc<Failure>,
     pub(super) metrics: &'a Arc<Metrics>,
-    pub(super) upkeep: &'a Arc<Upkeep>,
+    pub(super) maintenance: &'a Arc<Maintenance>,
     pub(super) context: &'a Arc<Context>,
 }
 
@@ -105,7 +105,7 @@ impl HostThreads<'_> {
             stores: Arc::clone(&stores),
             data: Arc::clone(&data),
             metrics: Arc::clone(self.metrics),
-            upkeep: Arc::clone(self.upkeep),
+            maintenance: Arc::clone(self.maintenance),
             key_waits: Arc::clone(&self.context.key_waits),
             publisher: Arc::clone(&self.context.publisher),
             quota: Arc::clone(&self.context.quota),
@@ -113,7 +113,7 @@ impl HostThreads<'_> {
             member_list: Arc::clone(member_list),
             applied: Arc::clone(&applied),
         })?);
-        let hand = ApplyHand::new(Arc::clone(&applier), apply_jobs.clone());
+        let dispatcher = ApplyDispatcher::new(Arc::clone(&applier), apply_jobs.clone());
         let apply = ApplyThread { applier, outbox: Outbox::new(mailboxes), stop: self.failure.watch() };
         threads.push(self.spawn("apply", move || apply.run(&mut apply_receiver))?);
 
@@ -124,12 +124,12 @@ impl HostThreads<'_> {
             io.run(&io_receiver)
         })?);
 
-        let (upkeep, compacted) = (Arc::clone(self.upkeep), Arc::clone(stores.engine()));
-        threads.push(self.spawn("compaction", move || maintenance::compact(&upkeep, &compacted))?);
+        let (maintenance, compacted) = (Arc::clone(self.maintenance), Arc::clone(stores.engine()));
+        threads.push(self.spawn("compaction", move || maintenance::compact(&maintenance, &compacted))?);
 
-        let upkeep = Arc::clone(self.upkeep);
+        let maintenance = Arc::clone(self.maintenance);
         let disks = (Arc::clone(self.metrics), Places::of(&config.data_dir));
-        threads.push(self.spawn("maintenance", move || maintenance::run(&upkeep, &stores, &node_sender, &disks))?);
+        threads.push(self.spawn("maintenance", move || maintenance::run(&maintenance, &stores, &node_sender, &disks))?);
 
         let node_config = NodeConfig {
             id: member_list.me().id,
@@ -177,7 +177,7 @@ impl HostThreads<'_> {
                     transport,
                     log: writer,
                     unwritten: Vec::new(),
-                    apply: hand,
+                    apply: dispatcher,
                     applied,
                     io: io_jobs,
                     outbox,

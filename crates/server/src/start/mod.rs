@@ -28,7 +28,7 @@ use crate::client_port::listener::with_ports;
 use crate::clock::random;
 use crate::config::Config;
 use crate::gateway::{Admission, Context, Gateway, LastStored, LeaseIds, Who};
-use crate::host::maintenance::Upkeep;
+use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::peer::call::QUESTIONS_MAX;
 use crate::shared::GROUP;
@@ -58,7 +58,7 @@ pub struct Server {
     client_addresses: Vec<SocketAddr>,
     readiness: watch::Receiver<Readiness>,
     failure: Arc<Failure>,
-    upkeep: Arc<Upkeep>,
+    maintenance: Arc<Maintenance>,
     clients_stop: watch::Sender<bool>,
     client_threads: Vec<JoinHandle<()>>,
     host_threads: Vec<JoinHandle<()>>,
@@ -105,7 +105,7 @@ impl Server {
 
         let failure = Arc::new(Failure::new());
         let metrics = Arc::new(Metrics::default());
-        let upkeep = Upkeep::new();
+        let maintenance = Maintenance::new();
         let (node_sender, events) = mpsc::unbounded_channel();
         let (mailboxes, deliveries): (Vec<_>, Vec<_>) = (0..client_threads(&config))
             .map(|number| {
@@ -130,7 +130,7 @@ impl Server {
             limits: mvcc::Limits { txn_ops_max: config.max_txn_ops },
             max_request_bytes: config.max_request_bytes,
             quota: Arc::new(StorageQuota::new(
-                Arc::clone(&upkeep.sizes),
+                Arc::clone(&maintenance.sizes),
                 quota_bytes(config.quota_backend_bytes),
                 Arc::clone(&disk),
                 opened.stores.has_several(),
@@ -146,7 +146,7 @@ impl Server {
             history_reads: Arc::new(Semaphore::new(limits::WATCH_HISTORY_READS_MAX)),
             publisher: Publisher::new(hubs.clone()),
             large_answers: Context::large_answers(),
-            upkeep: Arc::clone(&upkeep),
+            maintenance: Arc::clone(&maintenance),
             client_ping: config.client_ping,
             slow_request: config.slow_request,
             clients: Clients::default(),
@@ -157,7 +157,7 @@ impl Server {
         });
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let mut asked = Some(asked);
-        let host = HostThreads { failure: &failure, metrics: &metrics, upkeep: &upkeep, context: &context };
+        let host = HostThreads { failure: &failure, metrics: &metrics, maintenance: &maintenance, context: &context };
         let host_threads = host.start(
             &config,
             &member_list,
@@ -207,7 +207,7 @@ impl Server {
             client_addresses,
             readiness: context.readiness.subscribe(),
             failure,
-            upkeep,
+            maintenance,
             clients_stop,
             client_threads,
             host_threads,
@@ -247,7 +247,7 @@ impl Server {
         self.clients_stop.send_replace(true);
         join(self.client_threads.drain(..));
         self.failure.stopped();
-        self.upkeep.stop();
+        self.maintenance.stop();
         join(self.host_threads.drain(..));
         info!("stopped");
     }

@@ -219,7 +219,7 @@ impl Survivor {
             }
             let (batch, _) = apply.finish(mark.clone());
             store.write(batch)?;
-            while self.engine.wants_upkeep() && self.engine.maintain()? {}
+            while self.engine.wants_maintenance() && self.engine.maintain()? {}
         }
         Ok(machine.mark().is_some())
     }

@@ -252,7 +252,7 @@ impl LsmEngine {
 
     /// Whether a buffer waits to be flushed: time to call [`LsmEngine::maintain`].
     #[must_use]
-    pub fn wants_upkeep(&self) -> bool {
+    pub fn wants_maintenance(&self) -> bool {
         self.store().has_sealed()
     }
 

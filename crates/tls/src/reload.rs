@@ -19,11 +19,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::certificate::Facts;
+use crate::messages::{Side, explain, unreadable};
 use crate::rules::Rules;
 use crate::settings::{Certificate, Pair, Settings};
 use crate::socket::Socket;
 use crate::verify::{OfClients, OfServers, Shown};
-use crate::words::{Side, explain, unreadable};
 use crate::{files, issue};
 
 /// See the module.
