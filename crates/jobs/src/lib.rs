@@ -19,7 +19,7 @@
 //! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
 //! | [`count`], [`verify`] | how far a job is, and whether every task is accounted for |
 //!
-//! The crate sits on floor 2 of ARCHITECTURE.md: no clock, file, thread or randomness. Its hosts are the command line
+//! The crate is in layer 2 of ARCHITECTURE.md: no clock, file, thread or randomness. Its hosts are the command line
 //! and the server.
 
 pub mod batch;

@@ -26,7 +26,7 @@
 //! | [`joined`], [`across`] | several partitions: read as one store; transactions over them |
 //! | [`saved`], [`split`], [`restore`] | several partitions as one snapshot, and back |
 //!
-//! The crate sits on floor 1: no clock, file, thread or randomness.
+//! The crate is in layer 1: no clock, file, thread or randomness.
 
 pub mod across;
 pub mod alarm;

@@ -103,7 +103,7 @@ pub enum LeaseAsk {
 /// Everything that can happen to a node.
 #[derive(Debug)]
 pub enum Event {
-    /// Time has passed; due at [`crate::Node::next_deadline`] or earlier.
+    /// Time has passed. The host sends this at [`crate::Node::next_deadline`] or earlier.
     Tick,
     /// The connection to this peer is established: messages to it may arrive.
     PeerConnected(NodeId),
@@ -122,23 +122,23 @@ pub enum Event {
         /// Last index applied.
         index: Index,
     },
-    /// All leases in the group's state machine. Due at start before any other event, and after the installation of a
-    /// snapshot, before [`Event::SnapshotInstalled`].
+    /// All leases in the group's state machine. The host sends this at start before any other event, and after the
+    /// installation of a snapshot, before [`Event::SnapshotInstalled`].
     LeasesLoaded {
         /// The group.
         group: GroupId,
         /// All leases.
         leases: Vec<Lease>,
     },
-    /// The changes that an [`crate::Effect::Apply`] made to leases, in order. Due before the [`Event::Applied`] that
-    /// covers it.
+    /// The changes that an [`crate::Effect::Apply`] made to leases, in order. The host sends this before the
+    /// [`Event::Applied`] that covers it.
     LeasesChanged {
         /// The group.
         group: GroupId,
         /// The changes.
         changes: Vec<LeaseChange>,
     },
-    /// What the state machine of a partition keeps about transactions over several partitions. Due like
+    /// What the state machine of a partition keeps about transactions over several partitions. The host sends this like
     /// [`Event::LeasesLoaded`], but only with several partitions.
     TransactionsLoaded {
         /// The group.
@@ -146,16 +146,16 @@ pub enum Event {
         /// All transaction records.
         kept: TxnRecords,
     },
-    /// What an [`crate::Effect::Apply`] did to transactions over several partitions, in order. Due before the
-    /// [`Event::Applied`] that covers it.
+    /// What an [`crate::Effect::Apply`] did to transactions over several partitions, in order. The host sends this
+    /// before the [`Event::Applied`] that covers it.
     TransactionsChanged {
         /// The group.
         group: GroupId,
         /// The steps.
         steps: Vec<TxnStep>,
     },
-    /// The cluster level that the group's state machine has reached. Due at start, after the installation of a
-    /// snapshot, and when an [`crate::Effect::Apply`] has raised it.
+    /// The cluster level that the group's state machine has reached. The host sends this at start, after the
+    /// installation of a snapshot, and when an [`crate::Effect::Apply`] has raised it.
     LevelReached {
         /// The group.
         group: GroupId,

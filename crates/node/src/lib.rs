@@ -14,7 +14,7 @@
 //! | [`clock`], `transactions` | with several partitions: the revisions that they share; transactions over them |
 //! | `awake`, `quiescence` | hundreds of groups: which ones a turn looks at; idle ones stop their heartbeats |
 //! | `budget` | the memory and the retained log that all groups share |
-//! | `following` | partitions have the members of group 0, and its leader |
+//! | `following` | partitions copy the membership of group 0, and move their leadership to its leader |
 //! | `reconfigure`, `level` | changes of members; the level that all of them understand |
 //! | `snapshot`, `log_retention` | replicas that are far behind |
 //!

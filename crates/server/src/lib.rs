@@ -11,7 +11,7 @@
 //! | [`host`] | the threads that run the node, its log and its state machine |
 //! | [`peer`] | connections with the other members |
 //! | [`watch`] | takes changes from the state machine to the watch streams of clients |
-//! | [`shared`] | state that several threads read |
+//! | [`shared`] | state that several threads read, and helpers that several modules use |
 //! | [`metrics`] | counters, and their text for Prometheus |
 //! | [`config`] | the checked settings of a member |
 //! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |

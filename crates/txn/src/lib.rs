@@ -18,7 +18,7 @@
 //! - `footprint`, `locks`: sets of keys, and who holds them.
 //!
 //! A transaction's operations are opaque bytes to this crate: a [`Store`] interprets them. Revisions come from a clock
-//! that the host asks. The crate sits on floor 1 of ARCHITECTURE.md. Not handled here: deadlines, which are the host's,
+//! that the host asks. The crate is in layer 1 of ARCHITECTURE.md. Not handled here: deadlines, which are the host's,
 //! and requests to a single partition, except that they queue for the same locks.
 
 mod apply;

@@ -94,7 +94,7 @@ impl Applier {
             let machine = Machine::open(&**store)?;
             dependencies.stores.learn_rules(group, machine.rules())?;
             dependencies.stores.applied(group, &[], &machine.state());
-            // Nobody else has a say in alarms, users, members and the cluster level.
+            // Only group 0 decides alarms, users, members and the cluster level.
             if group == GROUP {
                 dependencies.quota.alarmed(machine.alarms());
                 dependencies.auth.publish(machine.auth());
