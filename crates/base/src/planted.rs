@@ -11,7 +11,8 @@ compile_error!("the feature `planted` is for builds with debug assertions: it mu
 macro_rules! defects {
     ($($(#[$doc:meta])* $name:ident = $id:literal),+ $(,)?) => {
         /// What can be broken. The letters: C the shared kernel, P Multi-Paxos, Z Zab, H Paxos-Raft, S storage,
-        /// W watches, K leases and locks, U upgrades, T the clock of several partitions, X transactions over them.
+        /// W watches, K leases and locks, L consistency levels, U upgrades, T the clock of several partitions, X
+        /// transactions over them.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -159,6 +160,12 @@ defects! {
     EndById = "K8",
     /// A lease is removed in group 0 while some of its partitions have not seen its end.
     RemovedTooSoon = "K9",
+    /// A read with bounded staleness uses the local state, however old.
+    AgeIgnored = "L1",
+    /// A read of a session uses the local state, whatever revision the client has seen.
+    SessionIgnored = "L2",
+    /// A recent read barrier of one partition counts for all.
+    OneConfirmsAll = "L3",
     /// The cluster level is raised although members did not say that they understand it.
     SilentMembersAgree = "U1",
     /// The clock's new leader gives revisions out before its epoch start is applied.

@@ -17,6 +17,7 @@ pub mod replay;
 pub mod session;
 mod shown;
 pub mod snapshot;
+pub mod staleness;
 mod store;
 mod time;
 pub mod verdict;
@@ -37,6 +38,7 @@ pub fn check(history: &History, property: Property, options: &Options) -> Verdic
         Property::WriteSkew => write_skew::check(history),
         Property::LongFork => long_fork::check(history),
         Property::Session => session::check(history, options),
+        Property::Staleness => staleness::check(history, options),
         Property::Snapshot => snapshot::check(history),
         Property::Watch => watch::check(history),
         Property::Lease => lease::check(history, options),

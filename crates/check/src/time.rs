@@ -14,6 +14,11 @@ pub(crate) struct Floor {
 
 /// The floor of each operation; none when nothing had been answered. O(n log n).
 pub(crate) fn floors(operations: &[Operation]) -> Vec<Option<Floor>> {
+    floors_at(operations, |operation| operation.invoked)
+}
+
+/// The same at another moment for each operation than its invocation.
+pub(crate) fn floors_at(operations: &[Operation], moment: impl Fn(&Operation) -> u64) -> Vec<Option<Floor>> {
     let mut answers: Vec<(u64, Revision, usize)> = operations
         .iter()
         .enumerate()
@@ -21,13 +26,13 @@ pub(crate) fn floors(operations: &[Operation]) -> Vec<Option<Floor>> {
         .chain(operations.iter().enumerate().flat_map(|(at, operation)| delivered(at, operation)))
         .collect();
     answers.sort_unstable();
-    let mut by_invocation: Vec<usize> = (0..operations.len()).collect();
-    by_invocation.sort_by_key(|at| operations[*at].invoked);
+    let mut by_moment: Vec<usize> = (0..operations.len()).collect();
+    by_moment.sort_by_key(|at| moment(&operations[*at]));
     let mut floors = vec![None; operations.len()];
     let mut answers = answers.into_iter().peekable();
     let mut floor: Option<Floor> = None;
-    for at in by_invocation {
-        while let Some((_, revision, by)) = answers.next_if(|answer| answer.0 < operations[at].invoked) {
+    for at in by_moment {
+        while let Some((_, revision, by)) = answers.next_if(|answer| answer.0 < moment(&operations[at])) {
             if floor.is_none_or(|floor| revision > floor.revision) {
                 floor = Some(Floor { revision, at: by });
             }

@@ -24,6 +24,8 @@ pub enum Property {
     LongFork,
     /// Within a connection answers never go back, and a session's least revision is kept.
     Session,
+    /// A read with bounded staleness is no older than its bound.
+    Staleness,
     /// Reads of the past are exact, and refused only with reason.
     Snapshot,
     /// Watches deliver everything once, in order.
@@ -38,7 +40,7 @@ pub enum Property {
 
 impl Property {
     /// All of them, in the order in which they are checked.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::RevisionOrder,
         Self::Linearizable,
         Self::ListAppend,
@@ -46,6 +48,7 @@ impl Property {
         Self::WriteSkew,
         Self::LongFork,
         Self::Session,
+        Self::Staleness,
         Self::Snapshot,
         Self::Watch,
         Self::Lease,
@@ -64,6 +67,7 @@ impl Property {
             Self::WriteSkew => "write-skew",
             Self::LongFork => "long-fork",
             Self::Session => "session",
+            Self::Staleness => "staleness",
             Self::Snapshot => "snapshot",
             Self::Watch => "watch",
             Self::Lease => "lease",
@@ -83,6 +87,7 @@ impl Property {
             Self::WriteSkew => "of each pair at most one key exists",
             Self::LongFork => "reads agree on the order in which keys appeared, and it respects time",
             Self::Session => "answers never go back within a connection, and a least revision is kept",
+            Self::Staleness => "a read with bounded staleness is no older than its bound",
             Self::Snapshot => "reads of the past are exact, and refused only with reason",
             Self::Watch => "watches deliver everything once, in order",
             Self::Lease => "leases end neither early nor in parts",
@@ -174,7 +179,8 @@ pub struct Options {
     /// Histories of at most this many operations are searched whole, not key by key.
     pub whole_operations_max: usize,
     /// By how much a node's clock may run fast against the one of the history, in percent: so much earlier a lease may
-    /// end. By default a node may be one percent fast and the recorder one percent slow.
+    /// end. By default a node may be one percent fast and the recorder one percent slow. A bound on
+    /// staleness is widened by as much.
     pub clock_error_percent: u64,
 }
 

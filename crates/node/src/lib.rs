@@ -18,13 +18,14 @@
 //! | `reconfigure`, `level` | changes of members; the level that all of them understand |
 //! | `snapshot`, `log_retention` | replicas that are far behind |
 //!
-//! Three parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
-//! [`watch::Hub`], which serves watches, [`recipe`], the queue behind locks and elections, and [`routing`], which finds
-//! the partitions of a request.
+//! Four parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
+//! [`watch::Hub`], which serves watches, [`recipe`], the queue behind locks and elections, [`routing`], which finds
+//! the partitions of a request, and [`consistency`], which decides whether a read may use the local state.
 
 mod awake;
 mod budget;
 pub mod clock;
+pub mod consistency;
 pub mod effect;
 pub mod event;
 mod following;

@@ -162,6 +162,8 @@ pub struct Config {
     pub spread: bool,
     /// Whether most of the load is transactions over several keys. It has no effect with one partition.
     pub mostly_transactions: bool,
+    /// Whether most reads that may be old name a level: a session, or a bound on staleness.
+    pub read_levels: bool,
     /// Whether partitions follow the members and the leader of group 0, as they do in the server; else the operator
     /// changes each, and any node may lead it.
     pub follows: bool,
@@ -199,6 +201,7 @@ impl Config {
             partitions: PartitionCount::ONE,
             spread: stream(seed, 10).below(2) == 0,
             mostly_transactions: false,
+            read_levels: false,
             follows: stream(seed, 14).below(4) > 0,
             commit: None,
             protocol: Protocol::Raft,

@@ -118,6 +118,10 @@ counters! {
     RevisionsJudged = "revisions of the clock judged",
     /// Serializable reads answered.
     LocalReads = "serializable reads",
+    /// Reads of a session that a node answered without asking.
+    SessionReads = "local reads of a session",
+    /// Reads with bounded staleness that a node answered without asking.
+    BoundedReads = "local reads with bounded staleness",
     /// Transactions whose comparison failed.
     Conflicts = "transaction conflicts",
     /// Compactions of history acknowledged.

@@ -4,6 +4,7 @@ use base::{LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Outcome, RangeRequest, RangeResponse, Reject, Txn};
 use node::LeaseTimes;
+use node::consistency::Consistency;
 
 /// A request as it was sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -12,6 +13,8 @@ pub enum Asked {
     Write(Command),
     /// A read; the request says of what strictness.
     Read(RangeRequest),
+    /// A read that names its level.
+    ReadAt(Consistency, RangeRequest),
     /// A transaction that reads, as fresh as can be.
     ReadTxn(Txn),
     /// A renewal of a lease.

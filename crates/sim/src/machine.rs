@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterId, Fault, GroupId, Index, Level, Lsn, NodeId, ReplicaId, Revision};
+use base::{ClusterId, Fault, GroupId, Index, Level, Lsn, NodeId, ReplicaId};
 use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, MemEngine, Space, State, View};
+use node::consistency::Freshness;
 use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, SnapshotId};
 use storage::disk::{read_file, replace_file};
 use storage::wal::{TornTail, WalIdentity, WalOptions};
@@ -102,17 +103,12 @@ pub(crate) struct Running {
     pub(crate) led: base::Ballot,
     /// Entry of the membership last seen in effect.
     pub(crate) membership: Option<Index>,
-    /// Everything up to here is in the state, as a read over partitions has shown.
-    pub(crate) settled: Revision,
-    /// The last revision of a write here that a client was told; in the first group that of one over several. Reads may
-    /// not show it yet.
-    pub(crate) told: Revision,
 }
 
 /// A node that runs, with the threads of its host.
 pub(crate) struct Process {
     pub(crate) node: Node,
-    pub(crate) frontier: node::clock::Frontier,
+    pub(crate) freshness: Freshness,
     pub(crate) wal: Wal,
     pub(crate) reader: WalReader,
     pub(crate) groups: ByGroup<Running>,
@@ -341,21 +337,14 @@ impl Machine {
         let run = |(group, recovered): (&GroupId, &Recovered)| {
             let state = mvcc::Machine::open(&self.store(*group))?;
             let handed = recovered.mark.position.index;
-            Ok(Running {
-                state,
-                handed,
-                led: base::Ballot::ZERO,
-                membership: None,
-                settled: Revision(0),
-                told: Revision(0),
-            })
+            Ok(Running { state, handed, led: base::Ballot::ZERO, membership: None })
         };
         let groups = recovered.iter().map(run).collect::<Result<ByGroup<_>, Fault>>()?;
         let reader = wal.reader();
         let node = self.node(config, shape, recovered, wal.next_lsn(), now, random)?;
         let process = Process {
             node,
-            frontier: node::clock::Frontier::default(),
+            freshness: Freshness::new(config.partitions.partitions().map(|partition| partition.group())),
             reader,
             wal,
             groups,

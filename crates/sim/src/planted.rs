@@ -68,6 +68,7 @@ impl Hunt {
             Defect::CopyWithoutNote,
             Defect::EndForgotten,
             Defect::RemovedTooSoon,
+            Defect::OneConfirmsAll,
         ];
         let (partitions, spread) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
@@ -76,7 +77,7 @@ impl Hunt {
             _ => (1, false),
         };
         let config = Config { duration, protocol, nodes, defect: Some(defect), follows: false, spread, ..usual };
-        let config = config.with_partitions(partitions);
+        let config = Config { read_levels: defect.id().starts_with('L'), ..config.with_partitions(partitions) };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
@@ -214,6 +215,9 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::WatchUnsettled, By::Raft, On::Network, 40),
         hunt(D::WatchRevisionSplit, By::Raft, On::Network, 40),
         hunt(D::WatchProgressUnsettled, By::Raft, On::Network, 40),
+        hunt(D::AgeIgnored, By::Raft, On::Network, 20),
+        hunt(D::SessionIgnored, By::Raft, On::Network, 20),
+        hunt(D::OneConfirmsAll, By::Raft, On::Network, 60),
         hunt(D::SilentMembersAgree, By::Raft, On::Crash, 40),
         hunt(D::ClockBeforeEpochStart, By::Raft, On::Members, 40),
         hunt(D::ClockWithoutProof, By::Raft, On::Network, 120),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use check::history::{self as record, Header, Numbering, Workload};
 use check::{History, Options, Outcome, Request, Response, Verdict};
 use mvcc::{Command, OutcomeResult, RangeResult, Reject, TxnResult};
+use node::consistency::Consistency;
 
 use crate::config::Config;
 use crate::groups::ByGroup;
@@ -188,6 +189,7 @@ fn bytes(bytes: &Bytes) -> record::Bytes {
 fn request(asked: &Asked) -> Request {
     match asked {
         Asked::Read(read) => Request::Range(range(read)),
+        Asked::ReadAt(level, read) => Request::Range(record::Range { level: self::level(*level), ..range(read) }),
         Asked::Write(Command::Put(one)) => Request::Put(put(one)),
         Asked::Write(Command::DeleteRange(one)) => Request::DeleteRange(delete(one)),
         Asked::Write(Command::Txn(one)) | Asked::ReadTxn(one) => Request::Txn(txn(one)),
@@ -198,6 +200,15 @@ fn request(asked: &Asked) -> Request {
         Asked::Lock { name, lease } => Request::Lock(record::Lock::Acquire { name: bytes(name), lease: lease.0 }),
         Asked::Unlock { key } => Request::Lock(record::Lock::Release { key: bytes(key) }),
         Asked::Write(other) => unreachable!("no client asks for {other:?}"),
+    }
+}
+
+fn level(level: Consistency) -> record::Level {
+    match level {
+        Consistency::Strong => record::Level::Strict,
+        Consistency::Bounded(age_max) => record::Level::Bounded { max_age_ms: age_max.as_millis() as u64 },
+        Consistency::Session(least) => record::Level::Session { min_revision: least.0 },
+        Consistency::Snapshot | Consistency::Eventual => record::Level::Serializable,
     }
 }
 

@@ -37,7 +37,9 @@ impl Routes {
                 Route::EveryPartition => Some(FIRST),
                 Route::Together => None,
             },
-            Asked::Read(read) => only(self.routing.reach(&read.key, &read.range_end, read.revision)),
+            Asked::Read(read) | Asked::ReadAt(_, read) => {
+                only(self.routing.reach(&read.key, &read.range_end, read.revision))
+            }
             Asked::ReadTxn(txn) => only(routing::of_txn(&self.routing, txn)),
             Asked::KeepAlive(_) | Asked::Lock { .. } | Asked::Unlock { .. } => Some(FIRST),
         }
@@ -53,10 +55,9 @@ impl Routes {
         only(self.routing.reach_of(span, Revision(0))).map_or_else(|| self.partitions().collect(), |group| vec![group])
     }
 
-    /// Those that do a command together, and the first one, which stands for all.
+    /// Those that do a command together.
     pub(crate) fn groups_together(&self, command: &Command) -> Vec<GroupId> {
-        let parts = mvcc::across::split(command, &|span, _| self.groups_in(span));
-        [FIRST].into_iter().chain(parts.into_keys()).collect()
+        mvcc::across::split(command, &|span, _| self.groups_in(span)).into_keys().collect()
     }
 
     /// A node may be behind with one partition and not with another, so it promises that its answers do not go back for

@@ -49,7 +49,12 @@ impl Config {
             55..95 => (4, 3),
             _ => (16, 6),
         };
-        let usual = Self { protocol, duration: duration / share, ..Self::new(seed) };
+        let usual = Self {
+            protocol,
+            duration: duration / share,
+            read_levels: stream(seed, 15).below(2) == 0,
+            ..Self::new(seed)
+        };
         let config = usual.with_profile(profile).with_partitions(partitions);
         if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config }
     }

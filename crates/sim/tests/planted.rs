@@ -91,6 +91,13 @@ fn a_lock_without_a_second_look_is_found_by_the_histories() {
 }
 
 #[test]
+fn reads_that_are_older_than_their_level_allows_are_found_by_the_histories() {
+    for defect in [Defect::AgeIgnored, Defect::SessionIgnored, Defect::OneConfirmsAll] {
+        hunted(defect, &[FailureKind::History]);
+    }
+}
+
+#[test]
 fn a_level_that_members_do_not_understand_is_found_when_they_reach_it() {
     found(Defect::SilentMembersAgree, Profile::Crash, &[FailureKind::Agreement]);
 }

@@ -50,7 +50,7 @@ fn without_faults_everything_is_done() {
 
 #[test]
 fn the_recorded_history_says_enough_to_be_judged_by_every_checker() {
-    let report = passes(&config(1, Profile::Calm, 20));
+    let report = passes(&Config { read_levels: true, ..config(1, Profile::Calm, 20) });
     let history = report.recorded;
     history.validate().expect("well formed");
     for (property, verdict) in check::check_all(&history, &check::Options::default()) {

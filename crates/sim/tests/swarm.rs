@@ -14,7 +14,8 @@ fn every_protocol_survives_every_profile() {
         let (seed, profile, protocol) = (config.seed, config.profile, config.protocol);
         panic!("seed {seed} of {profile}, {protocol}: {failure}\n{:#?}", sim::shrink(config, 60).map(|s| s.describe()));
     }
-    for counter in [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals] {
+    let faults = [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals];
+    for counter in faults.into_iter().chain([Counter::SessionReads, Counter::BoundedReads]) {
         assert!(tally.counters.get(counter) > 0, "no run has {}", counter.words());
     }
 }

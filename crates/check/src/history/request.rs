@@ -47,6 +47,11 @@ pub enum Level {
         /// The least revision of the answer.
         min_revision: Revision,
     },
+    /// As fresh as anything acknowledged so long before it was invoked.
+    Bounded {
+        /// How long before, in milliseconds.
+        max_age_ms: u64,
+    },
 }
 
 impl Level {
@@ -56,9 +61,11 @@ impl Level {
             (Self::Session { min_revision: one }, Self::Session { min_revision: two }) => {
                 Self::Session { min_revision: one.max(two) }
             }
-            (session @ Self::Session { .. }, Self::Serializable)
-            | (Self::Serializable, session @ Self::Session { .. }) => session,
-            (Self::Serializable, Self::Serializable) => Self::Serializable,
+            (Self::Bounded { max_age_ms: one }, Self::Bounded { max_age_ms: two }) => {
+                Self::Bounded { max_age_ms: one.min(two) }
+            }
+            // A session and a bound cannot be compared: only the first is judged.
+            (Self::Serializable, level) | (level, _) => level,
         }
     }
 }

@@ -67,6 +67,7 @@ impl fmt::Display for Range {
             Level::Strict => Ok(()),
             Level::Serializable => formatter.write_str(" (serializable)"),
             Level::Session { min_revision } => write!(formatter, " (not before revision {min_revision})"),
+            Level::Bounded { max_age_ms } => write!(formatter, " (at most {max_age_ms} ms old)"),
         }
     }
 }

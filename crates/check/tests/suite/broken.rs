@@ -1,7 +1,8 @@
 //! Histories that no correct store can give, each with one mistake, and the property that must find it.
 
 use check::Property::{
-    self, Bank, CrossPartition, Linearizable, ListAppend, LongFork, RevisionOrder, Session, Snapshot, WriteSkew,
+    self, Bank, CrossPartition, Linearizable, ListAppend, LongFork, RevisionOrder, Session, Snapshot, Staleness,
+    WriteSkew,
 };
 use check::history::{DeleteRange, Level, Op, Outcome, Range, Request, Response, Workload};
 
@@ -313,6 +314,11 @@ broken! {
     a_session_is_not_kept: Session, "at least 7", Build::rising(), |h| {
         let request = Range { level: Level::Session { min_revision: 7 }, ..get("a") };
         h.done(0..1, 6, Request::Range(request), range(&[]));
+    }
+    a_bounded_read_is_too_old: Staleness, "known more than 100 ms before", Build::dense(), |h| {
+        h.put(0..1, 2, "a", "1");
+        let request = Range { level: Level::Bounded { max_age_ms: 100 }, ..get("a") };
+        h.done(103_000_000..104_000_000, 1, Request::Range(request), range(&[]));
     }
     two_answers_about_one_past: Snapshot, "differ", Build::rising(), |h| {
         h.past(0..1, 5, 3, "a", &[]);

@@ -171,6 +171,7 @@ impl Run {
             Request::Range(range) if range.level != Level::Strict => {
                 let at = match range.level {
                     Level::Session { min_revision } => self.applied[operation.node as usize].max(min_revision),
+                    Level::Bounded { .. } => self.applied.iter().copied().max().expect("there are nodes"),
                     Level::Serializable | Level::Strict => self.applied[operation.node as usize],
                 };
                 self.applied[operation.node as usize] = at;
@@ -231,7 +232,8 @@ impl Run {
             7 | 8 => Request::Range(get(&key)),
             9 => Request::Range(prefix("key/")),
             10 => {
-                let levels = [Level::Serializable, Level::Session { min_revision: self.applied[0] }];
+                let session = Level::Session { min_revision: self.applied[0] };
+                let levels = [Level::Serializable, session, Level::Bounded { max_age_ms: 0 }];
                 let level = *self.random.pick(&levels);
                 Request::Range(Range { level, ..prefix("key/") })
             }

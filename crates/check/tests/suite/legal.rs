@@ -163,6 +163,11 @@ legal! {
         let request = Range { level: Level::Session { min_revision: 2 }, ..get("a") };
         h.done(2..3, 2, Request::Range(request), range(&[kv("a", "1", 2, 2, 1)]));
     }
+    a_bounded_read_misses_what_is_younger_than_its_bound: Build::dense(), |h| {
+        h.put(0..1, 2, "a", "1");
+        let request = Range { level: Level::Bounded { max_age_ms: 100 }, ..get("a") };
+        h.done(101_000_000..500_000_000, 1, Request::Range(request), range(&[]));
+    }
     the_past_is_read_under_a_new_header: Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 3, "a", "2");

@@ -3,6 +3,7 @@
 mod locking;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use base::{GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use mvcc::{
     Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, LeaseGrant, LeaseRevoke, Op,
     OutcomeResult, Put, RangeRequest, Txn,
 };
+use node::consistency::Consistency;
 
 use super::START_US;
 use crate::history::{Asked, Operation, Told};
@@ -38,6 +40,8 @@ pub(crate) enum Caller {
     Hub,
     /// The node itself, for a write or a revocation that waits for a lease.
     Lease,
+    /// The node itself, so that reads with bounded staleness need not wait.
+    Refresh,
 }
 
 /// What to read once a node is fresh enough.
@@ -103,6 +107,8 @@ enum Then {
 pub(crate) struct Clients {
     plan: Vec<PlannedOperation>,
     clients: Vec<Client>,
+    /// See [`crate::Config::read_levels`].
+    read_levels: bool,
     pub(crate) calls: BTreeMap<u64, Call>,
     /// Requests that several partitions work on: the parts that are missing, and what came of the others.
     pub(crate) parts: BTreeMap<u64, (usize, Vec<Told>)>,
@@ -123,13 +129,20 @@ pub(crate) enum Next {
 }
 
 impl Clients {
-    pub(crate) fn new(plan: &[PlannedOperation]) -> Self {
+    pub(crate) fn new(plan: &[PlannedOperation], read_levels: bool) -> Self {
         let count = plan.iter().map(|operation| operation.client + 1).max().unwrap_or(0);
         let mut clients: Vec<Client> = (0..count).map(|_| Client::default()).collect();
         for (place, operation) in plan.iter().enumerate() {
             clients[operation.client as usize].todo.push_back(place);
         }
-        Self { plan: plan.to_vec(), clients, calls: BTreeMap::new(), parts: BTreeMap::new(), history: Vec::new() }
+        Self {
+            plan: plan.to_vec(),
+            clients,
+            read_levels,
+            calls: BTreeMap::new(),
+            parts: BTreeMap::new(),
+            history: Vec::new(),
+        }
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -172,8 +185,23 @@ impl Clients {
             }
             _ => Then::Nothing,
         };
-        let asked = self.first_step(client, &planned.intent);
+        let asked = match self.first_step(client, &planned.intent) {
+            Asked::Read(request) if request.serializable && self.read_levels => {
+                Asked::ReadAt(self.level(number), request)
+            }
+            asked => asked,
+        };
         self.begin(client, number, now, asked)
+    }
+
+    /// The levels in turn. A session goes on from what any client has seen, as if they had passed their revisions on.
+    fn level(&self, number: usize) -> Consistency {
+        match number % 4 {
+            0 => Consistency::Session(self.clients.iter().map(|client| client.seen).max().unwrap_or_default()),
+            1 => Consistency::Bounded(Duration::from_millis(300)),
+            2 => Consistency::Bounded(Duration::from_secs(1)),
+            _ => Consistency::Eventual,
+        }
     }
 
     fn begin(&mut self, client: u64, number: usize, now: u64, asked: Asked) -> Next {

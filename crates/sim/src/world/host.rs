@@ -526,7 +526,7 @@ impl World<'_> {
         let (batch, changes) = apply.finish(encode_mark(mark));
         store.write(batch)?;
         if group != FIRST {
-            process.frontier.applied(group, &revisions, &running.state.state());
+            process.freshness.applied(group, &revisions, &running.state.state());
             self.leases.saw(&changes, now);
         }
         let mut ends = BTreeMap::new();

@@ -11,6 +11,7 @@ mod host;
 mod io;
 mod leases;
 mod links;
+mod local_reads;
 mod locks;
 mod monitor;
 mod operator;
@@ -109,6 +110,8 @@ pub(crate) struct World<'a> {
     lease_errands: BTreeMap<u64, LeaseErrand>,
     /// Revocations of leases that are not answered, by their tickets.
     revoking: BTreeMap<u64, LeaseId>,
+    /// When the read barriers of reads with bounded staleness were asked for, by their node's clock.
+    confirming: BTreeMap<u64, base::Instant>,
     /// A job, if there is one.
     jobs: Option<Work>,
     pub(crate) operator: Operator,
@@ -158,11 +161,12 @@ impl<'a> World<'a> {
             schedule: Schedule::new(START_US),
             machines,
             network: Network::new(size, plan.shape.fair),
-            clients: Clients::new(&plan.operations),
+            clients: Clients::new(&plan.operations, config.read_levels),
             watches: WatchClients::new(config),
             hub_asks: BTreeMap::new(),
             lease_errands: BTreeMap::new(),
             revoking: BTreeMap::new(),
+            confirming: BTreeMap::new(),
             jobs: config.job.map(|plan| Work::new(config.seed, plan)),
             operator: Operator::new(config.nodes, plan.victims()),
             oracles: config.groups().map(|_| Oracle::default()).collect(),

@@ -10,7 +10,7 @@ use base::{GroupId, Revision};
 use bytes::Bytes;
 use kernel::Record;
 use mvcc::across::{Evaluation, split};
-use mvcc::{Command, Compact, Engine, Joined, Outcome, OutcomeResult, RangeRequest, ReadError, Reject, Space};
+use mvcc::{Command, Compact, Engine, Joined, Outcome, OutcomeResult, ReadError, Reject, Space};
 use node::{Event, Request, Ticket, Transact, TxnPart};
 use txn::CommitProtocol;
 
@@ -31,7 +31,7 @@ impl World<'_> {
         Request::ReadAcross { groups: self.groups_of(read) }
     }
 
-    fn groups_of(&self, read: &Reading) -> Vec<GroupId> {
+    pub(super) fn groups_of(&self, read: &Reading) -> Vec<GroupId> {
         self.routes.groups_of(&match read {
             Reading::Range(request) => Asked::Read(request.clone()),
             Reading::Txn(txn) => Asked::ReadTxn(txn.clone()),
@@ -40,7 +40,7 @@ impl World<'_> {
     }
 
     /// The stores of these partitions at a revision; none if it was compacted.
-    fn stores_at(&mut self, machine: usize, groups: &[GroupId], revision: Revision) -> Option<Joined> {
+    pub(super) fn stores_at(&mut self, machine: usize, groups: &[GroupId], revision: Revision) -> Option<Joined> {
         let spaces = groups.iter().map(|group| Space::of(*group).expect("few groups"));
         match Joined::of_groups(self.machines[machine].engine.view(), spaces, revision) {
             Ok(joined) => Some(joined),
@@ -93,8 +93,16 @@ impl World<'_> {
         Some(self.read(&joined, read))
     }
 
-    /// Nothing may appear at or below a revision that is read.
+    /// A read barrier has shown these partitions to be complete at a revision.
     pub(super) fn judge_read(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
+        self.judge_complete(machine, groups, revision);
+        if let Some(process) = &mut self.machines[machine].process {
+            process.freshness.passed(groups, revision);
+        }
+    }
+
+    /// Nothing may appear at or below a revision that is read.
+    pub(super) fn judge_complete(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
         for group in groups {
             let node = self.machines[machine].id;
             let index = Self::applied(&self.machines[machine], *group);
@@ -102,46 +110,7 @@ impl World<'_> {
             let number = settled.number_after(index);
             let result = settled.read(number, revision).map_err(|detail| format!("{group} at {node} {detail}"));
             self.judge(FailureKind::Agreement, result);
-            if let Some(process) = &mut self.machines[machine].process {
-                let known = &mut process.groups[*group].settled;
-                *known = revision.max(*known);
-                if groups.len() == self.routes.partitions().count() {
-                    process.frontier.passed(revision);
-                }
-            }
         }
-    }
-
-    /// How far the node takes all partitions for complete without asking.
-    fn frontier(&mut self, machine: usize) -> Option<Revision> {
-        let process = self.machines[machine].process.as_mut()?;
-        for group in self.routes.partitions() {
-            // The state may come from a snapshot, or from before the start.
-            process.frontier.applied(group, &[], &process.groups[group].state.state());
-        }
-        Some(process.frontier.complete_to())
-    }
-
-    /// A read of what the node has, however old: at the greatest revision up to which it is known to have everything.
-    /// Nothing if that was compacted.
-    pub(super) fn read_here(&mut self, machine: usize, request: &RangeRequest) -> Option<Told> {
-        let read = Reading::Range(request.clone());
-        if !self.config.has_clock() {
-            return Some(self.read(&*self.machines[machine].view(FIRST), &read));
-        }
-        let groups = self.groups_of(&read);
-        let frontier = self.frontier(machine)?;
-        self.judge_read(machine, &groups, frontier);
-        let process = self.machines[machine].process.as_ref()?;
-        let known = groups.iter().map(|group| &process.groups[*group]);
-        let revision = known.map(|group| group.state.state().revision.max(group.settled)).min()?;
-        let told = if let [only] = groups[..] { process.groups[only].told } else { process.groups[FIRST].told };
-        if revision < told {
-            // Whoever was told of a write here must not miss it.
-            return None;
-        }
-        let joined = self.stores_at(machine, &groups, revision)?;
-        Some(self.read(&joined, &read))
     }
 
     /// Every partition raises its floor.
@@ -195,18 +164,15 @@ impl World<'_> {
         let outcome = self.judge(FailureKind::Answers, answer)?;
         if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
             self.counters.count(Counter::WritesTogether);
-            for group in self.routes.groups_together(&command) {
-                self.told_here(machine, group, revision);
-            }
+            self.told_here(machine, &self.routes.groups_together(&command), revision);
         }
         Some(Told::Outcome(outcome))
     }
 
     /// A client hears of a write.
-    pub(super) fn told_here(&mut self, machine: usize, group: GroupId, revision: Revision) {
+    pub(super) fn told_here(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
         if let Some(process) = &mut self.machines[machine].process {
-            let told = &mut process.groups[group].told;
-            *told = revision.max(*told);
+            process.freshness.told(groups, revision);
         }
     }
 

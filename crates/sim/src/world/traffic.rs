@@ -3,6 +3,7 @@
 use base::{NodeId, Revision};
 use mvcc::View;
 use mvcc::range::ReadError;
+use node::consistency::Consistency;
 use node::{Event, LeaseAsk, Request, Response, Ticket};
 
 use super::clients::{Call, Caller, Next, Reading, is_conflict};
@@ -58,13 +59,14 @@ impl World<'_> {
         }
         let call = Call { caller: Caller::Client(client), machine, life, group, read: None };
         match asked {
-            Asked::Read(request) if request.serializable => match self.read_here(machine, &request) {
-                Some(told) => {
-                    self.counters.count(Counter::LocalReads);
+            Asked::Read(request) if request.serializable => {
+                self.arrive(ticket, node, client, Asked::ReadAt(Consistency::Eventual, request));
+            }
+            Asked::ReadAt(level, request) => {
+                if let Some(told) = self.read_at_level(ticket, call, level, request) {
                     self.send_answer(client, ticket, told);
                 }
-                None => self.submit(machine, ticket, call, Asked::Read(request)),
-            },
+            }
             Asked::Lock { name, lease } => {
                 self.clients.calls.insert(ticket, call);
                 self.begin_lock(machine, ticket, name, lease);
@@ -81,7 +83,9 @@ impl World<'_> {
     pub(super) fn submit(&mut self, machine: usize, ticket: u64, call: Call, asked: Asked) {
         let group = call.group;
         let (read, request) = match asked {
-            Asked::Read(request) => (Some(Reading::Range(request)), Request::Read { group }),
+            Asked::Read(request) | Asked::ReadAt(_, request) => {
+                (Some(Reading::Range(request)), Request::Read { group })
+            }
             Asked::ReadTxn(txn) => (Some(Reading::Txn(txn)), Request::Read { group }),
             Asked::KeepAlive(lease) => (None, Request::Lease { group, lease, ask: LeaseAsk::KeepAlive }),
             Asked::Write(command) => return self.write(machine, ticket, call, command),
@@ -138,6 +142,7 @@ impl World<'_> {
         let told = match response {
             Response::ReadReady | Response::ReadReadyAt(_) => {
                 let read = self.clients.calls.get(&ticket.0).and_then(|call| call.read.clone());
+                read.iter().for_each(|read| self.confirmed(machine, ticket.0, read));
                 match (read, response) {
                     (Some(read), Response::ReadReadyAt(revision)) => {
                         let Some(told) = self.read_across(machine, ticket, &read, *revision) else { return };
@@ -195,7 +200,7 @@ impl World<'_> {
         if matches!(told, Told::Outcome(_)) && is_write {
             self.monitor.wrote(call.group, now);
             if let Told::Outcome(outcome) = &told {
-                self.told_here(machine, call.group, outcome.revision);
+                self.told_here(machine, &[call.group], outcome.revision);
             }
             let is_late = self.machines[machine].id.0 > self.config.nodes;
             self.counters.add(Counter::DoneByJoined, u64::from(is_late));
@@ -210,7 +215,7 @@ impl World<'_> {
             Caller::Client(client) => self.send_answer(client, ticket.0, told),
             Caller::Part(whole) => self.part_done(machine, whole, told),
             Caller::Members => self.operator.answered(ticket.0),
-            Caller::Operator | Caller::Hub | Caller::Lease => {}
+            Caller::Operator | Caller::Hub | Caller::Lease | Caller::Refresh => {}
             Caller::Job => self.answer_job(ticket.0, told),
             Caller::LockService(errand, operation) => self.errand_done(machine, errand, operation, told),
         }
@@ -261,7 +266,7 @@ impl World<'_> {
                 Caller::Members => self.operator.answered(ticket),
                 Caller::Job => self.answer_job(ticket, Told::Unknown),
                 // Nobody is there to be told: what the node asked for itself stays unknown.
-                Caller::Operator | Caller::LockService(..) | Caller::Part(_) => {}
+                Caller::Operator | Caller::LockService(..) | Caller::Part(_) | Caller::Refresh => {}
                 Caller::Hub => drop(self.hub_asks.remove(&ticket)),
                 Caller::Lease => drop(self.lease_errands.remove(&ticket)),
             }

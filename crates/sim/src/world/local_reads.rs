@@ -1,0 +1,84 @@
+//! Reads that may be old: served from a node's own state if that meets their level, by the rule that the server uses.
+
+use base::Instant;
+use mvcc::RangeRequest;
+use node::consistency::{Consistency, Plan};
+
+use super::World;
+use super::clients::{Call, Caller, Reading};
+use crate::counters::Counter;
+use crate::history::{Asked, Told};
+use crate::machine::FIRST;
+
+impl World<'_> {
+    /// Answers a read from what the node has. If that will not do, the read waits for a read barrier.
+    pub(super) fn read_at_level(
+        &mut self,
+        ticket: u64,
+        call: Call,
+        level: Consistency,
+        request: RangeRequest,
+    ) -> Option<Told> {
+        let level = match level {
+            // The client knows how slow clocks may run here, and asks for so much less.
+            Consistency::Bounded(age_max) => {
+                Consistency::Bounded(age_max * (100 - self.config.profile.clock_error_percent() as u32) / 100)
+            }
+            level => level,
+        };
+        let machine = call.machine;
+        let now = self.machines[machine].clock.read(self.now());
+        let (told, refresh) = self.read_here(machine, now, level, &request).unzip();
+        let (ticket, call) = match refresh {
+            None => (ticket, call),
+            Some(true) => (self.ticket(), Call { caller: Caller::Refresh, ..call }),
+            Some(false) => return told,
+        };
+        if matches!(level, Consistency::Bounded(_)) {
+            self.confirming.insert(ticket, now);
+        }
+        self.submit(machine, ticket, call, Asked::Read(request));
+        told
+    }
+
+    /// The answer, and whether a refresh is due; nothing if the state is too old, or was compacted.
+    fn read_here(
+        &mut self,
+        machine: usize,
+        now: Instant,
+        level: Consistency,
+        request: &RangeRequest,
+    ) -> Option<(Told, bool)> {
+        let read = Reading::Range(request.clone());
+        let groups = self.groups_of(&read);
+        let process = self.machines[machine].process.as_mut()?;
+        for group in self.routes.partitions() {
+            // The state may come from a snapshot, or from before the start.
+            process.freshness.applied(group, &[], &process.groups[group].state.state());
+        }
+        let plan = process.freshness.plan(now, &groups, level, request.revision);
+        let Plan::Local { revision, refresh } = plan else { return None };
+        let told = if self.config.has_clock() {
+            self.judge_complete(machine, &groups, revision);
+            let joined = self.stores_at(machine, &groups, revision)?;
+            self.read(&joined, &read)
+        } else {
+            self.read(&*self.machines[machine].view(FIRST), &read)
+        };
+        self.counters.count(match level {
+            Consistency::Bounded(_) => Counter::BoundedReads,
+            Consistency::Session(_) => Counter::SessionReads,
+            Consistency::Strong | Consistency::Snapshot | Consistency::Eventual => Counter::LocalReads,
+        });
+        Some((told, refresh))
+    }
+
+    /// The read barrier of a request is passed.
+    pub(super) fn confirmed(&mut self, machine: usize, ticket: u64, read: &Reading) {
+        let groups = self.groups_of(read);
+        if let (Some(asked_at), Some(process)) = (self.confirming.remove(&ticket), &mut self.machines[machine].process)
+        {
+            process.freshness.confirmed(&groups, asked_at);
+        }
+    }
+}
