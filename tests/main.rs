@@ -20,6 +20,7 @@ mod cluster;
 mod command_line;
 mod connections;
 mod consensus;
+mod consistency;
 mod crash;
 mod disk;
 mod files;

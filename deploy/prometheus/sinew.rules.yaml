@@ -94,6 +94,7 @@ groups:
             no_space and corrupt: see the alert SinewAlarm. overloaded: more is asked than the cluster can do;
             `sinew top` shows by whom. no_leader: see SinewNoLeader and SinewLeaderUnstable. learner: clients ask a
             member that does not vote yet. too_large: a client writes more than --max-request-bytes at a time.
+            member_missing: a write is to wait for all members, and one is down.
 
       - alert: SinewLeaderUnstable
         expr: increase(etcd_server_leader_changes_seen_total[15m]) >= 4

@@ -72,6 +72,26 @@ pub(crate) fn answer_dropped(revision: Revision) -> Status {
     ))
 }
 
+/// A write was done, but not every member has confirmed it. The code is that of an unknown outcome, so that a client
+/// which does not read the text takes the write neither for undone nor for confirmed.
+pub(crate) fn unconfirmed(revision: Revision, missing: &str) -> Status {
+    Status::deadline_exceeded(format!(
+        "sinew: the request was executed at revision {revision}, but not confirmed by {missing}; do not repeat it"
+    ))
+}
+
+/// A write that is to wait for all members was not begun.
+pub(crate) fn members_missing(missing: &str) -> Status {
+    Status::unavailable(format!(
+        "sinew: nothing was done, because {missing} cannot confirm writes; bring it back, remove it, or wait for a \
+         majority only"
+    ))
+}
+
+pub(crate) fn snapshot_without_revision() -> Status {
+    Status::invalid_argument("sinew: a read at the level snapshot needs a revision: take that of an earlier answer")
+}
+
 /// The node has too many requests under way. This one was surely not executed and can be sent again later. etcd sends
 /// this text with code Unknown by accident; the Go client recovers the code from the text, other clients are better off
 /// with the right one.

@@ -1,11 +1,14 @@
 //! The path from a decoded request to its answer: limits, the request to the node, the read. Every service uses it.
 
 mod accesses;
+pub(crate) mod ack;
 mod admission;
 pub(crate) mod fence;
 mod insight;
 mod lease_ids;
+mod local_reads;
 pub(crate) mod members;
+mod options;
 pub(crate) mod other_member;
 mod partition_rules;
 mod partitions;
@@ -15,9 +18,11 @@ mod sign_in;
 mod transact;
 
 pub(crate) use accesses::{AccessKind, KeyAccess, of_command as accesses_of};
+pub(crate) use ack::AckLinks;
 pub(crate) use admission::Admission;
 pub(crate) use insight::{Insight, LastStored};
 pub(crate) use lease_ids::LeaseIds;
+pub(crate) use options::Options;
 pub(crate) use permission::Who;
 pub(crate) use read_view::ReadView;
 
@@ -31,12 +36,12 @@ use mvcc::{
     Command, Limits, Need, Op, OpResult, Outcome, OutcomeResult, RangeRequest, RangeResponse, ReadError, Reject, Right,
     StateHash, Txn, View,
 };
+use node::consistency::Ack;
 use node::routing::{self, Route, Routing};
 use node::{LeaseAsk, LeaseTimes, Reconfiguration, Request, Response, Uncertainty};
 use placement::Reach;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
-use txn::CommitProtocol;
 
 use crate::access::Access;
 use crate::config::ClientPing;
@@ -100,6 +105,7 @@ pub(crate) struct Context {
     pub(crate) clients: Clients,
     pub(crate) hot_prefixes: HotPrefixes,
     pub(crate) last_stored: LastStored,
+    pub(crate) ack_links: AckLinks,
     /// The member's startup progress.
     pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) certificates: Arc<Certificates>,
@@ -139,14 +145,14 @@ pub(crate) struct Gateway {
     pub(crate) heat: Arc<ThreadHeat>,
     pub(crate) context: Arc<Context>,
     pub(crate) who: Who,
-    /// How a transaction over several partitions is decided.
-    pub(crate) commit_protocol: CommitProtocol,
+    pub(crate) options: Options,
 }
 
 impl Gateway {
     /// The answer to a request; `None` if the node stopped before it answered.
     async fn ask(&self, request: Request) -> Result<Option<Answer>, Status> {
-        if self.context.node_status.is_learner() {
+        // As in etcd a learner refuses everything, but a read that names its level.
+        if self.context.node_status.is_learner() && self.options.consistency.is_none() {
             return Err(errors::learner());
         }
         let _admitted = self.context.admission.admit(&request).ok_or_else(errors::overloaded)?;
@@ -195,17 +201,26 @@ impl Gateway {
             self.refuse_if_corrupt().map_err(|status| self.refused(Reason::Corrupt, status))?;
         }
         accesses_of(command, &mut |access| self.count(access));
+        // A learner refuses the write below.
+        let waits_for_all = self.options.ack == Ack::All && !self.context.node_status.is_learner();
+        if waits_for_all {
+            Box::pin(self.require_all_members()).await?;
+        }
         let mut looks = 0;
-        loop {
+        let (revision, result) = loop {
             let routing = self.context.stores.routing();
             match self.propose_routed(authorized, command, &routing).await {
                 // The write was certainly not applied, so a retry is safe.
                 Err(status) if status.message() == Reject::Moved.to_string() => {
                     self.learn_rule(&routing, &mut looks).await?;
                 }
-                done => return done,
+                done => break done?,
             }
+        };
+        if waits_for_all {
+            Box::pin(self.wait_for_all_members(revision)).await?;
         }
+        Ok((revision, result))
     }
 
     /// Proposes a command in the groups that own its keys.
@@ -261,7 +276,7 @@ impl Gateway {
             OutcomeResult::AnswerTooLarge => Err(errors::answer_dropped(outcome.revision)),
             result => {
                 if self.context.stores.has_several() {
-                    self.context.stores.told([group], outcome.revision);
+                    self.context.stores.told(&[group], outcome.revision);
                 }
                 Ok((outcome.revision, result))
             }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use base::Revision;
 use bytes::Bytes;
 use mvcc::{AddedRules, Command, RangeRequest, Reject, RuleStep};
+use node::consistency::Consistency;
 use node::routing::Routing;
 use placement::{Reach, Rule};
 use tonic::Status;
@@ -42,7 +43,7 @@ impl Gateway {
             }
             // A partition has applied a rule that the local replica of group 0 lacks.
             let heard = self.read_point().await;
-            if !serializable {
+            if !self.options.consistency.map_or(serializable, |level| level == Consistency::Eventual) {
                 heard?;
             }
             if stores.routing().known() == routing.known() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base::{Fault, Revision};
 use mvcc::{ReadError, Reject, View};
+use node::consistency::{Consistency, Plan};
 use node::{Request, Response};
 use placement::Reach;
 use tonic::Status;
@@ -53,6 +54,7 @@ impl ReadView {
 impl Gateway {
     /// Waits until a read may be answered here. A serializable read does not wait, unless it asks for a `revision` that
     /// this node has not reached: the client knows that revision from another member, so refusing it would be wrong.
+    /// A level that the request names takes the place of `serializable`.
     pub(crate) async fn readable(
         &self,
         reach: Reach,
@@ -61,6 +63,9 @@ impl Gateway {
     ) -> Result<ReadView, Status> {
         self.refuse_if_corrupt()?;
         let stores = &self.context.stores;
+        if let Some(level) = self.options.consistency {
+            return Box::pin(self.at_level(reach, level, revision)).await;
+        }
         if !serializable {
             return self.latest(reach).await;
         }
@@ -78,9 +83,10 @@ impl Gateway {
         if is_led && let Ok(Ok(read_view)) = tokio::time::timeout(FRESH_TIMEOUT, self.latest(reach)).await {
             return Ok(read_view);
         }
-        let view = stores.known(reach).map_err(|error| read_error(&error))?.ok_or_else(errors::no_leader)?;
-        let revision = mvcc::state(&*view).map_err(fault)?.revision;
-        Ok(ReadView::At(view.into(), reach, revision))
+        match stores.plan(reach, Consistency::Eventual, Revision(0)) {
+            Plan::Local { revision, .. } => self.local_view(reach, revision)?.ok_or_else(errors::no_leader),
+            Plan::Behind | Plan::Barrier => Err(errors::no_leader()),
+        }
     }
 
     /// A view of these partitions that includes everything acknowledged, anywhere, before the call.

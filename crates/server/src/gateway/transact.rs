@@ -2,14 +2,9 @@
 //!
 //! Each partition gets its part of the transaction, and copies of the leases that the part names. The partitions'
 //! results are merged into the answer (`mvcc::across`). The commit protocol determines how the decision is recorded.
-//! The member has a default (`--commit-protocol`), which each request may override:
-//!
-//! ```text
-//! sinew-commit: parallel | two-phase | three-phase
-//! ```
+//! The member has a default (`--commit-protocol`), which each request may override (`options`).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use base::{GroupId, Index, Revision};
 use mvcc::across::{Evaluation, Part, answer, split};
@@ -18,30 +13,17 @@ use node::clock::authorized_at;
 use node::routing::{LeaseCopies, Routing};
 use node::{Request, Response, Transact, TxnPart, TxnQuery, TxnView};
 use tonic::Status;
-use tonic::metadata::MetadataMap;
-use txn::{CommitProtocol, TxnId};
+use txn::TxnId;
 
 use super::Gateway;
 use crate::errors;
 use crate::metrics::refusals::Reason;
-use crate::shared::GROUP;
 use crate::shared::mailbox::Answer;
 
-/// Names the commit protocol of one request.
-const COMMIT: &str = "sinew-commit";
 /// Attempts at a transaction that fails because a partition does not know one of its leases.
 const TRIES: usize = 3;
 
 impl Gateway {
-    /// The gateway for a request that may choose its commit protocol.
-    pub(crate) fn committing(self: Arc<Self>, metadata: &MetadataMap) -> Result<Arc<Self>, Status> {
-        let Some(chosen) = metadata.get(COMMIT) else { return Ok(self) };
-        let text = String::from_utf8_lossy(chosen.as_encoded_bytes());
-        let protocol: CommitProtocol =
-            text.parse().map_err(|error| Status::invalid_argument(format!("sinew: {COMMIT}: {error}")))?;
-        Ok(Arc::new(Self { commit_protocol: protocol, ..Self::clone(&self) }))
-    }
-
     /// Executes a command whose keys lie in several partitions.
     pub(super) async fn transact(
         &self,
@@ -96,14 +78,14 @@ impl Gateway {
             operations: authorized_at(authorized, &part.encode()),
         };
         let parts = parts.iter().map(|(group, part)| (*group, sent(part))).collect();
-        let request = Request::Transact(Box::new(Transact { protocol: self.commit_protocol, parts }));
+        let request = Request::Transact(Box::new(Transact { protocol: self.options.commit_protocol, parts }));
         let response = match self.ask(request).await?.ok_or_else(errors::stopped_while_deciding)? {
             Answer::Node(response) => response,
             Answer::Applied(..) => return Err(Status::internal("a transaction was answered like a write")),
         };
         let (evaluations, revision) = match response {
             Response::Committed { revision, evaluations } => {
-                self.context.stores.told(groups.into_iter().chain([GROUP]), revision);
+                self.context.stores.told(&groups, revision);
                 (evaluations, revision)
             }
             Response::Aborted { evaluations } => (evaluations, Revision::default()),

@@ -58,7 +58,8 @@ impl pb::kv_server::Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let context = &self.gateway.context;
         context.metrics.ranges.add(1);
-        let ranged = self.gateway.for_caller(&request).range(convert::range_request(request.into_inner())).await?;
+        let gateway = self.gateway.for_caller(&request).for_read(request.metadata())?;
+        let ranged = gateway.range(convert::range_request(request.into_inner())).await?;
         let header = header(context, ranged.response.revision);
         let mut response = Response::new(convert::range_response(header, ranged.response.result));
         if let Some(permit) = ranged.permit {
@@ -74,7 +75,7 @@ impl pb::kv_server::Kv for KvService {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         self.gateway.context.metrics.ranges.add(1);
-        let gateway = self.gateway.for_caller(&request);
+        let gateway = self.gateway.for_caller(&request).for_read(request.metadata())?;
         let request = convert::range_request(request.into_inner());
         request.validate().map_err(errors::rejected)?;
         let (sender, chunks) = tokio::sync::mpsc::channel(STREAM_AHEAD);
@@ -85,7 +86,7 @@ impl pb::kv_server::Kv for KvService {
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let context = &self.gateway.context;
         context.metrics.puts.add(1);
-        let gateway = self.gateway.for_caller(&request).committing(request.metadata())?;
+        let gateway = self.gateway.for_caller(&request).for_write(request.metadata())?;
         let fences = Fences::read(request.metadata())?;
         let put = convert::put_request(request.into_inner());
         if !fences.is_empty() {
@@ -111,7 +112,7 @@ impl pb::kv_server::Kv for KvService {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let context = &self.gateway.context;
         context.metrics.deletes.add(1);
-        let gateway = self.gateway.for_caller(&request).committing(request.metadata())?;
+        let gateway = self.gateway.for_caller(&request).for_write(request.metadata())?;
         let fences = Fences::read(request.metadata())?;
         let delete = convert::delete_request(request.into_inner());
         let (revision, result) = if fences.is_empty() {
@@ -132,10 +133,14 @@ impl pb::kv_server::Kv for KvService {
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let context = &self.gateway.context;
         context.metrics.txns.add(1);
-        let gateway = self.gateway.for_caller(&request).committing(request.metadata())?;
-        let fences = Fences::read(request.metadata())?;
-        let txn = convert::txn_request(request.into_inner()).map_err(|bad| errors::bad_txn(&bad))?;
+        let gateway = self.gateway.for_caller(&request);
+        let (metadata, _, request) = request.into_parts();
+        let fences = Fences::read(&metadata)?;
+        let txn = convert::txn_request(request).map_err(|bad| errors::bad_txn(&bad))?;
         let wrote = !txn.is_read_only();
+        // A fence is never judged by old state.
+        let is_plain_read = !wrote && fences.is_empty();
+        let gateway = if is_plain_read { gateway.for_read(&metadata) } else { gateway.for_write(&metadata) }?;
         let (revision, result) = if fences.is_empty() {
             gateway.txn(txn).await?
         } else {

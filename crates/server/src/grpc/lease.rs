@@ -94,7 +94,7 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let gateway = self.gateway.for_caller(&request).for_write(request.metadata())?;
         let revoke = LeaseRevoke { id: LeaseId(request.into_inner().id) };
         let (revision, _) = gateway.propose(&Command::LeaseRevoke(revoke)).await?;
         self.gateway.context.metrics.leases_revoked.add(1);

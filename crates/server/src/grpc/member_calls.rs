@@ -1,11 +1,12 @@
-//! Answers what other members ask at the peer port, by the same services that clients use, and what time it is.
+//! Answers what other members ask at the peer port, mostly by the same services that clients use.
 
 use std::sync::Arc;
 
 use api::etcdserverpb::cluster_server::Cluster as _;
 use api::etcdserverpb::maintenance_server::Maintenance as _;
-use api::sinew::v1::ClockResponse;
 use api::sinew::v1::partitions_server::Partitions as _;
+use api::sinew::v1::{CatchUpRequest, CatchUpResponse, ClockResponse};
+use base::Revision;
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -15,6 +16,7 @@ use super::{ClusterService, MaintenanceService, PartitionsService};
 use crate::access::caller::FromMember;
 use crate::clock;
 use crate::gateway::Gateway;
+use crate::gateway::ack::CATCH_UP;
 use crate::peer::call::Asked;
 
 /// Answers until nobody can ask any more. The gateway speaks for the member itself.
@@ -32,7 +34,7 @@ pub(crate) async fn serve(gateway: Gateway, mut questions: mpsc::Receiver<Asked>
 async fn dispatch(gateway: Arc<Gateway>, method: &str, message: Bytes) -> Result<Bytes, Status> {
     let cluster = ClusterService { gateway: Arc::clone(&gateway) };
     let partitions = PartitionsService { gateway: Arc::clone(&gateway) };
-    let maintenance = MaintenanceService { gateway };
+    let maintenance = MaintenanceService { gateway: Arc::clone(&gateway) };
     match method {
         "/etcdserverpb.Cluster/MemberAdd" => packed(cluster.member_add(read(message)?).await),
         "/etcdserverpb.Cluster/MemberRemove" => packed(cluster.member_remove(read(message)?).await),
@@ -42,6 +44,10 @@ async fn dispatch(gateway: Arc<Gateway>, method: &str, message: Bytes) -> Result
         "/sinew.v1.Partitions/List" => packed(partitions.list(read(message)?).await),
         "/sinew.v1.Partitions/Transactions" => packed(partitions.transactions(read(message)?).await),
         "/sinew.v1.Members/Clock" => packed(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() }))),
+        CATCH_UP => {
+            gateway.catch_up(Revision(read::<CatchUpRequest>(message)?.get_ref().revision)).await?;
+            packed(Ok(Response::new(CatchUpResponse {})))
+        }
         _ => Err(Status::unimplemented(format!("members do not answer {method} to each other"))),
     }
 }

@@ -133,7 +133,7 @@ impl Applier {
         self.dependencies.publisher.publish(group, Revision::default(), machine.state().revision, None);
         self.dependencies.key_waits.anything();
         self.dependencies.stores.applied(group, &[], &machine.state());
-        self.dependencies.stores.report_gap();
+        self.dependencies.stores.report_applied();
         let level = machine.level();
         if group == GROUP {
             self.dependencies.quota.alarmed(machine.alarms());
@@ -163,7 +163,7 @@ impl Applier {
             self.apply_group(machines, decided, outbox, &mut events)?;
         }
         outbox.flush();
-        self.dependencies.stores.report_gap();
+        self.dependencies.stores.report_applied();
         self.dependencies.applied.push(events);
         if self.dependencies.stores.engine().wants_maintenance() {
             self.dependencies.maintenance.wake();

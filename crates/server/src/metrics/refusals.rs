@@ -23,9 +23,11 @@ pub(crate) enum Reason {
     Learner,
     /// The request itself is wrong, or names what does not exist.
     Invalid,
+    /// The write is to wait for all members, and one does not answer.
+    MemberMissing,
 }
 
-const REASONS: [(Reason, &str); 7] = [
+const REASONS: [(Reason, &str); 8] = [
     (Reason::Corrupt, "corrupt"),
     (Reason::NoSpace, "no_space"),
     (Reason::TooLarge, "too_large"),
@@ -33,6 +35,7 @@ const REASONS: [(Reason, &str); 7] = [
     (Reason::NoLeader, "no_leader"),
     (Reason::Learner, "learner"),
     (Reason::Invalid, "invalid"),
+    (Reason::MemberMissing, "member_missing"),
 ];
 
 impl From<Reject> for Reason {

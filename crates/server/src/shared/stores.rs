@@ -7,18 +7,19 @@
 //! nothing will appear at or below that revision any more.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use base::{Fault, GroupId, Revision};
+use base::{Fault, GroupId, Instant, Revision};
 use mvcc::engine::View;
 use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Space, State};
-use node::clock::Frontier;
+use node::consistency::{Consistency, Freshness, Plan};
 use node::routing::Routing;
 use placement::{PartitionId, PartitionMap, Partitioning, Reach};
 use storage::LsmEngine;
 use tokio::sync::Notify;
 
+use crate::clock;
 use crate::mutex::Locked;
 use crate::shared::GROUP;
 
@@ -33,13 +34,9 @@ pub(crate) struct Stores {
     /// The number of the newest rule that any store here has heard of.
     newest_rule: AtomicU32,
     each: BTreeMap<GroupId, Arc<dyn Engine>>,
-    /// The highest revision at which each partition is known to be complete here.
-    complete_to: BTreeMap<GroupId, AtomicI64>,
-    /// The last revision of a write in each partition that a client was told here; for group 0 that of one over several
-    /// partitions. Reads may not show it yet.
-    told: BTreeMap<GroupId, AtomicI64>,
-    /// How far all partitions together are complete here.
-    frontier: Mutex<Frontier>,
+    freshness: Mutex<Freshness>,
+    /// Notified when commands were applied.
+    pub(crate) advanced: Notify,
     /// Notified when the frontier is held up by a gap.
     pub(crate) gap_found: Notify,
 }
@@ -54,8 +51,7 @@ impl Stores {
             false => BTreeMap::from([(GROUP, Arc::clone(&engine) as Arc<dyn Engine>)]),
             true => groups(&partitioning.map).into_iter().map(store).collect::<Result<_, _>>()?,
         };
-        let revisions = || each.keys().map(|group| (*group, AtomicI64::default())).collect();
-        let (complete_to, told) = (revisions(), revisions());
+        let freshness = Freshness::new(partitioning.map.count().partitions().map(PartitionId::group));
         let routing = Routing::new(&partitioning.map, &AddedRules::default())?;
         let (routing, newest_rule) = (RwLock::new(Arc::new(routing)), AtomicU32::new(0));
         Ok(Self {
@@ -64,9 +60,8 @@ impl Stores {
             routing,
             newest_rule,
             each,
-            complete_to,
-            told,
-            frontier: Mutex::default(),
+            freshness: Mutex::new(freshness),
+            advanced: Notify::new(),
             gap_found: Notify::new(),
         })
     }
@@ -186,58 +181,41 @@ impl Stores {
         self.partitions(Reach::All).map(|partition| part(partition).expect("it has a store")).collect()
     }
 
-    /// The same partitions as they were together at some moment: for reads that may be old. Nothing if they would miss
-    /// a write of which a client was told here, or if no such moment is known.
-    pub(crate) fn known(&self, reach: Reach) -> Result<Option<Box<dyn View>>, ReadError> {
-        if !self.has_several() {
-            return Ok(Some(self.engine.view()));
-        }
-        let place = if let Reach::One(partition) = reach { partition.group() } else { GROUP };
-        let told = Revision(self.told[&place].load(Ordering::Acquire));
-        let mut revision = Revision(i64::MAX);
-        for group in self.groups(reach) {
-            // Read before the store: what is complete at a revision stays so.
-            let complete = self.complete_to[&group].load(Ordering::Acquire);
-            revision = revision.min(mvcc::state(&*self.of(group).view())?.revision.max(Revision(complete)));
-        }
-        // Until the first read barrier after a start, one idle partition would make the store look as old as it is.
-        let is_unknown = reach == Reach::All && self.complete_to().0 == 0 && revision < self.state()?.revision;
-        let revision = revision.max(self.complete_to());
-        if revision < told || is_unknown {
-            return Ok(None);
-        }
-        match self.at(reach, revision) {
-            Err(ReadError::Reject(mvcc::Reject::Compacted)) => Ok(None),
-            view => view.map(Some),
-        }
+    /// See [`Freshness::plan`].
+    pub(crate) fn plan(&self, reach: Reach, level: Consistency, named: Revision) -> Plan {
+        let groups = self.groups(reach);
+        self.freshness.locked().plan(clock::now(), &groups, level, named)
+    }
+
+    /// See [`Freshness::confirmed`].
+    pub(crate) fn confirmed(&self, reach: Reach, asked_at: Instant) {
+        let groups = self.groups(reach);
+        self.freshness.locked().confirmed(&groups, asked_at);
     }
 
     /// A client is told that something was written in these groups, at this revision.
-    pub(crate) fn told(&self, groups: impl IntoIterator<Item = GroupId>, revision: Revision) {
-        for group in groups {
-            self.told[&group].fetch_max(revision.0, Ordering::AcqRel);
-        }
+    pub(crate) fn told(&self, groups: &[GroupId], revision: Revision) {
+        self.freshness.locked().told(groups, revision);
     }
 
-    /// The highest revision at which all partitions are known to be complete here.
+    /// The highest revision at which all of several partitions are known to be complete here.
     pub(crate) fn complete_to(&self) -> Revision {
-        self.frontier.locked().complete_to()
+        self.freshness.locked().frontier().complete_to()
     }
 
     /// The store of a group has written the commands with these revisions, and is in `state` now.
     pub(crate) fn applied(&self, group: GroupId, revisions: &[Revision], state: &State) {
-        if group != GROUP {
-            self.frontier.locked().applied(group, revisions, state);
-        }
+        self.freshness.locked().applied(group, revisions, state);
     }
 
-    /// See [`Frontier::gap`].
+    /// See [`node::clock::Frontier::gap`].
     pub(crate) fn gap(&self) -> Option<Revision> {
-        self.frontier.locked().gap()
+        self.freshness.locked().frontier().gap()
     }
 
-    /// Wakes the task that passes gaps, if there is one to pass.
-    pub(crate) fn report_gap(&self) {
+    /// After commands were applied: wakes the reads that wait for them, and the task that passes gaps if there is one.
+    pub(crate) fn report_applied(&self) {
+        self.advanced.notify_waiters();
         if self.has_several() && self.gap().is_some() {
             self.gap_found.notify_one();
         }
@@ -245,12 +223,7 @@ impl Stores {
 
     /// The partitions of these groups are complete here at this revision.
     pub(crate) fn completed(&self, groups: &[GroupId], revision: Revision) {
-        if groups.len() + 1 == self.each.len() {
-            return self.frontier.locked().passed(revision);
-        }
-        for group in groups {
-            self.complete_to[group].fetch_max(revision.0, Ordering::AcqRel);
-        }
+        self.freshness.locked().passed(groups, revision);
     }
 
     /// Revision, floor and number of keys of all partitions, as far as they are here.

@@ -27,7 +27,7 @@ use crate::client_port::connection_limit;
 use crate::client_port::listener::with_ports;
 use crate::clock::random;
 use crate::config::Config;
-use crate::gateway::{Admission, Context, Gateway, LastStored, LeaseIds, Who};
+use crate::gateway::{AckLinks, Admission, Context, Gateway, LastStored, LeaseIds, Options, Who};
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::peer::call::QUESTIONS_MAX;
@@ -152,6 +152,7 @@ impl Server {
             clients: Clients::default(),
             hot_prefixes: HotPrefixes::default(),
             last_stored: LastStored::default(),
+            ack_links: AckLinks::default(),
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
         });
@@ -174,8 +175,8 @@ impl Server {
         for (number, (((mailbox, _), batches), hub)) in mailboxes.iter().zip(deliveries).zip(hubs).enumerate() {
             let (mailbox, context) = (Arc::clone(mailbox), Arc::clone(&context));
             let heat = context.hot_prefixes.for_thread();
-            let commit_protocol = config.commit_protocol;
-            let gateway = Gateway { mailbox, hub, heat, context, who: Who::Member, commit_protocol };
+            let options = Options::new(config.commit_protocol);
+            let gateway = Gateway { mailbox, hub, heat, context, who: Who::Member, options };
             let listeners = clone_all(&client_listeners)?;
             // The first thread gets all health and metrics listeners.
             let http_listeners = std::mem::take(&mut http_listeners);

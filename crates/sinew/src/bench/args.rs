@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
+use http::{HeaderName, HeaderValue};
 
 use super::client::Endpoint;
 use super::keys::{KeyPattern, KeySpace, ZIPF_SKEW};
@@ -71,6 +72,10 @@ pub(crate) struct BenchArgs {
 
     #[command(flatten)]
     user: IdentityArgs,
+
+    /// Sent with each request to --endpoints, and not to --compare-with; for example sinew-consistency=bounded=1s
+    #[arg(long, value_parser = parse_metadata, value_name = "KEY=VALUE")]
+    metadata: Vec<(HeaderName, HeaderValue)>,
 
     /// Kinds of load; several run one after the other
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put")]
@@ -249,8 +254,12 @@ impl Plan {
             seed: args.seed,
         };
         let security = args.tls.security()?;
-        let secured = |endpoints: Vec<Endpoint>| -> Result<Vec<_>, String> {
-            endpoints.into_iter().map(|endpoint| endpoint.with(&security).map(Arc::new)).collect()
+        let secured = |endpoints: Vec<Endpoint>, metadata: &[_]| -> Result<Vec<_>, String> {
+            let secure = |mut endpoint: Endpoint| {
+                endpoint.metadata = metadata.to_vec();
+                endpoint.with(&security).map(Arc::new)
+            };
+            endpoints.into_iter().map(secure).collect()
         };
         let identity = args.user.identity().map_err(|failure| match failure {
             Failure::Usage(reason) | Failure::Request(reason) => reason,
@@ -258,9 +267,9 @@ impl Plan {
         })?;
         Ok(Self {
             identity,
-            endpoints: secured(args.endpoints)?,
+            endpoints: secured(args.endpoints, &args.metadata)?,
             rounds: if args.compare_with.is_empty() { 1 } else { fitting(args.rounds) },
-            compare_with: secured(args.compare_with)?,
+            compare_with: secured(args.compare_with, &[])?,
             server_pids: args.server_pids,
             workloads: args.workload,
             watchers: fitting(args.watchers),
@@ -276,6 +285,11 @@ impl Plan {
 
 fn fitting(bounded: u64) -> usize {
     usize::try_from(bounded).expect("bounded by the argument's range")
+}
+
+fn parse_metadata(text: &str) -> Result<(HeaderName, HeaderValue), String> {
+    let pair = text.split_once('=').and_then(|(key, value)| Some((key.parse().ok()?, value.parse().ok()?)));
+    pair.ok_or_else(|| "write KEY=VALUE in printable characters, for example sinew-ack=all".to_owned())
 }
 
 /// A length of time above zero.

@@ -126,6 +126,8 @@ pub(crate) struct Endpoint {
     tls: Option<Arc<Tls>>,
     /// Sent with every request.
     pub(super) token: Token,
+    /// The same.
+    pub(super) metadata: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Endpoint {
@@ -173,6 +175,7 @@ impl FromStr for Endpoint {
             authority,
             tls: None,
             token: Token::default(),
+            metadata: Vec::new(),
         })
     }
 }
@@ -299,6 +302,7 @@ impl Caller {
         if let Some(token) = line.endpoint.token.get() {
             request.headers_mut().insert(TOKEN, token);
         }
+        request.headers_mut().extend(line.endpoint.metadata.iter().cloned());
         line.sender.send_request(request, false).map_err(|error| CallError::from_h2(&error))
     }
 }

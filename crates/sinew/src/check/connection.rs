@@ -35,7 +35,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::convert;
 use crate::ctl::Settings;
-use crate::ctl::client::Client;
+use crate::ctl::client::{Client, name_level};
 use crate::ctl::transport::{Dialler, Line};
 
 /// Metadata of a granted lock: its token. A server that tells it understands fences too.
@@ -136,7 +136,11 @@ impl Connection {
         let mut client = KvClient::new(self.channel.clone()).max_decoding_message_size(self.receive_bytes_max);
         Ok(match request {
             Request::Range(range) => {
-                let answer = client.range(self.framed(convert::range(range))?).await?.into_inner();
+                let mut request = self.framed(convert::range(range))?;
+                if let Some(level) = convert::level(range.level) {
+                    name_level(&mut request, level);
+                }
+                let answer = client.range(request).await?.into_inner();
                 (answer.header, Some(convert::range_answer(answer)))
             }
             Request::Put(put) => {

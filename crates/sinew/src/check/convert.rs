@@ -2,6 +2,8 @@
 //!
 //! Invariant: nothing is left out on the way to the wire, and nothing made up on the way back.
 
+use std::time::Duration;
+
 use ::check::history::{
     Bytes, Compare, CompareResult, CompareTarget, DeleteRange, Event, KeyValue, Level, Op, Put, Range, Response,
     SortOrder, SortTarget, Txn, Watch, WatchBatch,
@@ -16,6 +18,7 @@ use api::etcdserverpb::{
     RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use api::mvccpb::event::EventType;
+use node::consistency::Consistency;
 
 fn bytes(bytes: &Bytes) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(bytes)
@@ -39,13 +42,22 @@ pub(super) fn range(range: &Range) -> RangeRequest {
             SortTarget::Mod => WireSort::Mod,
             SortTarget::Value => WireSort::Value,
         } as i32,
-        serializable: range.level != Level::Strict,
+        serializable: range.level == Level::Serializable,
         keys_only: range.keys_only,
         count_only: range.count_only,
         min_mod_revision: range.min_mod_revision,
         max_mod_revision: range.max_mod_revision,
         min_create_revision: range.min_create_revision,
         max_create_revision: range.max_create_revision,
+    }
+}
+
+/// The level that a read names in its metadata. A server that does not know levels serves it as a strict one.
+pub(super) fn level(level: Level) -> Option<Consistency> {
+    match level {
+        Level::Strict | Level::Serializable => None,
+        Level::Session { min_revision } => Some(Consistency::Session(base::Revision(min_revision))),
+        Level::Bounded { max_age_ms } => Some(Consistency::Bounded(Duration::from_millis(max_age_ms))),
     }
 }
 

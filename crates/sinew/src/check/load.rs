@@ -45,6 +45,8 @@ pub(super) struct Shared {
     names: Names,
     /// The store's revision before the run.
     pub(super) start_revision: Revision,
+    /// The highest revision of any answer.
+    pub(super) newest: Cell<Revision>,
     over: Cell<bool>,
     closing: Cell<bool>,
     elements: Cell<u64>,
@@ -113,6 +115,7 @@ impl Shared {
             pace: Duration::from_secs(1).mul_f64(arguments.clients as f64 / arguments.rate as f64),
             names: names.clone(),
             start_revision,
+            newest: Cell::new(start_revision),
             over: Cell::new(false),
             closing: Cell::new(false),
             elements: Cell::new(0),

@@ -109,6 +109,7 @@ impl Worker {
         match answer.outcome {
             Outcome::Done { revision, response } => {
                 self.seen = self.seen.max(revision);
+                self.shared.newest.set(self.shared.newest.get().max(revision));
                 Some((revision, response))
             }
             Outcome::Failed { .. } | Outcome::Unknown => None,
@@ -139,9 +140,9 @@ impl Worker {
                 self.ask(Request::DeleteRange(delete)).await;
             }
             33..=47 => self.get(single(key)).await,
-            48..=55 => self.get(Range { level: Level::Serializable, ..single(key) }).await,
+            48..=55 => self.get_weakly(single(key)).await,
             56..=60 => self.get(self.shared.range("key/")).await,
-            61..=64 => self.get(Range { level: Level::Serializable, ..self.shared.range("key/") }).await,
+            61..=64 => self.get_weakly(self.shared.range("key/")).await,
             65..=68 => {
                 let back = i64::try_from(self.prng.below(50)).unwrap_or(0);
                 let revision = self.seen.saturating_sub(back).max(1);
@@ -162,6 +163,16 @@ impl Worker {
 
     async fn get(&mut self, range: Range) {
         self.ask(Request::Range(range)).await;
+    }
+
+    /// Reads at one of the levels below strict. A session goes on from what any client has seen, at any member.
+    async fn get_weakly(&mut self, range: Range) {
+        let level = match self.prng.below(3) {
+            0 => Level::Session { min_revision: self.shared.newest.get() },
+            1 => Level::Bounded { max_age_ms: 500 },
+            _ => Level::Serializable,
+        };
+        self.get(Range { level, ..range }).await;
     }
 
     async fn put(&mut self, key: Bytes, prev_kv: bool) {

@@ -29,6 +29,7 @@ use api::sinew::v1::{
     ListTransactionsResponse, LocateRequest, LocateResponse, ResolveRequest, ResolveResponse, TopRequest, TopResponse,
 };
 use bytes::Bytes;
+use node::consistency::{Ack, Consistency};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -76,6 +77,8 @@ pub(crate) struct Client {
     /// Got for the password, until it is refused.
     token: Arc<Mutex<Option<String>>>,
     fences: Vec<Vec<u8>>,
+    ack: Ack,
+    consistency: Option<Consistency>,
     receive_bytes_max: usize,
     /// The place of the endpoint that is asked first: the last one that could be reached.
     first: Arc<AtomicUsize>,
@@ -110,6 +113,8 @@ impl Client {
             identity: settings.identity.clone(),
             token: Arc::default(),
             fences: settings.fences.clone(),
+            ack: settings.ack,
+            consistency: settings.consistency,
             receive_bytes_max: settings.receive_bytes_max,
             first: Arc::default(),
         }
@@ -490,6 +495,12 @@ impl Client {
         for fence in &self.fences {
             request.metadata_mut().append_bin("sinew-fence-bin", MetadataValue::from_bytes(fence));
         }
+        if self.ack == Ack::All {
+            request.metadata_mut().insert(Ack::METADATA, MetadataValue::from_static("all"));
+        }
+        if let Some(level) = self.consistency {
+            name_level(&mut request, level);
+        }
         Ok(request)
     }
 
@@ -559,13 +570,19 @@ fn wants_tls(status: &Status) -> bool {
     reasons.any(|reason| reason == h2::Reason::INADEQUATE_SECURITY)
 }
 
+/// Has a read served at this level.
+pub(crate) fn name_level<M>(request: &mut Request<M>, level: Consistency) {
+    let value = MetadataValue::try_from(level.to_string()).expect("a level is printable text");
+    request.metadata_mut().insert(Consistency::METADATA, value);
+}
+
 /// What the user reads when the server said no: the text alone if it is one of etcd's, else with the code.
 pub(crate) fn describe(status: &Status) -> String {
     if wants_tls(status) {
         return format!("cannot connect: {SPEAK_TLS}");
     }
     let message = status.message();
-    if status.code() == Code::DeadlineExceeded {
+    if status.code() == Code::DeadlineExceeded && !message.starts_with("sinew: ") {
         "context deadline exceeded".to_owned()
     } else if message.starts_with("etcdserver: ") {
         message.to_owned()

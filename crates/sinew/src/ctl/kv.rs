@@ -9,6 +9,7 @@ use api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use bytes::Bytes;
 use clap::Args;
+use node::consistency::Consistency;
 
 use super::client::TOO_MUCH_TO_DELETE;
 use super::{Failure, bytes_of};
@@ -131,6 +132,7 @@ impl PutArgs {
   sinew get --prefix \"\" --limit 10         the first ten keys of all
   sinew get color --rev 42                 as it was at revision 42
   sinew get color -w json
+  sinew get color --consistency bounded=1s  at most a second old, mostly without asking the leader
   sinew get color --history --limit 5      its last five values, deleted ones too
   sinew get color --snapshot backup.snap   as it was when the snapshot was taken"
 )]
@@ -165,8 +167,9 @@ pub(crate) struct GetArgs {
     /// Leave keys out (with -w simple)
     #[arg(long)]
     print_value_only: bool,
-    /// l: linearizable; s: serializable, from the asked member's own state, possibly old
-    #[arg(long, default_value = "l")]
+    /// l: linearizable; s: serializable, from the asked member's own state, possibly old; or a level: strong,
+    /// bounded=AGE, session=REV, snapshot (with --rev), eventual
+    #[arg(long, default_value = "l", value_name = "LEVEL")]
     consistency: String,
     /// Leave out keys last written before this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REV")]
@@ -194,10 +197,20 @@ impl GetArgs {
         self.history || self.snapshot.is_some()
     }
 
-    /// The request for a server.
+    /// The level that `--consistency` names, unless it is one of etcdctl's two letters.
+    pub(super) fn level(&self) -> Result<Option<Consistency>, Failure> {
+        let text = self.consistency.as_str();
+        let unknown = |advice| usage(&format!("unknown consistency flag {text:?}; {advice}, or l or s"));
+        if matches!(text, "l" | "s") { Ok(None) } else { text.parse().map(Some).map_err(unknown) }
+    }
+
+    /// The request for a transaction.
     pub(super) fn request(&self) -> Result<RangeRequest, Failure> {
         if self.is_about_past() {
             return Err(usage("--history and --snapshot cannot be part of a transaction"));
+        }
+        if self.level()?.is_some() {
+            return Err(usage("inside a transaction --consistency is l or s"));
         }
         self.any_request()
     }
@@ -206,7 +219,9 @@ impl GetArgs {
     pub(super) fn any_request(&self) -> Result<RangeRequest, Failure> {
         let request = self.range_request()?;
         let RangeRequest { key, revision, limit, .. } = request.clone();
-        if self.history && request != (RangeRequest { key, revision, limit, ..Default::default() }) {
+        let is_plain =
+            self.level()?.is_none() && request == RangeRequest { key, revision, limit, ..Default::default() };
+        if self.history && !is_plain {
             return Err(usage(
                 "--history lists the versions of one key: besides, only --limit, --rev, --snapshot and \
                  --print-value-only make sense",
@@ -237,7 +252,7 @@ impl GetArgs {
             revision: self.rev.max(0),
             sort_order: order.into(),
             sort_target: target.into(),
-            serializable: is_serializable(&self.consistency)?,
+            serializable: self.consistency == "s",
             keys_only: self.keys_only,
             count_only: self.count_only,
             min_mod_revision: self.min_mod_rev.max(0),
@@ -372,15 +387,6 @@ impl CompactionArgs {
             return Err(usage("a revision cannot be negative"));
         }
         Ok(CompactionRequest { revision: self.revision, physical: self.physical })
-    }
-}
-
-/// `l` or `s`.
-pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
-    match consistency {
-        "l" => Ok(false),
-        "s" => Ok(true),
-        other => Err(usage(&format!("unknown consistency flag {other:?}; write l or s"))),
     }
 }
 

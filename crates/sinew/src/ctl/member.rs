@@ -5,7 +5,6 @@ use clap::{Args, Subcommand};
 
 use super::admin::member_id;
 use super::client::Client;
-use super::kv::is_serializable;
 use super::{Failure, Settings, Streams};
 use crate::print::{Answer, Format};
 use crate::quote::quoted;
@@ -144,6 +143,15 @@ fn advise(failure: Failure) -> Failure {
         _ => "",
     };
     Failure::Request(reason + advice)
+}
+
+/// `l` or `s`.
+fn is_serializable(consistency: &str) -> Result<bool, Failure> {
+    match consistency {
+        "l" => Ok(false),
+        "s" => Ok(true),
+        other => Err(Failure::Usage(format!("unknown consistency flag {other:?}; write l or s"))),
+    }
 }
 
 #[cfg(test)]

@@ -180,7 +180,8 @@ pub(crate) async fn run(verb: Verb, mut settings: Settings, streams: &mut Stream
         }
         Verb::Get(arguments) if arguments.is_about_past() => past::get(&arguments, settings, streams).await,
         Verb::Get(arguments) => {
-            let request = arguments.request()?;
+            let request = arguments.any_request()?;
+            settings.consistency = arguments.level()?;
             arguments.check_format(&mut settings.style)?;
             let answer = client::Client::new(&settings).range(request).await?;
             streams.show(&Answer::Get(answer), &settings)

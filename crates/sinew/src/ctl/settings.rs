@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use clap::Args;
+use node::consistency::{Ack, Consistency};
 
 use super::Failure;
 use super::identity::{Identity, IdentityArgs};
@@ -34,6 +35,9 @@ pub(crate) struct Globals {
     /// Write only while KEY is the one created at revision TOKEN: for the holder of a lock
     #[arg(long, global = true, value_name = "KEY=TOKEN")]
     fence: Vec<OsString>,
+    /// Who must have a put, del, txn or lease revoke before it is answered: majority or all [default: majority]
+    #[arg(long, global = true, value_name = "WHO")]
+    ack: Option<Ack>,
     #[command(flatten)]
     user: IdentityArgs,
     #[command(flatten)]
@@ -75,6 +79,10 @@ pub(crate) struct Settings {
     pub(crate) identity: Identity,
     /// What must hold for a write to be done: `KEY=TOKEN`.
     pub(crate) fences: Vec<Vec<u8>>,
+    /// Who must have a write before it is answered.
+    pub(crate) ack: Ack,
+    /// The level of reads, where the request's field `serializable` cannot say it.
+    pub(crate) consistency: Option<Consistency>,
     /// Largest answer accepted, in bytes.
     pub(crate) receive_bytes_max: usize,
 }
@@ -113,6 +121,8 @@ impl Globals {
             security,
             identity,
             fences: self.fence.iter().map(|fence| fence.as_bytes().to_vec()).collect(),
+            ack: self.ack.unwrap_or(Ack::Majority),
+            consistency: None,
             // etcdctl's default is the largest 32-bit number as well.
             receive_bytes_max: self.max_recv_bytes.filter(|&bytes| bytes > 0).unwrap_or(i32::MAX as usize),
         })
