@@ -31,6 +31,7 @@ mod memory;
 pub mod participant;
 mod record;
 mod transaction;
+mod visibility;
 
 pub use apply::apply;
 pub use coordinator::{Coordinator, Judge, Verdict};
@@ -40,3 +41,4 @@ pub use memory::{Data, Memory};
 pub use participant::{OPEN_MAX, Participant, Role, Work};
 pub use record::{Attempt, Decision, Outcome, Progress, Record, Store, Vote};
 pub use transaction::{Age, CommitProtocol, NotATxn, PARTICIPANTS_MAX, Txn, TxnId, UnknownProtocol};
+pub use visibility::{complete_to, is_readable};

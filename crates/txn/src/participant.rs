@@ -11,7 +11,7 @@
 //! partition alone, too: they hold nothing, but others wait behind them.
 //!
 //! Only the leader's part is lost with its node. The locks of prepared transactions follow from the state, and every
-//! replica knows them: whoever reads waits for them, see [`Participant::is_settled`].
+//! replica knows them: whoever reads waits for them, see [`crate::is_readable`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -22,7 +22,7 @@ use base::{Ballot, Fault, GroupId, NodeId, Revision};
 
 use crate::apply::{known_end, known_vote};
 use crate::entry::{Answer, Entry, Message, Prepare, To};
-use crate::footprint::{Footprint, Span};
+use crate::footprint::Footprint;
 use crate::locks::Locks;
 use crate::record::{Attempt, Progress, Record, Store};
 use crate::transaction::{Age, Txn, TxnId};
@@ -522,28 +522,6 @@ impl<W> Participant<W> {
     /// The transactions that have prepared here and are not over.
     pub fn open(&self) -> impl Iterator<Item = &Txn> {
         self.prepared.iter().map(|(_, id)| &self.holders[id].txn)
-    }
-
-    /// Whether these keys can be read at `revision`: no transaction may yet write to them at or below it. A
-    /// transaction that has prepared above it cannot commit below it.
-    #[must_use]
-    pub fn is_settled(&self, keys: &[Span], revision: Revision) -> bool {
-        let mut open = self.prepared.iter().take_while(|(prepared, _)| *prepared <= revision);
-        let writes = |id: TxnId| {
-            let held = self.locks.held_by(id).map_or(&[][..], |footprint| &footprint.exclusive);
-            held.iter().any(|span| keys.iter().any(|key| key.overlaps(span)))
-        };
-        planted(Defect::ReadPastPrepared) || !open.any(|(_, id)| writes(*id))
-    }
-
-    /// Nothing will appear in this partition at or below the revision returned. `last` is the highest revision that the
-    /// state machine has seen here. So a watch of one partition asks nobody.
-    #[must_use]
-    pub fn settled(&self, last: Revision) -> Revision {
-        match self.prepared.first() {
-            Some((prepared, _)) if !planted(Defect::WatchPastPrepared) => last.min(Revision(prepared.0 - 1)),
-            _ => last,
-        }
     }
 }
 

@@ -117,7 +117,8 @@ impl State {
             }
         }
         let replica = &mut *self.nodes[node].replicas[group];
-        replica.watched = replica.watched.max(replica.participant.settled(Revision(after.data.last)).0);
+        let complete_to = txn::complete_to(replica.participant.first_prepared(), Revision(after.data.last));
+        replica.watched = replica.watched.max(complete_to.0);
         self.react(node, group, effects);
         Ok(())
     }

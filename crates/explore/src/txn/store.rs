@@ -22,7 +22,7 @@ pub(super) struct Part {
 
 impl Part {
     /// The spans of what is read.
-    pub(super) fn read_spans(&self) -> Vec<Span> {
+    fn read_spans(&self) -> Vec<Span> {
         let span = |(from, to): &(u8, u8)| match to - from {
             1 => Span::Key(vec![*from].into()),
             _ => Span::Range(vec![*from].into(), Some(vec![*to].into())),

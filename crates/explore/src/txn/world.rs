@@ -474,12 +474,13 @@ impl State {
 
     fn is_readable(&self, config: &Config, read: &Reading) -> bool {
         let super::Request { node, parts } = &config.requests[usize::from(read.request)];
-        parts.iter().all(|(group, part)| {
+        parts.iter().all(|(group, _)| {
             let replica = &self.nodes[*node].replicas[*group];
             let top = self.past[*group].0[replica.applied - 1].top;
             let has_reached = |(ballot, end): (Ballot, usize)| replica.applied >= end || top > ballot;
             let revision = Revision(read.revision);
-            read.ends[*group].is_some_and(has_reached) && replica.participant.is_settled(&part.read_spans(), revision)
+            read.ends[*group].is_some_and(has_reached)
+                && txn::is_readable(replica.participant.first_prepared(), revision)
         })
     }
 

@@ -104,7 +104,7 @@ impl Prepared {
 
     /// How far a store is complete that has got writes up to `newest`.
     fn complete_to(&self, newest: Revision) -> Revision {
-        self.0.first().map_or(newest, |(prepared, _)| newest.min(Revision(prepared.0 - 1)))
+        txn::complete_to(self.0.first().map(|(prepared, _)| *prepared), newest)
     }
 }
 

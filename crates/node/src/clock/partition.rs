@@ -215,6 +215,6 @@ impl<W> Partition<W> {
     /// effect.
     pub(super) fn has_reached(&self, end: End, revision: Revision) -> bool {
         let is_applied = self.applied.index >= end.index || self.applied.ballot > end.ballot;
-        is_applied && (self.prepared.is_none_or(|open| open > revision) || planted(Defect::ReadPastPrepared))
+        is_applied && txn::is_readable(self.prepared, revision)
     }
 }

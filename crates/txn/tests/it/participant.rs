@@ -8,7 +8,7 @@ use bytes::Bytes;
 use txn::participant::Effect;
 use txn::{
     Age, Answer, CommitProtocol, Entry, Footprint, Message, OPEN_MAX, Outcome, Participant, Prepare, Role, Span, Txn,
-    TxnId, Work, apply,
+    TxnId, Work, apply, complete_to, is_readable,
 };
 
 use crate::store::Memory;
@@ -196,18 +196,17 @@ fn a_transaction_that_is_known_gets_its_answer_at_once() {
 }
 
 #[test]
-fn readers_and_watches_wait_for_prepared_writes_and_for_nothing_else() {
+fn readers_and_watches_wait_for_prepared_writes_at_or_below_their_revision() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "b", 7);
-    let range = [Span::Range("a".into(), Some("c".into()))];
-    let settled = |leader: &Leader, keys: &[Span], revision| leader.participant.is_settled(keys, Revision(revision));
-    assert!(!settled(&leader, &range, 7));
-    assert!(settled(&leader, &range, 6), "it cannot commit below its own revision");
-    assert!(settled(&leader, &[Span::Key("a".into())], 7));
-    assert_eq!(leader.participant.settled(Revision(9)), Revision(6));
+    let first = leader.participant.first_prepared();
+    assert!(!is_readable(first, Revision(7)));
+    assert!(is_readable(first, Revision(6)), "it cannot commit below its own revision");
+    assert_eq!(complete_to(first, Revision(9)), Revision(6));
     leader.apply(&commit(&holder, 8), 0);
-    assert!(settled(&leader, &range, 9));
-    assert_eq!(leader.participant.settled(Revision(9)), Revision(9));
+    let first = leader.participant.first_prepared();
+    assert!(is_readable(first, Revision(9)));
+    assert_eq!(complete_to(first, Revision(9)), Revision(9));
 }
 
 #[test]
@@ -259,7 +258,7 @@ fn the_late_end_of_a_first_try_lets_nobody_pass_the_second() {
         let mut leader = Leader::with_prepared(&second, "a", 7);
         leader.apply(&Entry::Finish(first, Outcome::Aborted), 0);
         leader.write(9, "a");
-        leader.admitted().is_empty() && !leader.participant.is_settled(&[Span::Key("a".into())], Revision(8))
+        leader.admitted().is_empty() && !is_readable(leader.participant.first_prepared(), Revision(8))
     });
 }
 
