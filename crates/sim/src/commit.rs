@@ -227,11 +227,13 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinator_that_is_dead_or_stands_still_keeps_no_locks() {
+    fn the_locks_of_a_coordinator_that_is_dead_or_stands_still_go_by_recovery() {
         for protocol in CommitProtocol::ALL {
-            for fault in [CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen] {
+            for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen]
+            {
                 let us = locked_us(fault, protocol);
-                assert!(us < LASTS_US / 4, "{}, {protocol}: {us} us", fault.name());
+                // Ordinary locks go within milliseconds.
+                assert!((100_000..LASTS_US / 4).contains(&us), "{}, {protocol}: {us} us", fault.name());
             }
         }
     }

@@ -129,7 +129,15 @@ impl World<'_> {
                 *effects -= 1;
             }
             let dies = self.dies_in_commit(machine, &effect);
-            self.carry_out(machine, effect);
+            match effect {
+                // A crash loses what is on the wire, and this message is to be the last one that arrives.
+                Effect::Send(to, message) if dies.is_some_and(|dies| dies.pause.is_none()) => {
+                    let mut frame = Vec::new();
+                    message.encode(&mut frame);
+                    self.arrive_frame((self.machines[machine].id, to), None, frame.into());
+                }
+                effect => self.carry_out(machine, effect),
+            }
             if let Some(CrashInCommit { pause, down_us, .. }) = dies {
                 self.had_effect(FaultKind::CrashInCommit);
                 match pause {
