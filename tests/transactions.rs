@@ -201,6 +201,9 @@ fn operators_see_transactions_that_are_open() {
         }
         let alone = explain(&[], "\nput o/1 3\n\n\n");
         assert!(alone.contains("which needs nobody else"), "{alone}");
+        let absent = client.add("http://127.0.0.1:9", true).await.expect("a learner").member.expect("a member").id;
+        let Ended { status, output } = txn(&["list"]);
+        assert!(status.success() && output.contains(&format!("member {absent:x} did not answer")), "{output}");
     });
 }
 
@@ -334,14 +337,19 @@ fn a_transaction_can_be_typed() {
             (&["begin"], "put \"\" 3\ncommit\n", "key is not provided"),
         ] {
             let Ended { status, output } = typed(words, text);
-            assert!(!status.success() && output.contains(why), "{output}");
+            assert!(matches!(status.code(), Some(1 | 2)) && output.contains(why), "{output}");
         }
+        assert!(typed(&["outcome", "typed", "--fence=lost=1"], "").status.success(), "a fence hides no outcome");
+        assert_eq!(typed(&["outcome", "typed", "-w", "json"], "").status.code(), Some(2));
         let variable = std::process::Command::new(binary())
             .args(["txn", "list"])
             .env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0])
             .output();
         assert!(variable.expect("the program").status.success());
         assert_eq!(cluster.client(0).get("a").await.expect("a read").kvs[0].value, "1");
+        cluster.pause(0);
+        let Ended { status, output } = typed(&["outcome", "typed", "--command-timeout=200ms"], "");
+        assert_eq!(status.code(), Some(3), "no answer is not the answer no: {output}");
     });
 }
 

@@ -43,6 +43,7 @@ Exit codes:
   0    done
   1    the cluster refused or could not be asked, or the server failed
   2    wrong usage
+  3    txn begin, txn outcome: it is not known whether the transaction was committed
   130  stopped by a second interrupt";
 
 #[derive(Debug, Parser)]

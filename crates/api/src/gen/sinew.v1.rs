@@ -887,8 +887,8 @@ pub mod jobs_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Makes a job out of a list of tasks. None of them runs before all are there. If the call breaks, the same
-        /// call again goes on where it stopped.
+        /// Makes a job out of a list of tasks. None of them runs before all are there. If the call breaks, the same call again
+        /// goes on where it stopped.
         pub async fn submit(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SubmitRequest>,
@@ -907,8 +907,8 @@ pub mod jobs_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Jobs", "Submit"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// A worker says which job it works for and how many tasks it has room for; it gets tasks, and reports each. An
-        /// idle worker costs this stream and nothing else.
+        /// A worker says which job it works for and how many tasks it has room for; it gets tasks, and reports each. An idle
+        /// worker costs this stream and nothing else.
         pub async fn work(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::WorkRequest>,
@@ -971,8 +971,8 @@ pub mod jobs_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Jobs", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Pauses a job, ends it, tries failed tasks again. The answer comes when this is written; it may take a moment
-        /// more until all tasks are where they belong.
+        /// Pauses a job, ends it, tries failed tasks again. The answer comes when this is written; it may take a moment more
+        /// until all tasks are where they belong.
         pub async fn change(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRequest>,
@@ -1047,8 +1047,8 @@ pub mod jobs_server {
     /// Generated trait containing gRPC methods that should be implemented for use with JobsServer.
     #[async_trait]
     pub trait Jobs: std::marker::Send + std::marker::Sync + 'static {
-        /// Makes a job out of a list of tasks. None of them runs before all are there. If the call breaks, the same
-        /// call again goes on where it stopped.
+        /// Makes a job out of a list of tasks. None of them runs before all are there. If the call breaks, the same call again
+        /// goes on where it stopped.
         async fn submit(
             &self,
             request: tonic::Request<tonic::Streaming<super::SubmitRequest>>,
@@ -1059,8 +1059,8 @@ pub mod jobs_server {
             >
             + std::marker::Send
             + 'static;
-        /// A worker says which job it works for and how many tasks it has room for; it gets tasks, and reports each. An
-        /// idle worker costs this stream and nothing else.
+        /// A worker says which job it works for and how many tasks it has room for; it gets tasks, and reports each. An idle
+        /// worker costs this stream and nothing else.
         async fn work(
             &self,
             request: tonic::Request<tonic::Streaming<super::WorkRequest>>,
@@ -1078,8 +1078,8 @@ pub mod jobs_server {
             &self,
             request: tonic::Request<super::ListRequest>,
         ) -> std::result::Result<tonic::Response<super::ListResponse>, tonic::Status>;
-        /// Pauses a job, ends it, tries failed tasks again. The answer comes when this is written; it may take a moment
-        /// more until all tasks are where they belong.
+        /// Pauses a job, ends it, tries failed tasks again. The answer comes when this is written; it may take a moment more
+        /// until all tasks are where they belong.
         async fn change(
             &self,
             request: tonic::Request<super::ChangeRequest>,
@@ -1644,6 +1644,9 @@ pub struct ListTransactionsResponse {
     /// By their ids.
     #[prost(message, repeated, tag = "2")]
     pub transactions: ::prost::alloc::vec::Vec<Transaction>,
+    /// Members that were asked for what they know, and did not answer.
+    #[prost(uint64, repeated, tag = "3")]
+    pub silent: ::prost::alloc::vec::Vec<u64>,
 }
 /// A transaction over several partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1666,8 +1669,8 @@ pub struct Transaction {
     /// Requests that wait for its locks, as far as the leaders of its partitions were asked.
     #[prost(uint64, tag = "6")]
     pub waiting: u64,
-    /// How often it began: once, and again whenever it had to give way to an older request. 0 if its coordinator was
-    /// not asked, or has forgotten it; so are the next two.
+    /// How often it began: once, and again whenever it had to give way to an older request. 0 if its coordinator was not
+    /// asked, or has forgotten it; so are the next two.
     #[prost(uint32, tag = "7")]
     pub tries: u32,
     /// Rounds of messages to partitions before the decision.

@@ -84,10 +84,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         request: Request<pb::ListTransactionsRequest>,
     ) -> Result<Response<pb::ListTransactionsResponse>, Status> {
         let is_from_member = request.extensions().get::<FromMember>().is_some();
-        let request = request.into_inner();
-        let transactions = transactions::tell(&self.gateway, request, !is_from_member).await?;
-        let member_id = self.gateway.context.member_list.me().id.0;
-        Ok(Response::new(pb::ListTransactionsResponse { member_id, transactions }))
+        transactions::tell(&self.gateway, request.into_inner(), !is_from_member).await.map(Response::new)
     }
 
     async fn resolve(&self, request: Request<pb::ResolveRequest>) -> Result<Response<pb::ResolveResponse>, Status> {

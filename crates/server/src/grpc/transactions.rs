@@ -1,7 +1,7 @@
 //! Reports transactions over several partitions to operators.
 //!
 //! Invariant: each member contributes what it knows of a transaction: partition leaders the waiters and the duration of
-//! each step, the coordinator what its client waited for. The part of a member that does not answer is left out.
+//! each step, the coordinator what its client waited for. A member that does not answer is named.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ pub(super) async fn tell(
     gateway: &Gateway,
     request: pb::ListTransactionsRequest,
     asks_others: bool,
-) -> Result<Vec<pb::Transaction>, Status> {
+) -> Result<pb::ListTransactionsResponse, Status> {
     let query = match &request {
         pb::ListTransactionsRequest { id, .. } if !id.is_empty() => TxnQuery::Named(read_id(id)?),
         pb::ListTransactionsRequest { revision, .. } if *revision != 0 => TxnQuery::CommittedAt(Revision(*revision)),
@@ -32,8 +32,12 @@ pub(super) async fn tell(
     let me = gateway.context.member_list.me().id;
     let views = gateway.transactions(query).await?;
     let mut known: Vec<_> = views.into_iter().map(|view| transaction(view, me)).collect();
+    let mut silent = BTreeSet::new();
     if asks_others {
-        let others = ask_others(gateway, &request, me).await;
+        silent.extend(gateway.context.member_list.members().iter().map(|member| member.id).filter(|id| *id != me));
+        let answers: Vec<pb::ListTransactionsResponse> = ask_each(gateway, silent.clone(), METHOD, &request).await;
+        silent.retain(|id| answers.iter().all(|answer| answer.member_id != id.0));
+        let others: Vec<_> = answers.into_iter().flat_map(|answer| answer.transactions).collect();
         if known.is_empty()
             && matches!(query, TxnQuery::CommittedAt(_))
             && let Some(found) = others.first()
@@ -44,14 +48,8 @@ pub(super) async fn tell(
         }
         merge_all(&mut known, others);
     }
-    Ok(known)
-}
-
-/// What other members know.
-async fn ask_others(gateway: &Gateway, request: &pb::ListTransactionsRequest, me: NodeId) -> Vec<pb::Transaction> {
-    let others = gateway.context.member_list.members().iter().map(|member| member.id).filter(|id| *id != me).collect();
-    let answers: Vec<pb::ListTransactionsResponse> = ask_each(gateway, others, METHOD, request).await;
-    answers.into_iter().flat_map(|answer| answer.transactions).collect()
+    let silent = silent.into_iter().map(|id| id.0).collect();
+    Ok(pb::ListTransactionsResponse { member_id: me.0, transactions: known, silent })
 }
 
 /// Adds what other members know. A transaction that still waits for its first locks is known to leaders only.
@@ -94,8 +92,9 @@ fn show_id(id: TxnId) -> String {
 pub(super) fn read_id(text: &str) -> Result<TxnId, Status> {
     let number = |text| u64::from_str_radix(text, 16).ok();
     let parts = text.split_once('-').and_then(|(node, own)| Some((number(node)?, number(own)?)));
+    let advice = "take an id from `txn list`; for a name given with --id, ask `txn outcome`";
     let (node, number) =
-        parts.ok_or_else(|| Status::invalid_argument(format!("sinew: {text:?} names no transaction")))?;
+        parts.ok_or_else(|| Status::invalid_argument(format!("sinew: {text:?} names no transaction: {advice}")))?;
     Ok(TxnId { node: NodeId(node), number })
 }
 

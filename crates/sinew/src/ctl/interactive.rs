@@ -12,6 +12,8 @@ use super::client::{Client, Kind, Trouble, describe};
 use super::txn::{may_write, parse_operation};
 use super::{Failure, Settings, Streams};
 
+/// The exit code when nobody can tell whether a transaction was committed. After 1 a script may run it again.
+const UNKNOWN_OUTCOME: u8 = 3;
 /// Marks what this program says itself, in place of a server.
 const UNREACHED: &str = "sinew: ";
 
@@ -109,37 +111,50 @@ pub(super) async fn run(
             (true, Failure::Request(reason)) => Failure::Request(format!("{reason}; nothing was written")),
             (_, failure) => failure,
         });
-    let reason = match (outcome?, id) {
-        (Outcome::Done(revision), _) => return committed(revision, streams),
-        (Outcome::NotDone, _) => {
+    match (outcome?, id) {
+        (Outcome::Done(revision), _) => committed(revision, streams),
+        (Outcome::NotDone, _) => Err(Failure::Request(
             "not committed, and it never will be: others have changed what it depends on, or its request was lost"
-                .into()
-        }
-        (Outcome::Unknown, Some(id)) => {
-            format!("nobody can tell now whether it was committed; ask within ten minutes: txn outcome {id}")
-        }
-        (Outcome::Unknown, None) => {
-            "nobody can tell whether it was committed: read its keys; only with --id does it leave a record".into()
-        }
-    };
-    Err(Failure::Request(reason))
+                .into(),
+        )),
+        (Outcome::Unknown, Some(id)) => unknown(
+            &format!("nobody can tell now whether it was committed; ask within ten minutes: txn outcome {id}"),
+            streams,
+        ),
+        (Outcome::Unknown, None) => unknown(
+            "nobody can tell whether it was committed: read its keys; only with --id does it leave a record",
+            streams,
+        ),
+    }
 }
 
 /// Runs `txn outcome`.
 pub(super) async fn outcome(id: &str, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let client = client::Client::over(Reached(Client::new(settings)));
-    match client.outcome(&TxnId::new(id)).await.map_err(failed)? {
-        Recorded::Done(revision) => committed(revision, streams),
-        Recorded::NotRecently => Err(Failure::Request(
+    // Whoever has lost a lock needs the answer most.
+    let unfenced = Settings { fences: Vec::new(), ..settings.clone() };
+    let client = client::Client::over(Reached(Client::new(&unfenced)));
+    match client.outcome(&TxnId::new(id)).await.map_err(failed) {
+        Ok(Recorded::Done(revision)) => committed(revision, streams),
+        Ok(Recorded::NotRecently) => Err(Failure::Request(
             "not committed in the last ten minutes, and a commit that is on its way will be refused; the record of an \
-             older one may have expired"
+             older one may have expired. Only names given with `txn begin --id` are known here"
                 .to_owned(),
         )),
+        Err(Failure::Request(reason)) => unknown(&format!("the outcome could not be asked for: {reason}"), streams),
+        Err(failure) => Err(failure),
     }
 }
 
+fn unknown(reason: &str, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    // With standard error closed the exit code still says it.
+    let _ = writeln!(streams.err, "Error: {reason}");
+    Err(Failure::Exit(UNKNOWN_OUTCOME))
+}
+
 fn committed(revision: i64, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    Ok(writeln!(streams.out, "committed at revision {revision}")?)
+    // A closed output must not make a commit look like a failure.
+    let _ = writeln!(streams.out, "committed at revision {revision}");
+    Ok(())
 }
 
 /// Does what a line says. Answers with what it reads.

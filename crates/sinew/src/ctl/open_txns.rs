@@ -7,7 +7,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use api::sinew::v1::transaction_part::State;
-use api::sinew::v1::{ListTransactionsRequest, Transaction, TransactionPart};
+use api::sinew::v1::{ListTransactionsRequest, ListTransactionsResponse, Transaction, TransactionPart};
 use clap::Subcommand;
 use client::Isolation;
 use serde_json::{Value, json};
@@ -54,6 +54,9 @@ pub(super) enum OpenVerb {
 /// Runs them.
 pub(super) async fn run(verb: &OpenVerb, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let is_json = match settings.style.format {
+        Format::Json if matches!(verb, OpenVerb::Begin { .. } | OpenVerb::Outcome { .. }) => {
+            return Err(Failure::Usage("txn begin and txn outcome print text; the exit code tells the outcome".into()));
+        }
         Format::Json => true,
         Format::Simple => false,
         _ => return Err(Failure::Usage("transactions are shown as simple or json".to_owned())),
@@ -65,8 +68,8 @@ pub(super) async fn run(verb: &OpenVerb, settings: &Settings, streams: &mut Stre
             return interactive::run(isolation, id.as_deref(), std::io::stdin().is_terminal(), settings, streams).await;
         }
         OpenVerb::Outcome { id } => return interactive::outcome(id, settings, streams).await,
-        OpenVerb::List => client.transactions(ListTransactionsRequest::default()).await?.transactions,
-        OpenVerb::Show { id } => vec![one(&client, id).await?],
+        OpenVerb::List => warned(client.transactions(ListTransactionsRequest::default()).await?, streams)?,
+        OpenVerb::Show { id } => vec![only(warned(client.transactions(named(id)).await?, streams)?, id)?],
         OpenVerb::Resolve { id } => {
             client.resolve(id.clone()).await?;
             let mut found = one(&client, id).await?;
@@ -99,9 +102,24 @@ pub(super) async fn run(verb: &OpenVerb, settings: &Settings, streams: &mut Stre
 }
 
 pub(super) async fn one(client: &Client, id: &str) -> Result<Transaction, Failure> {
-    let found =
-        client.transactions(ListTransactionsRequest { id: id.to_owned(), revision: 0 }).await?.transactions.pop();
-    found.ok_or_else(|| Failure::Request(format!("no transaction {id} is known there: it was forgotten, or never was")))
+    only(client.transactions(named(id)).await?.transactions, id)
+}
+
+fn named(id: &str) -> ListTransactionsRequest {
+    ListTransactionsRequest { id: id.to_owned(), revision: 0 }
+}
+
+fn only(mut found: Vec<Transaction>, id: &str) -> Result<Transaction, Failure> {
+    let unknown = || format!("no transaction {id} is known there: it was forgotten, or never was");
+    found.pop().ok_or_else(|| Failure::Request(unknown()))
+}
+
+/// The transactions of an answer, after a warning if that may be incomplete.
+fn warned(answer: ListTransactionsResponse, streams: &mut Streams<'_>) -> Result<Vec<Transaction>, Failure> {
+    for member in answer.silent {
+        writeln!(streams.err, "Warning: member {member:x} did not answer; what only it knows is missing")?;
+    }
+    Ok(answer.transactions)
 }
 
 pub(super) fn state(part: &TransactionPart) -> String {
@@ -114,13 +132,14 @@ pub(super) fn state(part: &TransactionPart) -> String {
 }
 
 fn table(transactions: &[Transaction]) -> String {
-    let mut out = format!("{:<34} {:>8} {:<12} {:>8}  partitions\n", "id", "age", "protocol", "waiting");
+    let mut out =
+        format!("{:<34} {:<16} {:>8} {:<12} {:>8}  partitions\n", "id", "coordinator", "age", "protocol", "waiting");
     for txn in transactions {
         let age = if txn.age_ms == 0 { "over".to_owned() } else { format!("{:.1} s", txn.age_ms as f64 / 1000.0) };
         let parts: Vec<_> = txn.parts.iter().map(|part| format!("{} {}", part.partition, state(part))).collect();
         let (id, protocol, parts) = (&txn.id, &txn.commit_protocol, parts.join(", "));
         // A String takes everything.
-        let _ = writeln!(out, "{id:<34} {age:>8} {protocol:<12} {:>8}  {parts}", txn.waiting);
+        let _ = writeln!(out, "{id:<34} {:<16x} {age:>8} {protocol:<12} {:>8}  {parts}", txn.coordinator, txn.waiting);
     }
     out
 }
@@ -197,9 +216,9 @@ mod tests {
         let over = Transaction { age_ms: 0, parts: vec![part(3, State::Committed, 9)], ..txn.clone() };
         assert_eq!(
             table(&[txn, over]),
-            "id                                      age protocol      waiting  partitions\n\
-             ab-1                                  1.5 s parallel            2  1 prepared@7, 2 unknown\n\
-             ab-1                                   over parallel            2  3 committed@9\n"
+            "id                                 coordinator           age protocol      waiting  partitions\n\
+             ab-1                               ab                  1.5 s parallel            2  1 prepared@7, 2 unknown\n\
+             ab-1                               ab                   over parallel            2  3 committed@9\n"
         );
     }
 }

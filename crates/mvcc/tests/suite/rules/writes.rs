@@ -204,7 +204,7 @@ fn texts_and_classes_are_those_clients_match_on() {
             Reject::TooMuchToRead,
             Class::InvalidArgument,
             "etcdserver: a transaction over several partitions may read 4 MiB in each, and 2048 keys of past \
-             revisions: read more before it",
+             revisions: use smaller ranges, or leave out prev_kv",
         ),
         (
             Reject::Moved,
