@@ -86,6 +86,7 @@ impl Transactions {
     pub(crate) fn lead(&mut self, group: GroupId, role: Role) -> Vec<Write> {
         let Some(site) = self.sites.get_mut(&group).filter(|site| site.role != role) else { return Vec::new() };
         site.role = role;
+        site.asked.clear();
         self.lively.insert(group);
         site.participant.lead(role)
     }

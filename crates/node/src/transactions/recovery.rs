@@ -14,9 +14,10 @@ use super::coordinators::Due;
 use crate::effect::Response;
 use crate::node::Node;
 
-/// For how long a transaction may be open whose coordinator is there: longer than its client waits.
+/// For how long a leader trusts a coordinator that has asked it to prepare: longer than its client waits.
 const OPEN: Duration = Duration::from_secs(12);
-/// The same if the coordinator's node is gone or silent, or was gone and may have forgotten it.
+/// For how long a transaction may be open whose coordinator's node is gone or silent, or has not asked this leader on
+/// its present connection: it may have restarted and forgotten the transaction.
 const ABANDONED: Duration = Duration::from_millis(500);
 /// For how long older requests wait before a transaction has to give way: most are over by then.
 const IN_THE_WAY: Duration = Duration::from_millis(40);
@@ -45,9 +46,10 @@ impl Transactions {
                     to_end.push(txn);
                 }
             }
+            site.asked.retain(|_, asked_at| now < *asked_at + OPEN);
             for (id, since) in &site.open {
-                let patience = if is_there(*id, *since) { OPEN } else { ABANDONED };
-                if now >= *since + patience
+                if now >= *since + ABANDONED
+                    && !site.asked.get(id).is_some_and(|asked_at| is_there(*id, *asked_at))
                     && !self.coordinators.has(*id)
                     && let Some(record) = site.known.records.get(id)
                 {
@@ -117,9 +119,9 @@ impl Node {
         transactions.coordinators.repeat(now, false, &mut due);
         // What this node still coordinates is not looked at.
         let (connected, silence_max) = (&self.connected, self.silence_max);
-        let is_there = |id: TxnId, since| {
+        let is_there = |id: TxnId, asked_at| {
             let connection = connected.get(&id.node);
-            connection.is_some_and(|connection| connection.since <= since && now < connection.heard + silence_max)
+            connection.is_some_and(|connection| connection.since <= asked_at && now < connection.heard + silence_max)
         };
         let forgotten = transactions.look_after(now, is_there, &mut due);
         transactions.take(now, due, &mut self.effects);

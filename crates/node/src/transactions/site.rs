@@ -22,6 +22,8 @@ pub(super) struct Site {
     pub(super) role: Role,
     /// Since when transactions are open here.
     pub(super) open: BTreeMap<TxnId, Instant>,
+    /// When their coordinators last asked this leader to prepare transactions that are not over.
+    pub(super) asked: BTreeMap<TxnId, Instant>,
     /// Since when older requests wait for them.
     pub(super) in_the_way: BTreeMap<TxnId, Instant>,
     /// When a transaction took its steps here, while this node led the partition.
@@ -50,6 +52,7 @@ impl Site {
             participant: Participant::new(group, open().cloned()),
             role: Role::Follower,
             open: open().map(|record| (record.txn.id, now)).collect(),
+            asked: BTreeMap::new(),
             in_the_way: BTreeMap::new(),
             steps: BTreeMap::new(),
             over,
@@ -76,6 +79,7 @@ impl Site {
 
     /// This node is to prepare a transaction here.
     pub(super) fn begin(&mut self, now: Instant, id: TxnId) {
+        self.asked.insert(id, now);
         self.steps.entry(id).or_insert_with(|| (now, TxnSteps::default()));
         // One that is never prepared anywhere is never forgotten either.
         if self.steps.len() > COURSES_MAX {
@@ -135,6 +139,7 @@ impl Site {
             Some(Progress::Closed(_)) => {
                 self.step(now, txn.id, |steps| &mut steps.finished);
                 self.open.remove(&txn.id);
+                self.asked.remove(&txn.id);
                 self.in_the_way.remove(&txn.id);
                 self.over.push_back((now, txn.id));
             }

@@ -1,11 +1,11 @@
 //! Writes and transactions in partitions, on the same nodes with real state machines.
 
-use base::{Index, LeaseId, NodeId};
+use base::{Index, LeaseId, NodeId, Revision};
 use mvcc::across::{Evaluation, judge, split};
 use mvcc::{AuthChange, Command, Reject};
 use node::clock::authorized_at;
-use node::{Request, Response, Transact, TxnPart};
-use txn::CommitProtocol;
+use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
+use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
 
 use crate::world::{Answer, HOME, put};
 use crate::{granted, partition, seconds};
@@ -62,6 +62,34 @@ fn transactions_go_on_after_one_that_never_prepared_is_forgotten() {
     cluster.release();
     let next = cluster.request(NodeId(1), both("k", ALWAYS));
     assert!(matches!(cluster.answered(next), Answer::Node(Response::Committed { .. })));
+}
+
+#[test]
+fn a_coordinator_that_restarts_before_its_prepare_is_applied_holds_up_no_read() {
+    let mut cluster = granted(2);
+    let (coordinator, leader) = (NodeId(1), cluster.elected(partition(1)));
+    let Request::Transact(transact) = both("k", ALWAYS) else { unreachable!() };
+    let groups: Vec<_> = transact.parts.keys().copied().collect();
+    // An id that the coordinator's present life does not know.
+    let id = TxnId { node: coordinator, number: 0 };
+    let txn = Txn::new(id, Revision(1), groups.clone(), transact.protocol, &groups).unwrap();
+    let TxnPart { footprint, operations } = transact.parts[&partition(1)].clone();
+    let prepare = Message::Propose(partition(1), Entry::Prepare(Prepare { txn, footprint, operations }));
+    cluster.deaf = Some(partition(1));
+    cluster.event(leader, Event::Peer(coordinator, PeerMessage::Transaction(prepare)));
+    cluster.run_for(seconds(1) / 20);
+    cluster.event(leader, Event::PeerLost(coordinator));
+    cluster.event(leader, Event::PeerConnected(coordinator));
+    cluster.deaf = None;
+    // The vote is lost, as when the leader changes: else the coordinator's node would notice the orphan.
+    cluster.isolate(coordinator);
+    cluster.run_for(seconds(1) / 4);
+    cluster.heal();
+
+    let (asked_at, read) = (cluster.now, cluster.request(leader, Request::ReadAcross { groups }));
+    assert!(matches!(cluster.answered(read), Answer::Node(Response::ReadReadyAt(_))));
+    assert!(cluster.now < asked_at + seconds(1));
+    assert_eq!(cluster.all_keys(), [] as [&str; 0]);
 }
 
 #[test]

@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Gives a node an event and plays everything out on it.
-    fn event(&mut self, id: NodeId, event: Event) {
+    pub(crate) fn event(&mut self, id: NodeId, event: Event) {
         let host = self.hosts.get_mut(&id).unwrap();
         let mut events = VecDeque::from([event]);
         let mut out = Out::default();
