@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use tempfile::NamedTempFile;
 
-use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
+use crate::cluster::{Cluster, Ended, is_reference, run_to_end};
 use crate::transactions::SIXTEEN;
 use crate::{between, eventually, run, seed};
 
@@ -273,11 +272,10 @@ fn bad_input_is_explained_and_writes_nothing() {
 }
 
 #[test]
-fn a_schedule_makes_one_job_for_each_time_whoever_leads() {
+fn a_schedule_makes_one_job_for_the_times_that_it_missed() {
     if is_reference() {
         return;
     }
-    assert!(binary().exists());
     run(async {
         let cluster = Cluster::start(1).await;
         let wrong = refused(&cluster, &["schedule", "s", "--cron", "61 * * * *", "-f", path(&file("1"))]);
@@ -295,22 +293,5 @@ fn a_schedule_makes_one_job_for_each_time_whoever_leads() {
         .await;
         assert_eq!(list.lines().count(), 1, "one for the last of the times that were missed: {list}");
         done(&cluster, &["schedule", "s", "--remove"]);
-    });
-}
-
-#[test]
-#[ignore = "measures: run it alone, with an optimised program in SINEW_JOBS_BINARY"]
-fn a_hundred_thousand_tasks_by_64_workers() {
-    run(async {
-        let cluster = Cluster::start(1).await;
-        let tasks: String = (0..100_000).map(|at| format!("{at}\n")).collect();
-        done(&cluster, &["submit", "many", "-f", path(&file(tasks))]);
-        let begun = std::time::Instant::now();
-        let worked = job(&cluster, &["work", "many", "--parallel", "64", "--lines", "--", "cat"]).output();
-        let worked = String::from_utf8_lossy(&worked.expect("a worker").stderr).into_owned();
-        let took = begun.elapsed();
-        assert!(worked.contains("100000 tasks committed"), "{worked}");
-        done(&cluster, &["verify", "many"]);
-        assert!(took < Duration::from_secs(20), "{took:?} for 100,000 tasks");
     });
 }

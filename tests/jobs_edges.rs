@@ -99,6 +99,25 @@ fn long_lines_pass_and_deleted_targets_stay_deleted() {
             sinew(&cluster, line);
         }
         check_refused(&cluster, "status d", "its target does not exist");
+        done(&cluster, &["submit", "e", "--tries=1", "-f", path(&file("1"))]);
+        done(&cluster, &["work", "e", "--lines", "--", "sh", "-c", "read task; printf 'one\\ntwo\\n'; cat"]);
+        check_refused(&cluster, "status e", "more than one line");
+        done(&cluster, &["retry", "e"]);
+        done(&cluster, &words("work e --update -- cat"));
+        check_refused(&cluster, "status e", "it has no target");
+    });
+}
+
+#[test]
+fn a_run_that_a_signal_ends_counts_as_a_try() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        for (name, mode) in ["a", "b"].into_iter().zip(MODES) {
+            done(&cluster, &["submit", name, "--tries=1", "-f", path(&file("1"))]);
+            done(&cluster, &["work", name, mode, "--", "sh", "-c", "kill -TERM $PPID; sleep 60"]);
+            assert!(done(&cluster, &["work", name, "--", "cat"]).contains("0 tasks committed"));
+            check_refused(&cluster, &format!("status {name}"), "its worker was stopped; it may have run");
+        }
     });
 }
 
@@ -110,12 +129,14 @@ fn a_worker_waits_for_a_schedule_and_gets_every_missed_time() {
     run(async {
         let cluster = Cluster::start_with(1, &["--quota-backend-bytes", "20000000"]).await;
         let many = file("1\n".repeat(50_000));
+        done(&cluster, &["submit", "other", "-f", path(&file("1"))]);
         for (flags, reason) in [
             ("--zone Asia/Tokyo", "--cron"),
             ("--from-keys m/", "--cron"),
             ("--cron @daily --from-keys=", "name a prefix"),
             ("--cron @daily --from-keys sinew-jobs/", "name a prefix"),
             ("--cron @daily --from-keys m/ --after nope", "there is no job"),
+            ("--cron @daily --from-keys m/ --after other --overlap wait", "use --after-any"),
             ("--cron @daily --from-keys m/ --missed all --overlap skip", "wait or allow"),
             (&format!("--cron @daily -f {}", path(&many)), "more than half"),
         ] {

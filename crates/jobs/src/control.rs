@@ -46,6 +46,12 @@ impl Control {
                 Ok(job::cancel(known, reason, *lets_finish, now_ms))
             }
             (Self::Cancel { .. }, _) => refuse("cancelled"),
+            (Self::Retry { cancelled }, Ended)
+                if known.job.report.is_some_and(|all| all.failed == 0 && (!cancelled || all.cancelled == 0)) =>
+            {
+                let advice = if *cancelled { "or was cancelled" } else { "(cancelled ones need --cancelled)" };
+                Err(format!("there is nothing to retry: no task of the job {:?} has failed {advice}", known.name))
+            }
             (Self::Retry { cancelled }, Open | Paused | Ended | Retrying) => Ok(job::retry(known, *cancelled, now_ms)),
             (Self::Retry { .. }, _) => refuse("retried"),
             (Self::Remove, Loading | Ended | Removing) => Ok(job::remove(known, now_ms)),
@@ -66,7 +72,7 @@ mod tests {
     fn what_a_state_does_not_allow_is_refused_by_name() {
         let known = |state| {
             let job = Job { state, ..Job::new(spread("a", 1, 1), Rules::default(), 0) };
-            Known { name: "a".to_owned(), job, changed: Revision(1) }
+            Known { name: "a".to_owned(), job, changed: Revision(1), created: Revision(1) }
         };
         let cancel = Control::Cancel { reason: "a test".to_owned(), lets_finish: false };
         for (control, state, is_fine) in [

@@ -53,7 +53,8 @@ pub enum Effect {
     CloseSession(String),
     /// Have a worker do this, and call [`Crew::finished`].
     Start(Box<Run>),
-    /// Have the worker stop, and call [`Crew::finished`] with [`End::Released`].
+    /// Have the worker stop, and call [`Crew::finished`] with [`End::Released`]; for [`Why::Closing`] with
+    /// [`End::interrupted`].
     Stop(u32, Revision, Why),
     /// What became of a report.
     Told(u32, Revision, Outcome),
@@ -92,6 +93,12 @@ pub enum End {
 }
 
 impl End {
+    /// That of a run whose worker is shutting down. It counts as a try, since the task may have had its effect.
+    #[must_use]
+    pub fn interrupted() -> Self {
+        Self::Failed("its worker was stopped; it may have run".to_owned(), false)
+    }
+
     /// That of a run that took longer than this.
     #[must_use]
     pub fn late(timeout: Duration) -> Self {
@@ -386,7 +393,7 @@ impl Crew {
         let looked = self.looked_ms.unwrap_or(0);
         let mut next = u64::MAX;
         if self.look.is_none() {
-            if !self.held.is_empty() || self.is_scout && !self.queue.is_empty() {
+            if self.needs_checks() {
                 next = looked + CHECK_MS;
             }
             if self.wants_tasks() {
@@ -425,6 +432,12 @@ impl Crew {
         (self.free() > 0 || self.is_scout) && (self.is_full || self.queue.len() < enough)
     }
 
+    /// Whether it looks now and then also without room: the job may have ended, and what waits for workers of others
+    /// may be taken by somebody else meanwhile.
+    fn needs_checks(&self) -> bool {
+        !self.held.is_empty() || self.is_woken && !self.is_closing || self.is_scout && !self.queue.is_empty()
+    }
+
     fn maybe_look(&mut self, now_ms: u64) {
         if self.look.is_some() || now_ms < self.resume_ms || self.is_closing && self.held.is_empty() {
             return;
@@ -432,8 +445,7 @@ impl Crew {
         let since = self.looked_ms.map_or(u64::MAX, |looked| now_ms.saturating_sub(looked));
         let is_due = self.next_due_ms.is_some_and(|due| due <= now_ms);
         let finds = (self.has_more && !self.is_full) || self.is_woken || is_due || since >= self.patience_ms;
-        // What waits for workers of others may be taken by somebody else meanwhile.
-        let checks = (!self.held.is_empty() || self.is_scout && !self.queue.is_empty()) && since >= CHECK_MS;
+        let checks = self.needs_checks() && since >= CHECK_MS;
         if since >= self.look_pause_ms && (checks || self.wants_tasks() && finds) {
             let look = Look::new(&self.known, &self.place, now_ms, std::mem::take(&mut self.blocked_from));
             self.effects.push(Effect::Look(look.request()));
@@ -492,8 +504,11 @@ impl Crew {
 
     fn see(&mut self, mut seen: Seen) {
         self.effects.extend(seen.damaged.drain(..).map(|damaged| Effect::Complain(damaged.to_string())));
-        let Some(job) = seen.job.take() else {
+        // A new job of the same name may have other lanes: it needs a crew of its own.
+        let Some(job) = seen.job.take().filter(|job| job.created == self.known.created) else {
             self.over = Some("the job was removed".to_owned());
+            (self.has_more, self.next_due_ms) = (false, None);
+            self.queue.clear();
             return self.stop_all(Why::Lost);
         };
         self.known = job;

@@ -203,6 +203,8 @@ fn field(name: &str, text: &str, least: u32, most: u32, names: &[&str], first: u
                 (from, if part.contains('/') { most } else { from })
             }
         };
+        // Sunday is 7, too, as in mon-sun.
+        let to = if names == DAYS && to == 0 && from > 0 { most } else { to };
         if from > to {
             return Err(wrong(part));
         }
@@ -230,6 +232,7 @@ mod tests {
 
     #[test]
     fn plans_are_read_as_cron_reads_them() {
+        check("0 0 * * sat-sun", "UTC", "2026-12-24T07:00:00Z", &["2026-12-26T00:00:00Z", "2026-12-27T00:00:00Z"]);
         check("30 6 * * mon-fri", "UTC", "2026-12-24T07:00:00Z", &["2026-12-25T06:30:00Z", "2026-12-28T06:30:00Z"]);
         check("*/20 22-23 * * *", "UTC", "2026-12-24T23:30:00Z", &["2026-12-24T23:40:00Z", "2026-12-25T22:00:00Z"]);
         check("0 0 29 2 *", "UTC", "2026-12-24T00:00:00Z", &["2028-02-29T00:00:00Z", "2032-02-29T00:00:00Z"]);

@@ -28,8 +28,11 @@ const ADVICE: &str = "write {\"target\": \"KEY\"}, {\"payload\": ...} or a text 
 pub fn read(bytes: &[u8], payload_max: usize) -> Result<Vec<Task>, Vec<String>> {
     let text = text(bytes).map_err(|error| vec![error])?;
     let (mut tasks, mut errors) = (Vec::new(), Vec::new());
-    for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
-        match task(line.trim(), payload_max) {
+    // A spreadsheet adds empty cells, and no JSON ends with their separators.
+    let lines =
+        text.lines().flat_map(|line| line.split('\r')).map(|line| line.trim().trim_end_matches([',', ';', '\t']));
+    for (at, line) in lines.enumerate().filter(|(_, line)| !line.is_empty()) {
+        match task(line, payload_max) {
             Ok(task) => tasks.push(task),
             Err(error) => errors.push(format!("line {}: {error}", at + 1)),
         }
@@ -112,9 +115,9 @@ fn explained(line: &str, error: &serde_json::Error) -> String {
     format!("this is no JSON ({}): {ADVICE}", text.replace(" at line 1 column", " at column"))
 }
 
-/// What a spreadsheet made of a line of JSON: the whole in quotes, with each quote in it doubled, and empty cells.
+/// What a spreadsheet made of a line of JSON: the whole in quotes, with each quote in it doubled.
 fn unquoted(line: &str) -> Option<String> {
-    let inner = line.trim_end_matches([',', ';', '\t']).strip_prefix('"')?.strip_suffix('"')?;
+    let inner = line.strip_prefix('"')?.strip_suffix('"')?;
     let is_cell = (inner.starts_with("{\"\"") || inner.starts_with("\"\"")) && !inner.replace("\"\"", "").contains('"');
     is_cell.then(|| inner.replace("\"\"", "\""))
 }
@@ -195,6 +198,7 @@ mod tests {
         assert_eq!((payloads(&little), payloads(&big)), (expected.clone(), expected));
         let cell = "\"{\"\"payload\"\": \"\"a, b\"\"}\",,\r\n";
         assert_eq!(payloads(cell.as_bytes()), ["a, b"]);
+        assert_eq!(payloads(b"\"a\",,\r,,\r1;;\r"), ["a", "1"]);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! sinew-jobs/-/cron/S         schedule S; `…/last`, `…/running`
 //! sinew-jobs/LANE/J/load      how many tasks are loaded        sinew-jobs/LANE/J/open    tasks may be claimed
 //! sinew-jobs/LANE/J/t/I       task I as submitted              sinew-jobs/LANE/J/k/N     slot N of the job's limit
-//! sinew-jobs/LANE/J/q/P/I  b/KEY/I  w/MS/I  r/I  c/I  f/I  x/I     its state, see [`State`]
+//! sinew-jobs/LANE/J/q/P/I  b/KEY/P/I  w/MS/I  r/I  c/I  f/I  x/I   its state, see [`State`]
 //! sinew-jobs/LANE/J/e/I/TOKEN  l/I/TOKEN                           a run that was repeated, see [`Repeated`]
 //! sinew-jobs/LANE/~/s/ID      session of a worker              sinew-jobs/LANE/~/k/KEY/N slot N of KEY
 //! ```
@@ -36,10 +36,12 @@ pub enum State {
         /// 0 to 9, 0 first.
         priority: u8,
     },
-    /// `b/KEY/I`: waits for a slot of its key.
+    /// `b/KEY/P/I`: waits for a slot of its key.
     Blocked {
         /// The key.
         key: String,
+        /// As for a ready task.
+        priority: u8,
     },
     /// `w/MS/I`: is repeated, but not before this time.
     Delayed {
@@ -212,7 +214,7 @@ impl Place {
     pub fn state(&self, state: &State, index: u32) -> Bytes {
         match state {
             State::Ready { priority } => self.key(format_args!("q/{priority}/{index:08x}")),
-            State::Blocked { key } => self.key(format_args!("b/{}/{index:08x}", escaped(key))),
+            State::Blocked { key, priority } => self.key(format_args!("b/{}/{priority}/{index:08x}", escaped(key))),
             State::Delayed { until_ms } => self.key(format_args!("w/{until_ms:015}/{index:08x}")),
             other => self.key(format_args!("{}/{index:08x}", other.group().letter())),
         }
@@ -341,7 +343,10 @@ fn read_numbered(rest: &str) -> Option<Entry> {
         ("t", None) => return Some(Entry::Task(index)),
         ("k", None) => return Some(Entry::Slot(index)),
         ("q", Some(priority)) => State::Ready { priority: priority.parse().ok()? },
-        ("b", Some(key)) => State::Blocked { key: unescaped(key) },
+        ("b", Some(detail)) => {
+            let (key, priority) = detail.split_once('/')?;
+            State::Blocked { key: unescaped(key), priority: priority.parse().ok()? }
+        }
         ("w", Some(time)) => State::Delayed { until_ms: time.parse().ok()? },
         ("r", None) => State::Running,
         ("c", None) => State::Committed,
@@ -465,7 +470,7 @@ mod tests {
         let place = Place::new("rollout", "0007");
         let states = [
             State::Ready { priority: 9 },
-            State::Blocked { key: "a/b%2F%".to_owned() },
+            State::Blocked { key: "a/b%2F%".to_owned(), priority: 3 },
             State::Delayed { until_ms: 1_797_877_487_000 },
             State::Running,
             State::Committed,

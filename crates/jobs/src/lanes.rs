@@ -98,7 +98,7 @@ mod tests {
     fn known(lanes: Vec<Lane>, tasks: u32, limit: u32) -> Known {
         let mut job = Job::new(lanes, Rules { limit: Some(limit), ..Rules::default() }, 0);
         job.tasks = tasks;
-        Known { name: "a".into(), job, changed: Revision(1) }
+        Known { name: "a".into(), job, changed: Revision(1), created: Revision(1) }
     }
 
     #[test]

@@ -128,7 +128,7 @@ impl Look {
             blocked = seen.idle(place, &window.kvs);
             // Behind the last key of the window, or many tasks of one key would hide all others.
             seen.blocked_from = match blocked.last().map(|idle| &idle.state) {
-                Some(State::Blocked { key }) if window.more => txn::end_of(&place.blocked_by(key)),
+                Some(State::Blocked { key, .. }) if window.more => txn::end_of(&place.blocked_by(key)),
                 _ => Bytes::new(),
             };
             let key_limit = self.known.job.rules.key_limit as usize;
@@ -170,14 +170,15 @@ fn slot(place: &Place, kv: &KeyValue) -> Option<u32> {
     }
 }
 
-/// What is tried first. Ready tasks by priority, and in random order within one, so that workers do not all try the
-/// same. Tasks that waited for a slot first; repetitions at most every second.
+/// What is tried first: by priority, and within one those that waited for a slot, then the others in random order, so
+/// that workers do not all try the same. Repetitions come at most every second.
 fn ordered(ready: Vec<Idle>, due: Vec<Idle>, blocked: Vec<Idle>, prng: &mut Prng) -> Vec<Idle> {
-    let mut ready: Vec<_> = ready.into_iter().map(|idle| ((idle.past.priority, prng.next_u64()), idle)).collect();
-    ready.sort_by_key(|(order, _)| *order);
+    let mut first_runs = shuffled(blocked, prng);
+    first_runs.extend(shuffled(ready, prng));
+    first_runs.sort_by_key(|idle| idle.past.priority);
     let mut due = shuffled(due, prng).into_iter();
-    let mut tasks = shuffled(blocked, prng);
-    for (_, idle) in ready {
+    let mut tasks = Vec::new();
+    for idle in first_runs {
         tasks.extend(due.next());
         tasks.push(idle);
     }

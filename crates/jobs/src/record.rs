@@ -406,6 +406,8 @@ pub struct Known {
     pub job: Job,
     /// When the definition was changed last.
     pub changed: Revision,
+    /// When it was made: tells it from an earlier job of the same name.
+    pub created: Revision,
 }
 
 impl Known {
@@ -415,7 +417,7 @@ impl Known {
     /// Other bytes.
     pub fn read(kv: &KeyValue) -> Result<Self, Damaged> {
         let name = crate::keys::job_name(&kv.key).unwrap_or_default();
-        Ok(Self { name, job: decode(kv)?, changed: kv.mod_revision })
+        Ok(Self { name, job: decode(kv)?, changed: kv.mod_revision, created: kv.create_revision })
     }
 }
 

@@ -209,8 +209,8 @@ impl Planned {
     fn fire(&self, running: Option<&Known>, time_ms: u64, begins: bool, skipped: u64, now_ms: u64) -> Txn {
         let running = running.filter(|known| Some(&known.name) == self.running.as_ref());
         let mut rules = self.schedule.rules.clone();
-        // For a schedule the deadline is the time that its jobs have.
-        rules.deadline_ms = rules.deadline_ms.map(|time| time_ms + time);
+        // For a schedule the deadline is the time that its jobs have, also those that are made late.
+        rules.deadline_ms = rules.deadline_ms.map(|time| now_ms + time);
         let mut more = Txn::default();
         let is_left_out = match (self.schedule.overlap, running) {
             _ if !begins => true,
@@ -221,7 +221,9 @@ impl Planned {
                 if overlap == Overlap::Replace && known.job.state != JobState::Cancelling {
                     more = job::cancel(known, "its schedule has begun the next job", false, now_ms);
                 }
-                (rules.after, rules.after_any) = (vec![known.name.clone()], true);
+                // Such a schedule cannot have `--after`, only `--after-any`.
+                rules.after.push(known.name.clone());
+                rules.after_any = true;
                 false
             }
         };
@@ -319,7 +321,12 @@ mod tests {
     #[test]
     fn all_missed_times_wait_for_their_turn() {
         let planned = planned(Missed::All, Overlap::Wait, Some("s-1"));
-        let running = Known { name: "s-1".into(), job: planned.job("s-1", Rules::default(), 0), changed: Revision(7) };
+        let running = Known {
+            name: "s-1".into(),
+            job: planned.job("s-1", Rules::default(), 0),
+            changed: Revision(7),
+            created: Revision(7),
+        };
         assert_eq!(planned.tick(Some(&running), 15 * HOUR), Ok(None));
     }
 
@@ -341,7 +348,7 @@ mod tests {
         let known = |state| {
             let mut job = planned(Missed::Last, Overlap::Skip, None).job("s-1", Rules::default(), 0);
             job.state = state;
-            Known { name: "s-1".into(), job, changed: Revision(7) }
+            Known { name: "s-1".into(), job, changed: Revision(7), created: Revision(7) }
         };
         for (overlap, state, makes, cancels) in [
             (Overlap::Skip, JobState::Open, false, false),

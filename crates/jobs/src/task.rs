@@ -330,7 +330,7 @@ pub fn shift(place: &Place, idle: &Idle, to: &State, past: &Past) -> Txn {
 /// Sets a task aside until its key has a free slot.
 #[must_use]
 pub fn set_aside(place: &Place, idle: &Idle, key: &str) -> Txn {
-    shift(place, idle, &State::Blocked { key: key.to_owned() }, &idle.past)
+    shift(place, idle, &State::Blocked { key: key.to_owned(), priority: idle.past.priority }, &idle.past)
 }
 
 /// The error of a run whose worker is gone.

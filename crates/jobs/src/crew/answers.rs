@@ -146,7 +146,10 @@ impl Crew {
             Outcome::Done(next) => {
                 self.drop_run(index);
                 // Its slot is free now.
-                next.into_iter().for_each(|idle| self.queue.push_front(idle));
+                if let Some(idle) = next {
+                    let before = self.queue.iter().take_while(|other| other.past.priority < idle.past.priority).count();
+                    self.queue.insert(before, idle);
+                }
             }
             Outcome::Lost => {
                 self.drop_run(index);

@@ -27,7 +27,12 @@ impl Stage {
 
     /// A job with a task for each of these priorities.
     fn submit(&mut self, name: &str, rules: Rules, priorities: &[u8]) {
-        let tasks: Vec<_> = priorities.iter().map(|&priority| Task { priority, ..Task::default() }).collect();
+        self.submit_with_key(name, rules, priorities, None);
+    }
+
+    fn submit_with_key(&mut self, name: &str, rules: Rules, priorities: &[u8], key: Option<&str>) {
+        let task = |&priority| Task { priority, key: key.map(str::to_owned), ..Task::default() };
+        let tasks: Vec<_> = priorities.iter().map(task).collect();
         let job = Job::new(lanes::spread(name, 1, 1), rules, self.now_ms).with(&job::List::of(&tasks));
         self.store.apply(job::create(name, &job));
         let (known, nothing) = (self.known(name), job::Loaded::read(None, 0).expect("nothing is there"));
@@ -176,4 +181,39 @@ fn a_job_is_kept_as_long_as_another_waits_for_it() {
     }
     assert_eq!(stage.known("next").job.state, JobState::Open);
     assert_eq!(stage.store.get(keys::job("brief")), None);
+}
+
+#[test]
+fn tasks_that_wait_for_their_key_keep_their_priorities() {
+    let mut stage = Stage::new();
+    stage.submit_with_key("a", Rules::default(), &[9, 9, 9, 0, 0, 0], Some("rack"));
+    let mut crew = stage.crew("a");
+    // With room to spare, all tasks but one are set aside.
+    crew.ready(1);
+    let mut run = stage.start(&mut crew);
+    assert_eq!(stage.counts("a").blocked, 5);
+    for priority in [0, 0, 9, 9, 9] {
+        crew.finished(run.index, run.token, End::Done("".into(), Changes::default()));
+        run = stage.start(&mut crew);
+        assert_eq!(run.task.priority, priority);
+    }
+}
+
+#[test]
+fn a_crew_without_room_learns_of_the_end_and_takes_no_new_job_for_its_own() {
+    let mut stage = Stage::new();
+    stage.submit("a", Rules::default(), &[0]);
+    let (mut crew, mut frozen) = (stage.crew("a"), stage.crew("a"));
+    stage.work(&mut crew);
+    stage.keep();
+    crew.woken();
+    assert_eq!(stage.turn(&mut crew), [Effect::Ended("all tasks are done".to_owned())]);
+    let nothing = Control::Retry { cancelled: true }.step(&stage.known("a"), stage.now_ms);
+    assert!(nothing.is_err_and(|reason| reason.contains("nothing to retry")));
+
+    stage.store.apply(Control::Remove.step(&stage.known("a"), stage.now_ms).expect("it has ended"));
+    stage.keep();
+    stage.submit("a", Rules::default(), &[0]);
+    frozen.ready(1);
+    assert_eq!(stage.turn(&mut frozen), [Effect::Ended("the job was removed".to_owned())]);
 }

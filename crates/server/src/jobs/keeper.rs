@@ -165,7 +165,7 @@ async fn load(gateway: &Gateway, known: &Known, schedule: &str, time: Clock) -> 
         write(gateway, &place, &tasks).await?;
     }
     let job = known.job.clone().with(&list);
-    let known = Known { job, name: known.name.clone(), changed: found.mod_revision };
+    let known = Known { job, changed: found.mod_revision, ..known.clone() };
     info!(job = known.name, tasks = tasks.len(), "a schedule has made a job");
     match send(gateway, job::loaded(&known, now(time))).await {
         Answer::Refused(reason) => Err(Status::internal(reason)),

@@ -31,8 +31,8 @@ const HELD_MAX: usize = 2 * ROOM_MAX;
 /// Messages that wait for one worker: a task, its outcome and a stop for each.
 const ANSWERS_MAX: usize = 3 * ROOM_MAX;
 
-/// The crews of one client thread, by user and jobs.
-type Crews = Mutex<BTreeMap<(Option<String>, Vec<String>), mpsc::UnboundedSender<Event>>>;
+/// The crews of one client thread, by user and the create revisions of their jobs.
+type Crews = Mutex<BTreeMap<(Option<String>, Vec<(String, Revision)>), mpsc::UnboundedSender<Event>>>;
 
 pub(crate) struct JobsService {
     gateway: Arc<Gateway>,
@@ -57,7 +57,7 @@ impl JobsService {
         let user = gateway.identity()?.map(|identity| identity.user.to_string());
         let mut crews = self.crews.locked();
         crews.retain(|_, crew| !crew.is_closed());
-        let names: Vec<_> = jobs.iter().map(|known| known.name.clone()).collect();
+        let names: Vec<_> = jobs.iter().map(|known| (known.name.clone(), known.created)).collect();
         let crew = crews.entry((user, names)).or_insert_with(|| {
             let (events, happened) = mpsc::unbounded_channel();
             let host = CrewHost::new(Arc::clone(gateway), jobs, events.clone());

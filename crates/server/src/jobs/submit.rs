@@ -119,7 +119,7 @@ impl<'a> Submission<'a> {
         let found = get(gateway, keys::job(name)).await?;
         let known = match &found {
             Some(kv) => Known::read(kv).map_err(|damaged| data_loss(&damaged))?,
-            None => Known { name: name.clone(), job: job.clone(), changed: Revision(0) },
+            None => Known { name: name.clone(), job: job.clone(), changed: Revision(0), created: Revision(0) },
         };
         if !known.job.has_rules_of(&job) {
             return Err(Status::already_exists(format!("there is a job {name:?} with other rules: remove it first")));

@@ -119,10 +119,17 @@ pub(super) async fn run(
             MissedArg::None => Missed::None,
         },
         overlap,
-        // The deadline counts from each planned time.
+        // The deadline counts from when each job is made.
         rules: arguments.rules.rules(0)?,
         from_keys: arguments.source.from_keys.clone(),
     };
+    if matches!(overlap, Overlap::Wait | Overlap::Replace)
+        && !schedule.rules.after.is_empty()
+        && !schedule.rules.after_any
+    {
+        let reason = "--after goes with --overlap skip or allow; with wait or replace, use --after-any";
+        return Err(Failure::Usage(reason.to_owned()));
+    }
     if !super::time::synchronize(&link).await? {
         let reason = "this server starts no jobs by itself: schedules need Sinew; nothing was written";
         return Err(Failure::Request(reason.to_owned()));

@@ -173,7 +173,7 @@ impl Worker<'_> {
                 () = &mut stopped, if give_up.is_none() => {
                     give_up = Some(Instant::now() + CLOSING_MAX);
                     self.is_closing = true;
-                    self.runs.values().for_each(|running| running.stop.now(End::Released));
+                    self.runs.values().for_each(|running| running.stop.now(End::interrupted()));
                 }
             }
         }

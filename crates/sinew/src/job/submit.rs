@@ -119,7 +119,8 @@ async fn create(link: &Link, name: &str, job: &Job) -> Result<Known, Failure> {
         false => "tasks",
     };
     Err(Failure::Request(format!(
-        "there is a job {name:?} with other {other}, which is {}; choose another name, or `sinew job remove {name}`",
+        "there is a job {name:?} with other {other}, which is {}; choose another name, or `sinew job remove \
+         {name}` once it has ended",
         known.job.state
     )))
 }

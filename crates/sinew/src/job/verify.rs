@@ -41,6 +41,12 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
         Some(kv) => jobs::Known::read(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?,
         None => keep::job(&link, &arguments.job).await?,
     };
+    if known.job.state == jobs::JobState::Loading {
+        let name = &known.name;
+        return Err(Failure::Request(format!(
+            "the job {name:?} is not loaded yet: if its submit broke off, repeat it"
+        )));
+    }
     super::time::synchronize(&link).await?;
     let mut check = verify::Check::new(known.clone());
     for (range, has_values) in check.ranges() {

@@ -389,7 +389,7 @@ impl Work {
             Effect::Stop(index, token, why) => {
                 self.tally.lost += u64::from(why == Why::Lost);
                 if let Some(running) = self.running.get(&(index, token)) {
-                    running.stop.now(End::Released);
+                    running.stop.now(if why == Why::Closing { End::interrupted() } else { End::Released });
                 }
             }
             Effect::Told(index, token, outcome) => match outcome {

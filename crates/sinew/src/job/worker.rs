@@ -11,9 +11,11 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use jobs::{End, Place, Run, txn};
+use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
 use super::wire;
@@ -26,6 +28,8 @@ const IN_VAIN: i32 = 65;
 const ERROR_BYTES_MAX: usize = 64 * 1024;
 /// Bytes that every pipe takes without a reader.
 const PIPE_BYTES_MIN: usize = 4096;
+/// How long a command of `--lines` gets to show that it writes something before its first task.
+const BANNER_WAIT: Duration = Duration::from_millis(50);
 /// What is replaced in the words of a command.
 const PLACEHOLDERS: [&str; 3] = ["{target}", "{task}", "{payload}"];
 
@@ -164,6 +168,9 @@ fn work(orders: &Orders, tasks: &Mutex<mpsc::Receiver<Assignment>>, report: impl
         let end = match orders.by_line {
             _ if orders.updates && matches!(task.target, Some((_, base::Revision(0)))) => {
                 Ok(End::Failed("its target does not exist, so it cannot be updated".to_owned(), true))
+            }
+            _ if orders.updates && task.target.is_none() => {
+                Ok(End::Failed("it has no target, so there is nothing to update".to_owned(), true))
             }
             true => converse(orders, &task, &mut partner),
             false => execute(orders, &task),
@@ -353,6 +360,11 @@ struct Partner {
 }
 
 impl Partner {
+    /// Whether output waits that answers no task. The next task would take it for its result.
+    fn has_stray_output(&self) -> bool {
+        !self.output.buffer().is_empty() || ioctl_fionread(self.output.get_ref()).is_ok_and(|bytes| bytes > 0)
+    }
+
     /// Writes a line, and returns the answer: with its line break, unless it is broken off or too long.
     fn exchange(&mut self, line: &[u8], bytes_max: usize) -> Vec<u8> {
         let Self { child, input, output } = self;
@@ -392,12 +404,16 @@ fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -
                 prepared(orders, None).spawn().map_err(|error| format!("cannot run {}: {error}", shown(orders)))?;
             let (input, output) = (child.stdin.take(), child.stdout.take());
             let (input, output) = input.zip(output).ok_or("the command has no standard input and output")?;
+            std::thread::sleep(BANNER_WAIT);
             Partner { child, input, output: BufReader::new(output) }
         }
     };
     task.stop.begins(&with.child);
-    let mut answer = with.exchange(&line, orders.result_bytes_max);
-    if answer.pop_if(|last| *last == b'\n').is_some() {
+    let spoke_first = with.has_stray_output();
+    let mut answer = if spoke_first { Vec::new() } else { with.exchange(&line, orders.result_bytes_max) };
+    let is_line = answer.pop_if(|last| *last == b'\n').is_some();
+    let is_stray = spoke_first || is_line && with.has_stray_output();
+    if is_line && !is_stray {
         task.stop.ends();
         if task.stop.reason().is_none() {
             *partner = Some(with);
@@ -407,6 +423,10 @@ fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -
     // Killed, dead, or not a line: the next task gets another one.
     let _ = kill_process_group(Pid::from_child(&with.child), Signal::KILL);
     let status = finish(&mut with.child, &task.stop)?;
+    if is_stray {
+        let reason = "the command wrote more than one line for a task: send all other output to standard error";
+        return Ok(End::Failed(reason.to_owned(), false));
+    }
     if answer.len() > orders.result_bytes_max {
         return Ok(too_large(orders));
     }
