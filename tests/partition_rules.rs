@@ -136,7 +136,7 @@ fn whoever_writes_while_a_rule_is_added_finds_his_keys_again() {
             let add = tokio::task::spawn_blocking(|| run_to_end(command));
             let (.., ended) = tokio::join!(write(0), write(1), write(2), add);
             let Ended { status, output } = ended.expect("a command");
-            assert!(status.success() || output.contains("would move them"), "{output}");
+            assert!(status.success() || output.contains("would move keys"), "{output}");
             *(if status.success() { &mut added } else { &mut refused }) += 1;
             for client in &clients {
                 let found = client.range(prefix_request(&format!("busy{round}/"))).await.expect("a read");

@@ -130,11 +130,14 @@ impl Node {
         let mut missing = Vec::new();
         for (id, group) in self.groups.iter().filter(|(_, group)| group.leading().is_some()) {
             let status = group.replica.status();
-            let late = status
-                .peers
-                .iter()
-                .filter(|(_, matched, is_alive)| !is_alive || matched.0 + MISSING_LAG < status.commit.0);
-            missing.extend(late.filter_map(|(replica, ..)| Some((*id, group.replica.node_of(*replica)?))));
+            for (replica, matched, is_alive) in &status.peers {
+                let Some(node) = group.replica.node_of(*replica) else { continue };
+                // A new leader takes every peer for alive at first.
+                let is_gone = node != self.config.id && !self.connected.contains_key(&node);
+                if !is_alive || is_gone || matched.0 + MISSING_LAG < status.commit.0 {
+                    missing.push((*id, node));
+                }
+            }
         }
         missing
     }

@@ -222,8 +222,9 @@ fn expand(
     let is_about_sinew = matches!(first.as_str(), "-h" | "--help" | "-V" | "--version");
     // `sinew --endpoints X get k`, as etcdctl allows.
     let first = if first.starts_with('-') && !is_about_sinew {
-        words.insert(1, "ctl".into());
-        "ctl".to_owned()
+        let verb = take_own_verb(&mut words).unwrap_or_else(|| "ctl".to_owned());
+        words.insert(1, verb.clone().into());
+        verb
     } else {
         first
     };
@@ -249,6 +250,15 @@ fn expand(
         return Ok((words, Sources::from_variables(used)));
     }
     Ok((words, Sources::default()))
+}
+
+/// Takes `status` or `top` out from behind the flags of all verbs: etcdctl has neither, so `ctl` does not.
+fn take_own_verb(words: &mut Vec<OsString>) -> Option<String> {
+    let grammar = go_style(Globals::augment_args(Command::new("sinew"))).allow_external_subcommands(true);
+    let matches = grammar.try_get_matches_from(&*words).ok()?;
+    let (verb, rest) = matches.subcommand().filter(|(verb, _)| ["status", "top"].contains(verb))?;
+    words.remove(words.len() - 1 - rest.get_many::<OsString>("").map_or(0, Iterator::count));
+    Some(verb.to_owned())
 }
 
 /// The one verb that begins with `word`: etcdctl takes `compact` for `compaction`, and so do scripts.
@@ -313,6 +323,13 @@ mod tests {
             | Invocation::Top(_, globals)
             | Invocation::Check(_, globals) => globals.settings().expect("fine").endpoints,
             other => panic!("not a client verb: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn status_and_top_may_stand_behind_flags() {
+        for line in ["sinew --endpoints status status", "sinew --endpoints=status top -w json"] {
+            assert_eq!(endpoints(read(&line.split(' ').collect::<Vec<_>>()).expect(line)), ["status"]);
         }
     }
 

@@ -80,10 +80,12 @@ impl Report {
                 client.status().await.map_err(reason)
             }
         });
-        let key = Bytes::from_static(b"health");
+        // Hardly any key lies in this range, but one could in any partition.
+        let (key, range_end) = (Bytes::from_static(b"health"), Bytes::from_static(b"health!"));
         let read = async {
             let started = Instant::now();
-            let answer = client.range(RangeRequest { key, ..RangeRequest::default() }).await;
+            let answer =
+                client.range(RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() }).await;
             match answer.map_err(reason) {
                 Ok(_) => Ok(started.elapsed()),
                 // Whoever may not read has been told so through the quorum.

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use mvcc::AlarmKind;
+use placement::Reach;
 use serde_json::json;
+use tonic::Status;
 
 use crate::config::API_VERSION;
 use crate::gateway::Gateway;
@@ -83,7 +85,7 @@ impl Check {
             Self::DataCorruption | Self::SerializableRead => {
                 gateway.context.stores.state().map(drop).map_err(|fault| fault.to_string())
             }
-            Self::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, gateway.read_point()).await {
+            Self::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, read(gateway)).await {
                 Ok(Ok(())) => match gateway.context.node_status.leaderless().len() {
                     0 => Ok(()),
                     count => Err(format!("no leader in {count} partitions")),
@@ -100,6 +102,16 @@ impl Check {
             }
         }
     }
+}
+
+/// A linearizable read. Only a member that is starting reads all partitions: later that would wake the idle ones.
+async fn read(gateway: &Gateway) -> Result<(), Status> {
+    gateway.read_point().await?;
+    let is_starting = !gateway.context.readiness.borrow().is_reached();
+    if is_starting && gateway.context.stores.has_several() {
+        gateway.read_barrier(Reach::All).await?;
+    }
+    Ok(())
 }
 
 async fn probe(gateway: &Gateway, checks: &[Check], query: &Query<'_>) -> Response<Full<Bytes>> {

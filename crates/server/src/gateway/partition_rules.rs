@@ -140,7 +140,7 @@ fn in_use(rule: &Rule, keys: i64) -> Status {
     let what = if keys == 1 { "a key begins".to_owned() } else { format!("{keys} keys begin") };
     let what = if rule.prefix().is_empty() { "there are keys".to_owned() } else { format!("{what} with \"{prefix}\"") };
     Status::failed_precondition(format!(
-        "sinew: {what}, and {rule} would move them: add rules for prefixes that hold no key, or start a \
+        "sinew: {what}, and {rule} would move keys: add rules for prefixes that hold no key, or start a \
          new cluster from a snapshot"
     ))
 }

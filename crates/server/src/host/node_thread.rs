@@ -28,6 +28,8 @@ use crate::shared::node_status::NodeStatus;
 const LAST_WORDS: Duration = Duration::from_secs(1);
 /// How often missing replicas of the partitions are published.
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
+/// The same after a change of leader; not at once, since hundreds of partitions may follow.
+const REPLICAS_AFTER_ELECTION: Duration = Duration::from_millis(100);
 /// A turn begins once it has this many events, even if more are waiting.
 const EVENTS_PER_TURN_MAX: usize = 4096;
 
@@ -188,6 +190,7 @@ impl NodeThread {
             let changes = Some(self.node.leader_changes());
             if std::mem::replace(&mut self.leader_changes, changes) != changes {
                 self.node_status.publish_leaders(self.node.leaders());
+                self.replicas_due = self.replicas_due.min(now + REPLICAS_AFTER_ELECTION);
             }
             if now >= self.replicas_due {
                 self.replicas_due = now + REPLICAS_INTERVAL;
