@@ -156,9 +156,10 @@ impl Backups {
             format.map_err(io::Error::other)?;
             // 2026-01-02T03:04:05.678901Z is 2026-01-02T03-04-05.678 there.
             let time: String = time.replace(':', "-").chars().take(TIME.len()).collect();
-            let path = self.directory.join(format!("{}{time}{}", self.stem, self.extension));
-            if !path.try_exists()? {
-                return Ok(path);
+            let path = |ending: &str| self.directory.join(format!("{}{time}{}{ending}", self.stem, self.extension));
+            // In this order: a file that is being compressed goes after its compressed self has come.
+            if !path("").try_exists()? && !path(COMPRESSED).try_exists()? {
+                return Ok(path(""));
             }
         }
     }
