@@ -134,8 +134,14 @@ fn the_alarm_of_a_full_member_survives_kill_9() {
     run(async {
         let mut cluster = Cluster::start_with(1, &["--quota-backend-bytes", "16777216"]).await;
         let client = cluster.client(0);
+        let put = async |key: u32| client.put(&format!("full/{key}"), vec![7; 500_000]).await;
+        // An estimate may raise the alarm early, and below 90 % of the quota it rightly goes again.
         let mut keys = 0;
-        while client.put(&format!("full/{keys}"), vec![7; 500_000]).await.is_ok() {
+        while keys < 31 {
+            eventually("room", || async { put(keys).await.map_err(|status| status.to_string()) }).await;
+            keys += 1;
+        }
+        while put(keys).await.is_ok() {
             keys += 1;
         }
         let is_up = || async { if client.alarms().await.is_empty() { Err(String::from("none")) } else { Ok(()) } };
