@@ -4,6 +4,7 @@
 use api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op};
 use tonic::{Code, Request, Status};
 
+use crate::auth::Admin;
 use crate::client::{Client, get_request, put_op, put_request, revision};
 use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
 use crate::members::{peer_url, renew};
@@ -15,6 +16,12 @@ fn with<M>(key: &'static str, value: &str, message: M) -> Request<M> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(key, value.parse().expect("text"));
     request
+}
+
+fn sinew(cluster: &Cluster, at: usize, words: &str) -> Ended {
+    let mut command = std::process::Command::new(binary());
+    command.args(words.split(' ')).arg(format!("--endpoints={}", cluster.endpoints()[at]));
+    run_to_end(command)
 }
 
 fn all_keys() -> RangeRequest {
@@ -132,7 +139,8 @@ fn a_learner_serves_every_level_and_counts_among_all_members() {
         return; // Its learners serve serializable reads alone.
     }
     run(async {
-        let mut cluster = Cluster::start(3).await;
+        let mut cluster = Cluster::start_with(3, &["--bcrypt-cost=4"]).await;
+        write_to_all(&cluster.client(0), "0").await;
         let (client, old) = (cluster.client(0), cluster.client(2).id().await);
         cluster.kill(2);
         eventually("a removal", || async { client.remove(old).await.map_err(|status| status.to_string()) }).await;
@@ -150,6 +158,12 @@ fn a_learner_serves_every_level_and_counts_among_all_members() {
         assert_eq!(learner.get("a").await.expect_err("as in etcd").code(), Code::FailedPrecondition);
         let put = learner.kv().put(with("sinew-consistency", "strong", put_request("a", "2"))).await;
         assert_eq!(put.expect_err("a level lets no write in").code(), Code::FailedPrecondition);
+
+        Admin::new(client.channel()).enable().await;
+        for at in [0, 2] {
+            let Ended { status, output } = sinew(&cluster, at, "get a --consistency bounded=1s --user root:root");
+            assert!(status.success() && output == "a\n1\n", "{output}");
+        }
     });
 }
 
@@ -168,10 +182,9 @@ fn the_verbs_take_levels_and_wrong_ones_are_refused_with_advice() {
             ("get k --consistency snapshot", 1, "needs a revision"),
             ("get k --consistency bounded=soon", 2, "as in bounded=500ms"),
             ("put k w --ack most", 2, "write majority or all"),
+            ("txn begin --ack all", 2, "waits for a majority"),
         ] {
-            let mut command = std::process::Command::new(binary());
-            command.args(words.split(' ')).arg(format!("--endpoints={}", cluster.endpoints()[0]));
-            let Ended { status, output } = run_to_end(command);
+            let Ended { status, output } = sinew(&cluster, 0, words);
             assert!(status.code() == Some(code) && output.contains(said), "{words}: {status}, {output}");
         }
         let client = cluster.client(0);

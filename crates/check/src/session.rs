@@ -4,8 +4,8 @@
 //! was asked for, at any level. O(n log n).
 //!
 //! Where revisions have gaps the keys may lie in several partitions, and a node that cannot ask anybody knows the
-//! present revision of none: then a read of one key that is not strict must be as new as all that was said about this
-//! key, and one over several keys may be an older state.
+//! present revision of none: then a serializable read of one key must be as new as all that was said about this key,
+//! and one over several keys may be an older state. So may a read with a session or a bound, which says how old.
 
 use std::collections::BTreeMap;
 
@@ -73,11 +73,9 @@ impl<'a> Heard<'a> {
 
     /// The answer that one to `operation` must not fall behind.
     fn floor(&self, operation: &Operation, is_one_store: bool) -> Option<Answer<'a>> {
-        if is_one_store || operation.request.level() == Level::Strict {
-            return self.greatest;
-        }
-        match *operation.request.spans() {
-            [Span::Key(key)] => self.about.get(key).copied(),
+        match (operation.request.level(), &*operation.request.spans()) {
+            (level, _) if is_one_store || level == Level::Strict => self.greatest,
+            (Level::Serializable, [Span::Key(key)]) => self.about.get(key).copied(),
             _ => None,
         }
     }

@@ -88,6 +88,10 @@ pub(crate) fn members_missing(missing: &str) -> Status {
     ))
 }
 
+pub(crate) fn acks_not_understood() -> Status {
+    Status::failed_precondition("sinew: nothing was done: a write can wait for all members once all are upgraded")
+}
+
 pub(crate) fn snapshot_without_revision() -> Status {
     Status::invalid_argument("sinew: a read at the level snapshot needs a revision: take that of an earlier answer")
 }

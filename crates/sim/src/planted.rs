@@ -32,6 +32,8 @@ pub enum Aim {
     LongWays,
     /// A lease ends while one of its partitions is silent, and all nodes restart before that one is back.
     StrandedLease,
+    /// One partition after another is silent while the others go on.
+    SilentPartition,
 }
 
 /// Where the simulator looks for a defect.
@@ -103,6 +105,7 @@ impl Aim {
             Self::OldCopy => "old copy",
             Self::LongWays => "long ways",
             Self::StrandedLease => "stranded lease",
+            Self::SilentPartition => "silent partition",
         }
     }
 
@@ -142,6 +145,11 @@ impl Aim {
                 plan.operations = lease_with_keys(config.clients, node);
                 push(3_000_000, Fault::Silence { group: GroupId(1 + config.seed % 4), for_us: 13_000_000 });
                 nodes().for_each(|node| push(15_000_000, Fault::Crash { node, power: false, down_us: 100_000 }));
+            }
+            Self::SilentPartition => {
+                for number in 0..4 {
+                    push(number * 4_000_000, Fault::Silence { group: GroupId(1 + number), for_us: 3_000_000 });
+                }
             }
             Self::LongWays => {
                 let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
@@ -215,9 +223,9 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::WatchUnsettled, By::Raft, On::Network, 40),
         hunt(D::WatchRevisionSplit, By::Raft, On::Network, 40),
         hunt(D::WatchProgressUnsettled, By::Raft, On::Network, 40),
-        hunt(D::AgeIgnored, By::Raft, On::Network, 20),
+        hunt(D::AgeIgnored, By::Raft, On::Network, 40),
         hunt(D::SessionIgnored, By::Raft, On::Network, 20),
-        hunt(D::OneConfirmsAll, By::Raft, On::Network, 60),
+        sharp(D::OneConfirmsAll, By::Raft, Aim::SilentPartition, 60),
         hunt(D::SilentMembersAgree, By::Raft, On::Crash, 40),
         hunt(D::ClockBeforeEpochStart, By::Raft, On::Members, 40),
         hunt(D::ClockWithoutProof, By::Raft, On::Network, 120),

@@ -102,8 +102,12 @@ impl Freshness {
             Consistency::Bounded(age_max) if self.age(now, groups) >= age_max && !planted(Defect::AgeIgnored) => {
                 return Plan::Barrier;
             }
-            Consistency::Session(least) if !planted(Defect::SessionIgnored) => least.max(named),
-            Consistency::Bounded(_) | Consistency::Session(_) | Consistency::Snapshot | Consistency::Eventual => named,
+            Consistency::Session(least) if !planted(Defect::SessionIgnored) => least,
+            Consistency::Bounded(_) | Consistency::Session(_) | Consistency::Snapshot => Revision::default(),
+            Consistency::Eventual => match groups {
+                [only] => self.partitions[only].told,
+                _ => self.told_across,
+            },
         };
         let of = || groups.iter().map(|group| &self.partitions[group]);
         let lowest = of().map(|partition| partition.complete_to).min().unwrap_or_default();
@@ -112,8 +116,7 @@ impl Freshness {
             return Plan::Barrier;
         }
         let revision = lowest.max(self.frontier.complete_to());
-        let told = if let [only] = groups { self.partitions[only].told } else { self.told_across };
-        if revision < least.max(told) {
+        if revision < least.max(named) {
             return Plan::Behind;
         }
         let refresh = matches!(level, Consistency::Bounded(age_max) if self.maybe_refresh(now, groups, age_max / 2));
@@ -212,11 +215,12 @@ mod tests {
     }
 
     #[test]
-    fn no_read_misses_a_transaction_that_this_node_has_acknowledged() {
+    fn an_eventual_read_misses_no_transaction_that_this_node_has_acknowledged() {
         let freshness = &mut started();
         freshness.told(BOTH, Revision(7));
         for groups in [ONE, BOTH] {
             check(freshness, 0, groups, Consistency::Eventual, Plan::Behind);
+            check(freshness, 0, groups, Consistency::Session(Revision(5)), local(5, false));
         }
         freshness.passed(ONE, Revision(7));
         check(freshness, 0, ONE, Consistency::Eventual, local(7, false));

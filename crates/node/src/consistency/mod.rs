@@ -24,7 +24,7 @@ pub enum Consistency {
     Session(Revision),
     /// The revision that the request names.
     Snapshot,
-    /// Whatever the member has.
+    /// What the member has, and so what it has acknowledged since it started.
     Eventual,
 }
 

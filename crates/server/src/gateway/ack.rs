@@ -11,10 +11,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse};
-use base::{NodeId, Revision};
+use base::{Level, NodeId, Revision};
 use node::consistency::Consistency;
 use placement::Reach;
-use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::Gateway;
@@ -46,6 +45,9 @@ struct Link {
 impl Gateway {
     /// Refuses a write that could not be confirmed. Only members that are not known to answer are asked.
     pub(super) async fn require_all_members(&self) -> Result<(), Status> {
+        if !self.reaches_cluster_level(Level::QUESTIONS_AT_PEER_PORTS).await {
+            return Err(self.refused(Reason::MemberMissing, errors::acks_not_understood()));
+        }
         let missing = self.unconfirmed(Revision(0), |link| !link.answers.load(Ordering::Acquire)).await;
         missing.map_or(Ok(()), |missing| Err(self.refused(Reason::MemberMissing, errors::members_missing(&missing))))
     }
@@ -58,25 +60,31 @@ impl Gateway {
 
     /// Returns when reads of any level on this member show everything up to a revision.
     pub(crate) async fn catch_up(&self, revision: Revision) -> Result<(), Status> {
-        let (mut gateway, level) = (self.clone(), Consistency::Session(revision));
-        gateway.options.consistency = Some(level);
-        gateway.read_view_of(|_| Reach::All, false, Revision(0)).await.map(drop)
+        let session = self.reading_at(Consistency::Session(revision));
+        session.read_view_of(|_| Reach::All, false, Revision(0)).await.map(drop)
     }
 
     /// Asks the chosen members at once. Names those that did not confirm, each with the reason.
     async fn unconfirmed(&self, revision: Revision, is_chosen: impl Fn(&Link) -> bool) -> Option<String> {
-        let mut asking = JoinSet::new();
-        for (id, link) in self.links().into_iter().filter(|(_, link)| is_chosen(link)) {
+        let ask = |(id, link): (NodeId, Arc<Link>)| {
             let gateway = self.clone();
-            asking.spawn(async move {
+            // It goes on if the client gives up, so that later writes know of a member that is missing.
+            let asking = tokio::spawn(async move {
                 let confirmed = tokio::time::timeout(TIMEOUT, gateway.confirm_at(id, &link, revision)).await;
                 let confirmed = confirmed.unwrap_or_else(|_| Err(format!("no answer within {TIMEOUT:?}")));
                 link.answers.store(confirmed.is_ok(), Ordering::Release);
-                confirmed.err().map(|reason| format!("member {:x} ({reason})", id.0))
+                confirmed
             });
+            (id, asking)
+        };
+        let asked: Vec<_> = self.links().into_iter().filter(|(_, link)| is_chosen(link)).map(ask).collect();
+        let mut missing = Vec::new();
+        for (id, asking) in asked {
+            let confirmed = call_timing::waits(Stage::Deciding, asking).await;
+            if let Err(reason) = confirmed.unwrap_or_else(|_| Err("this member is stopping".to_owned())) {
+                missing.push(format!("member {:x} ({reason})", id.0));
+            }
         }
-        let missing: Vec<_> =
-            call_timing::waits(Stage::Deciding, asking.join_all()).await.into_iter().flatten().collect();
         (!missing.is_empty()).then(|| missing.join(", "))
     }
 
@@ -105,7 +113,7 @@ impl Gateway {
             let is_new = kept.is_none();
             let mut member = match kept.take() {
                 Some(member) => member,
-                None => OtherMember::reach(&self.context, id).await.map_err(|at| format!("no connection: {at}"))?,
+                None => OtherMember::reach(&self.context, id).await.map_err(|_| "no connection")?,
             };
             match member.ask(CATCH_UP, wanted).await {
                 Ok(CatchUpResponse {}) => break *confirmed = Some((Revision(wanted.revision), member)),

@@ -48,6 +48,9 @@ impl Gateway {
                 Plan::Barrier => break,
             }
         }
+        if level == Consistency::Eventual && !self.context.node_status.look(|status| status.leader.is_some()) {
+            return Err(errors::no_leader());
+        }
         let read_view = self.confirm_latest(reach).await?;
         if let Consistency::Session(least) = level
             && read_view.look(stores, mvcc::state).map_err(|fault| errors::fault(&fault))?.revision < least

@@ -75,6 +75,9 @@ const LARGE_READS_MAX: usize = 4;
 const SMALL_ANSWER_BYTES: usize = 1024 * 1024;
 /// How long a large read, or a large answer, waits for a permit.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a cluster that was just started may take to find out what all members understand, and how often to look.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
+const LEVEL_LOOK: Duration = Duration::from_millis(20);
 
 /// What all client threads of a node share.
 pub(crate) struct Context {
@@ -152,7 +155,8 @@ impl Gateway {
     /// The answer to a request; `None` if the node stopped before it answered.
     async fn ask(&self, request: Request) -> Result<Option<Answer>, Status> {
         // As in etcd a learner refuses everything, but a read that names its level.
-        if self.context.node_status.is_learner() && self.options.consistency.is_none() {
+        let is_read = matches!(request, Request::Read { .. } | Request::ReadAcross { .. });
+        if self.context.node_status.is_learner() && !(is_read && self.options.consistency.is_some()) {
             return Err(errors::learner());
         }
         let _admitted = self.context.admission.admit(&request).ok_or_else(errors::overloaded)?;
@@ -161,6 +165,16 @@ impl Gateway {
             call_timing::applied(*took);
         }
         Ok(answer)
+    }
+
+    /// Whether all members understand this cluster level, now or within a few seconds.
+    async fn reaches_cluster_level(&self, level: Level) -> bool {
+        let reached = async {
+            while self.context.member_list.level() < level {
+                tokio::time::sleep(LEVEL_LOOK).await;
+            }
+        };
+        tokio::time::timeout(LEVEL_TIMEOUT, reached).await.is_ok()
     }
 
     /// Counts what a request does to the keys it names.

@@ -50,6 +50,11 @@ impl Gateway {
         Ok(self.with(options))
     }
 
+    /// The same gateway for reads at this level.
+    pub(super) fn reading_at(&self, level: Consistency) -> Self {
+        Self { options: Options { consistency: Some(level), ..self.options }, ..self.clone() }
+    }
+
     fn with(self: Arc<Self>, options: Options) -> Arc<Self> {
         if options == self.options { self } else { Arc::new(Self { options, ..Self::clone(&self) }) }
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use base::Revision;
 use bytes::Bytes;
 use mvcc::{AddedRules, Command, RangeRequest, Reject, RuleStep};
-use node::consistency::Consistency;
 use node::routing::Routing;
 use placement::{Reach, Rule};
 use tonic::Status;
@@ -43,7 +42,7 @@ impl Gateway {
             }
             // A partition has applied a rule that the local replica of group 0 lacks.
             let heard = self.read_point().await;
-            if !self.options.consistency.map_or(serializable, |level| level == Consistency::Eventual) {
+            if !serializable || self.options.consistency.is_some() {
                 heard?;
             }
             if stores.routing().known() == routing.known() {

@@ -10,6 +10,7 @@ use base::{GroupId, Index, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, CompactResult, OutcomeResult, Reject};
 use node::clock::authorized_at;
+use node::consistency::Ack;
 use node::routing::{LeaseCopies, Route, Routing};
 use node::{LeaseAsk, Response, Uncertainty};
 use placement::Reach;
@@ -43,7 +44,12 @@ impl Gateway {
                     // Read the revision afterwards, so that it covers the deletion of the lease's keys.
                     Command::LeaseRevoke(revoke) => {
                         let decided = self.revoke_everywhere(revoke.id, payload).await?;
-                        (self.read_barrier(any).await, Ok(decided))
+                        let now = self.read_barrier(any).await;
+                        if now.is_err() && self.options.ack == Ack::All {
+                            // Without that revision the other members cannot be asked.
+                            return Err(errors::refused(&Response::Unknown(Uncertainty::Timeout)));
+                        }
+                        (now, Ok(decided))
                     }
                     _ => tokio::join!(self.read_barrier(any), self.decide(GROUP, payload)),
                 };

@@ -4,25 +4,23 @@
 //! that all members hold the same bytes.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use base::Level;
 use bytes::Bytes;
 use mvcc::{Auth, AuthChange, Command, Identity, Secret};
+use node::consistency::Consistency;
 use tonic::Status;
 
 use super::{Gateway, Who};
 use crate::errors;
 
 const SECRET_BYTES: usize = 32;
-/// How long a cluster that was just started may take to find out that all members support authentication.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(20);
 
 impl Gateway {
     /// Checks the user's password and issues a token.
     pub(crate) async fn sign_in(&self, user: String, password: String) -> Result<String, Status> {
-        self.read_point().await?;
+        // By naming the level a learner does this, too: its readers need a token.
+        self.reading_at(Consistency::Strong).read_point().await?;
         let (_, auth) = self.context.access.state.get();
         if !auth.is_enabled() {
             return Err(errors::auth_not_enabled());
@@ -61,12 +59,8 @@ impl Gateway {
 
     /// Changes users or roles, on behalf of the caller.
     pub(crate) async fn change_auth(&self, change: AuthChange) -> Result<base::Revision, Status> {
-        let deadline = Instant::now() + LEVEL_TIMEOUT;
-        while self.context.member_list.level() < Level::USERS {
-            if Instant::now() > deadline {
-                return Err(errors::users_not_understood());
-            }
-            tokio::time::sleep(LOOK).await;
+        if !self.reaches_cluster_level(Level::USERS).await {
+            return Err(errors::users_not_understood());
         }
         self.propose(&Command::Auth(change)).await.map(|(revision, _)| revision)
     }

@@ -582,7 +582,9 @@ pub(crate) fn describe(status: &Status) -> String {
         return format!("cannot connect: {SPEAK_TLS}");
     }
     let message = status.message();
-    if status.code() == Code::DeadlineExceeded && !message.starts_with("sinew: ") {
+    // The second is how the client library says it.
+    let is_late = status.code() == Code::DeadlineExceeded || message == tonic::TimeoutExpired(()).to_string();
+    if is_late && !message.starts_with("sinew: ") {
         "context deadline exceeded".to_owned()
     } else if message.starts_with("etcdserver: ") {
         message.to_owned()

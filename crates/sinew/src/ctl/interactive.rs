@@ -6,6 +6,7 @@ use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use bytes::Bytes;
 use client::{Isolation, Outcome, Recorded, Store, Transaction, TxnId};
+use node::consistency::Ack;
 use tonic::{Code, Status};
 
 use super::client::{Client, Kind, Trouble, describe};
@@ -69,6 +70,9 @@ pub(super) async fn run(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
+    if settings.ack == Ack::All {
+        return Err(Failure::Usage("txn begin waits for a majority; --ack all goes with txn in three sections".into()));
+    }
     let client = client::Client::over(Reached(Client::new(settings)));
     let mut txn = client.begin_with(isolation).await.map_err(failed)?;
     if let Some(id) = id {
@@ -130,9 +134,9 @@ pub(super) async fn run(
 
 /// Runs `txn outcome`.
 pub(super) async fn outcome(id: &str, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    // Whoever has lost a lock needs the answer most.
-    let unfenced = Settings { fences: Vec::new(), ..settings.clone() };
-    let client = client::Client::over(Reached(Client::new(&unfenced)));
+    // Whoever has lost a lock, or a member, needs the answer most.
+    let plain = Settings { fences: Vec::new(), ack: Ack::Majority, ..settings.clone() };
+    let client = client::Client::over(Reached(Client::new(&plain)));
     match client.outcome(&TxnId::new(id)).await.map_err(failed) {
         Ok(Recorded::Done(revision)) => committed(revision, streams),
         Ok(Recorded::NotRecently) => Err(Failure::Request(

@@ -69,7 +69,7 @@ async fn follow(mut readiness: watch::Receiver<Readiness>, clients: &[SocketAddr
                 return manager.ready(READY);
             }
             Readiness::ReadyToLearn => {
-                tracing::info!(?clients, "{READY}, as a learner: serializable reads alone");
+                tracing::info!(?clients, "{READY}, as a learner: reads that are serializable or name a level");
                 return manager.ready("ready, as a learner");
             }
             // As with etcd, for as long as the unit allows: whether to wait for the others is not ours to say.

@@ -145,6 +145,7 @@ fn configs(arguments: &SimArgs) -> impl Iterator<Item = Config> {
             duration: arguments.duration,
             trace: arguments.trace,
             defect: arguments.plant,
+            read_levels: true,
             ..usual
         }
     })
