@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::client::{get_request, prefix_request, put_op, put_request, revision};
+use crate::client::{get_request, prefix_request, put_op, put_request, revision, with_metadata};
 use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
 use crate::{eventually, run};
 
@@ -62,9 +62,7 @@ async fn sign_in_with(channel: Channel, name: &str, password: String) -> Result<
 }
 
 fn with<M>(token: &str, message: M) -> tonic::Request<M> {
-    let mut request = tonic::Request::new(message);
-    request.metadata_mut().insert("token", token.parse().expect("text"));
-    request
+    with_metadata("token", token, message)
 }
 
 /// Runs a verb at one endpoint.

@@ -11,8 +11,8 @@ use api::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, MemberListRequest, MemberListResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
 
 use crate::cluster::has_partitions;
 
@@ -145,4 +145,11 @@ pub(crate) fn assert_next(found: i64, expected: i64) {
 /// The revision in an answer's header.
 pub(crate) fn revision(header: Option<&api::etcdserverpb::ResponseHeader>) -> i64 {
     header.expect("every answer has a header").revision
+}
+
+/// A request with one pair of metadata.
+pub(crate) fn with_metadata<M>(key: &'static str, value: &str, message: M) -> Request<M> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(key, value.parse().expect("printable"));
+    request
 }

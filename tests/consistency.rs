@@ -2,21 +2,15 @@
 //! all members.
 
 use api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use crate::auth::Admin;
-use crate::client::{Client, get_request, put_op, put_request, revision};
+use crate::client::{Client, get_request, put_op, put_request, revision, with_metadata};
 use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
 use crate::members::{peer_url, renew};
 use crate::{eventually, run};
 
 const SPREAD: [&str; 4] = ["--partitions", "4", "--partition-rule", "=keys"];
-
-fn with<M>(key: &'static str, value: &str, message: M) -> Request<M> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert(key, value.parse().expect("text"));
-    request
-}
 
 fn sinew(cluster: &Cluster, at: usize, words: &str) -> Ended {
     let mut command = std::process::Command::new(binary());
@@ -30,14 +24,14 @@ fn all_keys() -> RangeRequest {
 
 /// The values that a read at this level finds, one after the other.
 async fn read(client: &Client, level: &str, request: RangeRequest) -> Result<String, Status> {
-    let answer = client.kv().range(with("sinew-consistency", level, request)).await?.into_inner();
+    let answer = client.kv().range(with_metadata("sinew-consistency", level, request)).await?.into_inner();
     Ok(answer.kvs.iter().map(|pair| String::from_utf8_lossy(&pair.value)).collect())
 }
 
 /// Writes a value to the keys `a` to `d` at once, and returns the revision.
 async fn write(client: &Client, ack: &str, value: &str) -> Result<i64, Status> {
     let success = ["a", "b", "c", "d"].map(|key| put_op(key, value)).to_vec();
-    let done = client.kv().txn(with("sinew-ack", ack, TxnRequest { success, ..Default::default() })).await?;
+    let done = client.kv().txn(with_metadata("sinew-ack", ack, TxnRequest { success, ..Default::default() })).await?;
     Ok(revision(done.get_ref().header.as_ref()))
 }
 
@@ -67,10 +61,12 @@ async fn a_member_alone_answers_the_levels_that_it_meets(flags: &[&str]) {
     let past = RangeRequest { revision: first, ..all_keys() };
     assert_eq!(read(&reader, "snapshot", past).await.expect("a snapshot"), "1111");
     let success = vec![RequestOp { request: Some(request_op::Request::RequestRange(all_keys())) }];
-    let txn = || with("sinew-consistency", "eventual", TxnRequest { success: success.clone(), ..Default::default() });
+    let txn = || {
+        with_metadata("sinew-consistency", "eventual", TxnRequest { success: success.clone(), ..Default::default() })
+    };
     reader.kv().txn(txn()).await.expect("a transaction that only reads");
     let mut chunks =
-        reader.kv().range_stream(with("sinew-consistency", "eventual", all_keys())).await.expect("a stream");
+        reader.kv().range_stream(with_metadata("sinew-consistency", "eventual", all_keys())).await.expect("a stream");
     let chunk = chunks.get_mut().message().await.expect("a chunk").and_then(|chunk| chunk.range_response);
     assert_eq!(chunk.expect("pairs").kvs.len(), 4);
 
@@ -156,7 +152,7 @@ fn a_learner_serves_every_level_and_counts_among_all_members() {
             assert_eq!(read(&learner, level, all_keys()).await.expect(level), "1111");
         }
         assert_eq!(learner.get("a").await.expect_err("as in etcd").code(), Code::FailedPrecondition);
-        let put = learner.kv().put(with("sinew-consistency", "strong", put_request("a", "2"))).await;
+        let put = learner.kv().put(with_metadata("sinew-consistency", "strong", put_request("a", "2"))).await;
         assert_eq!(put.expect_err("a level lets no write in").code(), Code::FailedPrecondition);
 
         Admin::new(client.channel()).enable().await;
@@ -188,7 +184,7 @@ fn the_verbs_take_levels_and_wrong_ones_are_refused_with_advice() {
             assert!(status.code() == Some(code) && output.contains(said), "{words}: {status}, {output}");
         }
         let client = cluster.client(0);
-        let mut twice = with("sinew-consistency", "eventual", get_request("k"));
+        let mut twice = with_metadata("sinew-consistency", "eventual", get_request("k"));
         twice.metadata_mut().append("sinew-consistency", "strong".parse().expect("text"));
         for refused in [
             read(&client, "weak", get_request("k")).await.map(drop),

@@ -18,7 +18,7 @@ use api::v3lockpb::lock_client::LockClient;
 use api::v3lockpb::{LockRequest, UnlockRequest};
 use tonic::{Code, Request, Status};
 
-use crate::client::{Client, prefix_request, put_op, put_request, revision};
+use crate::client::{Client, prefix_request, put_op, put_request, revision, with_metadata};
 use crate::cluster::{Cluster, binary, is_reference, run_to_end};
 use crate::{between, eventually, run, seed};
 
@@ -77,10 +77,7 @@ impl Client {
 }
 
 pub(crate) fn fenced<M>(message: M, key: &str, token: i64) -> Request<M> {
-    let mut request = Request::new(message);
-    let fence = format!("{key}={token}").parse().expect("printable");
-    request.metadata_mut().insert("sinew-fence", fence);
-    request
+    with_metadata("sinew-fence", &format!("{key}={token}"), message)
 }
 
 /// Waits for the end of a lease's key; fails if it comes before `not_before`.

@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Request, Response, Status};
 
-use crate::client::{Client, get_request, prefix_request, put_request};
+use crate::client::{Client, get_request, prefix_request, put_request, with_metadata};
 use crate::cluster::{Cluster, free_port, is_reference};
 use crate::{PATIENCE, eventually, run, watch};
 
@@ -122,9 +122,7 @@ fn a_member_is_added_or_not_however_little_time_there_was() {
 }
 
 fn needy<M>(message: M) -> Request<M> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().expect("metadata"));
-    request
+    with_metadata("hasleader", "true", message)
 }
 
 /// Opens a stream of watches that needs a leader; returns once it is open.

@@ -8,10 +8,10 @@ use api::etcdserverpb::{
 };
 use api::sinew::v1::ListTransactionsRequest;
 use api::sinew::v1::partitions_client::PartitionsClient;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
-use crate::client::{Client, get_request, prefix_request, put_op, put_request, revision};
-use crate::cluster::{Cluster, Ended, binary, run_to_end};
+use crate::client::{Client, get_request, prefix_request, put_op, put_request, revision, with_metadata};
+use crate::cluster::{Cluster, Ended, binary, free_port, run_to_end};
 use crate::lease::fenced;
 use crate::watch::{Stream, prefix};
 use crate::{eventually, run};
@@ -61,9 +61,7 @@ fn values(answer: &TxnResponse) -> Vec<String> {
 }
 
 async fn committed_by(client: &Client, protocol: &str, request: TxnRequest) -> Result<TxnResponse, Status> {
-    let mut request = Request::new(request);
-    request.metadata_mut().insert("sinew-commit", protocol.parse().expect("text"));
-    client.kv().txn(request).await.map(tonic::Response::into_inner)
+    client.kv().txn(with_metadata("sinew-commit", protocol, request)).await.map(tonic::Response::into_inner)
 }
 
 #[test]
@@ -201,7 +199,8 @@ fn operators_see_transactions_that_are_open() {
         }
         let alone = explain(&[], "\nput o/1 3\n\n\n");
         assert!(alone.contains("which needs nobody else"), "{alone}");
-        let absent = client.add("http://127.0.0.1:9", true).await.expect("a learner").member.expect("a member").id;
+        let nowhere = format!("http://127.0.0.1:{}", free_port());
+        let absent = client.add(&nowhere, true).await.expect("a learner").member.expect("a member").id;
         let Ended { status, output } = txn(&["list"]);
         assert!(status.success() && output.contains(&format!("member {absent:x} did not answer")), "{output}");
     });
