@@ -58,10 +58,11 @@ impl World<'_> {
             self.monitor.attempted((node, group), self.schedule.now());
         }
         let call = Call { caller: Caller::Client(client), machine, life, group, read: None };
+        let asked = match asked {
+            Asked::Read(request) if request.serializable => Asked::ReadAt(Consistency::Eventual, request),
+            asked => asked,
+        };
         match asked {
-            Asked::Read(request) if request.serializable => {
-                self.arrive(ticket, node, client, Asked::ReadAt(Consistency::Eventual, request));
-            }
             Asked::ReadAt(level, request) => {
                 if let Some(told) = self.read_at_level(ticket, call, level, request) {
                     self.send_answer(client, ticket, told);
