@@ -1,6 +1,6 @@
 //! `sinew check`: verdicts on files, and on a cluster whose node is killed meanwhile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -182,7 +182,7 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
             assert!(json["run"][count].as_u64() > Some(1), "{count}: {out}");
         }
         let judged = ["revision-order", "linearizable", "list-append", "bank", "long-fork", "session", "snapshot"];
-        for property in judged.into_iter().chain(["watch", "lease", "lock"]) {
+        for property in judged.into_iter().chain(["staleness", "watch", "lease", "lock"]) {
             let found = json["properties"].as_array().expect("a list").iter().find(|one| one["property"] == property);
             assert!(found.expect("the property")["judged"].as_u64() > Some(0), "{property} judged nothing: {out}");
         }
@@ -220,14 +220,22 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
     });
 }
 
-/// The line of a watch that delivered several revisions, and the same without one from their middle.
+/// The line of a watch that delivered several revisions, and the same without one from their middle. That is the
+/// revision of an acknowledged put: of a key that the lock service made, the history may know nothing else.
 fn lying_watch(text: &str) -> (String, String) {
+    let acknowledged: BTreeSet<i64> = text
+        .lines()
+        .map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"))
+        .filter(|operation| operation["request"].get("put").is_some())
+        .filter_map(|operation| operation["outcome"]["done"]["revision"].as_i64())
+        .collect();
     for line in text.lines().filter(|line| line.contains("{\"watch\":{\"batches\"")) {
         let mut operation: serde_json::Value = serde_json::from_str(line).expect("JSON");
         let batches = operation["outcome"]["done"]["response"]["watch"]["batches"].as_array_mut().expect("a list");
         let is_put = |batch: &serde_json::Value| {
             let events = batch["events"].as_array().map_or(&[][..], Vec::as_slice);
-            matches!(events, [event] if event.get("put").is_some())
+            let [event] = events else { return false };
+            event["put"]["kv"]["mod"].as_i64().is_some_and(|revision| acknowledged.contains(&revision))
         };
         let puts: Vec<usize> = (0..batches.len()).filter(|at| is_put(&batches[*at])).collect();
         if puts.len() > 2 {
