@@ -62,13 +62,14 @@ pub(crate) fn free_port() -> u16 {
 /// The first of `count` neighbouring ports nobody listens on; no other call of this run returns one of them.
 pub(crate) fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let width = PORTS.end - PORTS.start - count;
+    // The same for every count, or calls with different ones would count from different places and meet.
+    let width = PORTS.end - PORTS.start;
     // Runs side by side start at different places.
     let start = std::process::id().wrapping_mul(97) % u32::from(width);
     for _ in 0..width {
         let offset = (start + u32::from(NEXT.fetch_add(count, Ordering::Relaxed))) % u32::from(width);
         let first = PORTS.start + offset as u16;
-        if (first..first + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+        if (first..first + count).all(|port| PORTS.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok()) {
             return first;
         }
     }
