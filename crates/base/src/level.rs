@@ -12,8 +12,10 @@ use std::fmt;
 pub struct Level(pub u32);
 
 impl Level {
-    /// Where every cluster begins: what the first release understands.
+    /// Where every cluster begins: what release `4e58c20` understands. Frozen.
     pub const FIRST: Self = Self(1);
+    /// What release `b16d0fc` understands. Frozen: a new command, row, message or apply-time rule needs a higher level.
+    pub const SECOND: Self = Self(2);
     /// From here on small writes are taken out of a reserve while a member's quota is used up.
     pub const RESERVED_SPACE: Self = Self(2);
     /// From here on fingerprints of the store cover its history.
@@ -29,7 +31,7 @@ impl Level {
     /// What a release must understand to open the data of a cluster with several partitions.
     pub const PARTITIONS: Self = Self(2);
     /// The highest that this program understands.
-    pub const LATEST: Self = Self(2);
+    pub const LATEST: Self = Self(3);
 }
 
 impl Default for Level {

@@ -373,8 +373,8 @@ impl Machine {
 
     /// The cluster level that the release on this machine understands.
     pub(crate) fn understands(&self, shape: &Shape) -> Level {
-        let is_first_release = shape.upgrades && self.founder && self.id.0.is_multiple_of(2) && self.life <= 1;
-        if is_first_release { Level::FIRST } else { Level::LATEST }
+        let is_old = self.founder && self.id.0.is_multiple_of(2) && self.life <= 1;
+        shape.upgrades_from.filter(|_| is_old).unwrap_or(Level::LATEST)
     }
 
     fn node(

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::{GroupId, NodeId, Prng};
+use base::{GroupId, Level, NodeId, Prng};
 use node::clock::WINDOW;
 
 use crate::config::{Config, Profile};
@@ -52,8 +52,8 @@ pub struct Shape {
     pub sweep_events: usize,
     /// Answers to clients that are lost, in a thousand.
     pub answers_lost: u64,
-    /// Whether every second founder starts as the first release, and is upgraded when it restarts.
-    pub upgrades: bool,
+    /// The level of the older release that every second founder runs until it restarts, if any.
+    pub upgrades_from: Option<Level>,
     /// Revisions that the clock of several partitions gives out for each entry in its log.
     pub window: u64,
 }
@@ -78,13 +78,20 @@ const NEWCOMERS_MAX: u64 = 4;
 /// The plan that the seed decides on.
 #[must_use]
 pub fn plan(config: &Config) -> Plan {
-    // The first release knows no partitions.
-    let upgrades = percent(&mut stream(config.seed, 7), 25) && !config.has_clock();
+    let upgrades_from = draw_old_release(config);
     let window = *pick(&mut stream(config.seed, 9), &[8, 100, WINDOW]);
-    let shape = Shape { upgrades, window, ..draw_shape(&mut stream(config.seed, 1)) };
+    let shape = Shape { upgrades_from, window, ..draw_shape(&mut stream(config.seed, 1)) };
     let faults = Draw::new(config).faults();
     let operations = workload::operations(config);
     Plan { shape, faults, operations }
+}
+
+/// A quarter of all clusters starts with members of an older release.
+fn draw_old_release(config: &Config) -> Option<Level> {
+    let prng = &mut stream(config.seed, 7);
+    // The first release does not support partitions.
+    let releases: &[Level] = if config.has_clock() { &[Level::SECOND] } else { &[Level::FIRST, Level::SECOND] };
+    percent(prng, 25).then(|| *pick(prng, releases))
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {
@@ -105,7 +112,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
         apply_backlog_max: *pick(prng, &[50, 1000, 20_000]),
         sweep_events: *pick(prng, &[1, 10, 1000]),
         answers_lost: *pick(prng, &[0, 0, 5, 30]),
-        upgrades: false,
+        upgrades_from: None,
         window: WINDOW,
     }
 }

@@ -85,9 +85,9 @@ fn others_are_told_what_was_found_and_what_to_do() {
     assert!(text.contains("replica r5") && text.contains("replica r6"), "{text}");
     let file = root.path().join("IDENTITY");
     let text = std::fs::read_to_string(&file).expect("read");
-    std::fs::write(&file, text.replace("sinew-data 1", "sinew-data 3")).expect("write");
+    std::fs::write(&file, text.replace("sinew-data 1", "sinew-data 4")).expect("write");
     let text = refusal(root.path(), &mine);
-    assert!(text.contains("format 3") && text.contains("reads up to 2"), "{text}");
+    assert!(text.contains("format 4") && text.contains("reads up to 3"), "{text}");
 }
 
 #[test]
