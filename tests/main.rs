@@ -57,6 +57,7 @@ mod scale;
 mod settings;
 mod sim;
 mod snapshot;
+mod snapshot_counts;
 mod tls;
 mod top;
 mod transactions;

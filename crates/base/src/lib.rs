@@ -11,6 +11,7 @@ pub mod limits;
 pub mod planted;
 pub mod prng;
 pub mod synced;
+pub mod threshold;
 pub mod time;
 
 pub use codec::{DecodeError, Reader};
@@ -20,4 +21,5 @@ pub use level::Level;
 pub use planted::Defect;
 pub use prng::Prng;
 pub use synced::Synced;
+pub use threshold::Threshold;
 pub use time::Instant;

@@ -12,7 +12,7 @@ macro_rules! defects {
     ($($(#[$doc:meta])* $name:ident = $id:literal),+ $(,)?) => {
         /// What can be broken. The letters: C the shared kernel, P Multi-Paxos, Z Zab, H Paxos-Raft, S storage,
         /// W watches, K leases and locks, L consistency levels, U upgrades, T the clock of several partitions, X
-        /// transactions over them.
+        /// transactions over them, M the multi-version store.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -124,6 +124,8 @@ defects! {
     LogEndForgotten = "S8",
     /// A member is listened to from an old copy of its data.
     OldCopyTrusted = "S9",
+    /// A count at a past revision ignores what was written after a transaction that is still open.
+    CountStopsAtPrepared = "M1",
     /// A watch that starts at the compaction floor does not get the floor's own events.
     WatchFloorLost = "W1",
     /// A watch that read history ahead of what its node has handed out gets the same events again.

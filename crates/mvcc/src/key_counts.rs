@@ -16,7 +16,8 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use base::codec::put_varint;
-use base::{DecodeError, Fault, Reader, Revision};
+use base::planted::{Defect, planted};
+use base::{DecodeError, Fault, Reader, Threshold};
 use bytes::Bytes;
 
 use crate::engine::{Batch, Scan, View, bounds_cross};
@@ -27,9 +28,6 @@ use crate::scan;
 use crate::span::Span;
 use crate::staged::Staged;
 use crate::state::state;
-
-/// A bucket with more keys is cut in two. Counts visit the keys of up to two buckets.
-pub(crate) const BUCKET_KEYS_MAX: u64 = 2048;
 
 /// All buckets, for the writer, who looks for one with every new key: their rows as the engine has them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -128,7 +126,7 @@ impl Cutter {
     /// Takes the next key. Answers with the row of the bucket before it, if a new one begins here.
     pub(crate) fn take(&mut self, key: &[u8]) -> Option<(Bytes, Bytes)> {
         // As many as are left when a bucket is cut in two.
-        let full = if self.keys == BUCKET_KEYS_MAX / 2 { self.finish() } else { None };
+        let full = if self.keys == Threshold::BucketKeys.get() as u64 / 2 { self.finish() } else { None };
         let start = if full.is_some() { key } else { b"" };
         self.row_key.get_or_insert_with(|| keys::bucket(start).into());
         self.keys += 1;
@@ -157,7 +155,7 @@ fn bucket_with(view: &dyn View, key: &[u8]) -> Result<Option<(Bytes, u64)>, Faul
 pub(crate) fn add(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
     let (row_key, before) = bucket_with(staged, key)?.unwrap_or_else(|| (keys::bucket(b"").into(), 0));
     let keys = before + 1;
-    if keys <= BUCKET_KEYS_MAX {
+    if !Threshold::BucketKeys.is_exceeded_by(keys as usize) {
         staged.put(row_key, encode(keys));
         return Ok(());
     }
@@ -192,17 +190,19 @@ pub(crate) fn remove(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// How many keys of `span` there are in the latest state, or were at the revision `at`. `latest` is the revision that
-/// `view` shows. Stores that are read together are counted one by one: each has buckets of its own.
-pub(crate) fn count(view: &dyn View, span: &Span, at: Option<i64>, latest: Revision) -> Result<u64, Fault> {
+/// How many keys of `span` there are in the latest state, or were at the revision `at`. Stores that are read together
+/// are counted one by one: each has buckets of its own.
+pub(crate) fn count(view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64, Fault> {
     if !view.stores().is_empty() {
-        return view.stores().iter().map(|store| count(&**store, span, at, state(&**store)?.revision)).sum();
+        return view.stores().iter().map(|store| count(&**store, span, at)).sum();
     }
     let now = count_latest(view, span)?;
     let Some(at) = at else { return Ok(now) };
     // To look at more events than there are keys would take longer than to visit the keys.
-    let events_max = now.max(BUCKET_KEYS_MAX);
-    match grown_since(view, span, at, latest, events_max)? {
+    let events_max = now.max(Threshold::CountEvents.get() as u64);
+    let grown = grown_since(view, span, at, events_max)?;
+    Threshold::CountEvents.record(grown.is_none());
+    match grown {
         Some(grown) => Ok(now.saturating_add_signed(-grown)),
         None => visited(view, span, Some(at)),
     }
@@ -237,8 +237,10 @@ fn visited(view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64, Fault> 
 }
 
 /// By how many keys `span` has grown since the revision `at`. `None` if more than `events_max` events tell.
-fn grown_since(view: &dyn View, span: &Span, at: i64, latest: Revision, events_max: u64) -> Result<Option<i64>, Fault> {
-    let (from, to) = keys::event_bounds(at + 1, 0, latest.0);
+fn grown_since(view: &dyn View, span: &Span, at: i64, events_max: u64) -> Result<Option<i64>, Fault> {
+    // Buckets include every write, also those above the store's revision while a transaction is open.
+    let last = if planted(Defect::CountStopsAtPrepared) { state(view)?.revision.0 } else { i64::MAX };
+    let (from, to) = keys::event_bounds(at + 1, 0, last);
     let (mut grown, mut seen) = (0, 0);
     for found in view.scan(from, to) {
         seen += 1;

@@ -24,7 +24,7 @@
 //! | [`sample`], [`reserve`] | what takes the space, and what is kept free |
 //! | [`lease`], [`alarm`], [`auth`], [`member`], [`level`], [`rules`] | what is replicated beside keys |
 //! | [`joined`], [`across`] | several partitions: read as one store; transactions over them |
-//! | [`saved`], [`split`], [`restore`] | several partitions as one snapshot, and back |
+//! | [`saved`], [`split`], [`restore`], [`verify`] | several partitions as one snapshot, and back |
 //!
 //! The crate is in layer 1: no clock, file, thread or randomness.
 
@@ -66,6 +66,7 @@ pub mod state;
 pub mod stream;
 mod txn;
 pub mod validate;
+pub mod verify;
 mod versions;
 mod writer;
 
@@ -107,3 +108,4 @@ pub use split::Splitter;
 pub use state::{State, mark, state};
 pub use stream::{Chunk, ChunkEnd, RangeStream};
 pub use validate::Limits;
+pub use verify::Verifier;

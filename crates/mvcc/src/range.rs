@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-use base::{Fault, LeaseId, Revision};
+use base::{Fault, LeaseId, Revision, Threshold};
 use bytes::Bytes;
 
 use crate::command::{RangeRequest, SortOrder, SortTarget};
@@ -104,7 +104,7 @@ pub(crate) fn evaluate(
             Ok(if enough { ControlFlow::Break(()) } else { tally.pass(key) })
         })?;
     }
-    let count = tally.finish(view, state, &span, at)?;
+    let count = tally.finish(view, &span, at)?;
     let (kvs, more, stopped_at) = collector.finish();
     let count = known_count.unwrap_or(count);
     Ok((RangeResult { kvs, more, count: i64::try_from(count).unwrap_or(i64::MAX) }, stopped_at))
@@ -115,7 +115,7 @@ pub(crate) fn evaluate(
 pub(crate) struct Tally {
     pub(crate) count: u64,
     /// Keys that were visited only to be counted.
-    passed: u64,
+    passed: usize,
     /// From here on nothing is counted yet.
     rest: Option<Bytes>,
 }
@@ -123,7 +123,7 @@ pub(crate) struct Tally {
 impl Tally {
     /// A key of which nothing but its existence matters. Breaks when the others are better counted together.
     pub(crate) fn pass(&mut self, key: Bytes) -> ControlFlow<()> {
-        if self.passed == key_counts::BUCKET_KEYS_MAX {
+        if Threshold::CountedKeys.is_exceeded_by(self.passed + 1) {
             self.rest = Some(key);
             return ControlFlow::Break(());
         }
@@ -133,9 +133,9 @@ impl Tally {
     }
 
     /// All keys of `span`.
-    pub(crate) fn finish(self, view: &dyn View, state: &State, span: &Span, at: Option<i64>) -> Result<u64, Fault> {
+    pub(crate) fn finish(self, view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64, Fault> {
         let Some(from) = self.rest else { return Ok(self.count) };
-        Ok(self.count + key_counts::count(view, &span.starting_at(from), at, state.revision)?)
+        Ok(self.count + key_counts::count(view, &span.starting_at(from), at)?)
     }
 }
 

@@ -52,7 +52,7 @@ impl Saved {
     pub fn new(cluster: Box<dyn View>, partitions: Joined) -> Result<Self, Fault> {
         let shown = state(&partitions)?;
         let at = latest(&partitions);
-        let keys = key_counts::count(&partitions, &Span::all(), at, shown.revision)?;
+        let keys = key_counts::count(&partitions, &Span::all(), at)?;
         let changed = match at {
             Some(at) => changed_since(&partitions, at)?,
             None => BTreeMap::new(),

@@ -112,7 +112,7 @@ impl RangeStream {
             tally.count += 1;
             Ok(ControlFlow::Continue(()))
         })?;
-        self.count += tally.finish(view, &state, &span, at)?;
+        self.count += tally.finish(view, &span, at)?;
         self.rest = stopped_at.map(|key| span.starting_at(key));
         let end = self.rest.is_none().then(|| ChunkEnd {
             revision: self.opened_at,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::{Ballot, GroupId, Index, Instant, Level, NodeId, limits};
+use base::{Ballot, GroupId, Index, Instant, Level, NodeId, Threshold, limits};
 use bytes::Bytes;
 use kernel::{Committed, Replica};
 
@@ -31,9 +31,6 @@ pub(crate) struct Queued {
     pub(crate) payload: Bytes,
     pub(crate) deadline: Instant,
 }
-
-/// Payload bytes waiting above which a round is worth starting beside the one before it.
-const QUEUE_BYTES: usize = 64 * 1024;
 
 /// A client waits for leadership to move away from this node.
 #[derive(Debug)]
@@ -125,7 +122,8 @@ impl Group {
         if self.is_decided() {
             self.write_pace.finish(now);
         }
-        if self.write_deadline().is_none_or(|due| now < due) && self.queue_bytes < QUEUE_BYTES {
+        let is_early = self.write_deadline().is_none_or(|due| now < due);
+        if is_early && !Threshold::QueuedBytes.record(self.queue_bytes >= Threshold::QueuedBytes.get()) {
             return Vec::new();
         }
         self.write_pace.start(now, self.queue.len());

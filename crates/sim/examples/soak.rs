@@ -11,7 +11,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use base::Defect;
+use base::{Defect, Threshold};
 use kernel::Protocol;
 use placement::PartitionCount;
 use sim::{Config, Counter, FailureKind, Hunt, Profile, Tally, Verdict};
@@ -24,6 +24,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SHRINK_RUNS_MAX: u32 = 150;
 /// Every so many seeds of a long soak there is a cluster with 64 partitions.
 const MANY_EVERY: u64 = 50;
+/// So many runs reach both sides of every threshold.
+const COVERING_RUNS: u64 = 400;
 /// Lines shown of a shrunk run.
 const LINES_MAX: usize = 120;
 
@@ -168,7 +170,17 @@ fn sound_seeds(wanted: &Wanted) -> bool {
     } else if let Some((config, _)) = tally.failed.first() {
         show(config);
     }
-    tally.failed.is_empty()
+    tally.failed.is_empty() && reaches_thresholds(&tally, wanted)
+}
+
+/// Whether both sides of each threshold were reached, if the runs were many and varied enough to expect that.
+fn reaches_thresholds(tally: &Tally, wanted: &Wanted) -> bool {
+    let mut missed = tally.coverage.missed();
+    // Simulated clients stay within the limits that refuse a request.
+    missed.retain(|threshold| ![Threshold::PastPairs, Threshold::FoundBytes].contains(threshold));
+    println!("thresholds with a side that no run reached: {missed:?}");
+    let is_varied = wanted.profile.is_none() && wanted.partitions.is_none() && wanted.duration.as_secs() >= 60;
+    missed.is_empty() || !is_varied || tally.runs < COVERING_RUNS
 }
 
 fn summary(tally: &Tally, progress: &Progress, wanted: &Wanted) {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use base::threshold::Thresholds;
 use base::{GroupId, Level, NodeId, Prng};
 use node::clock::WINDOW;
 
@@ -56,6 +57,8 @@ pub struct Shape {
     pub upgrades_from: Option<Level>,
     /// Revisions that the clock of several partitions gives out for each entry in its log.
     pub window: u64,
+    /// Size thresholds of the store and the node.
+    pub thresholds: Thresholds,
 }
 
 /// Everything that is going to happen.
@@ -80,10 +83,16 @@ const NEWCOMERS_MAX: u64 = 4;
 pub fn plan(config: &Config) -> Plan {
     let upgrades_from = draw_old_release(config);
     let window = *pick(&mut stream(config.seed, 9), &[8, 100, WINDOW]);
-    let shape = Shape { upgrades_from, window, ..draw_shape(&mut stream(config.seed, 1)) };
+    let thresholds = draw_thresholds(&mut stream(config.seed, 31));
+    let shape = Shape { upgrades_from, window, thresholds, ..draw_shape(&mut stream(config.seed, 1)) };
     let faults = Draw::new(config).faults();
     let operations = workload::operations(config);
     Plan { shape, faults, operations }
+}
+
+/// Half of all runs have thresholds that their few keys, leases and transactions exceed.
+fn draw_thresholds(prng: &mut Prng) -> Thresholds {
+    if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
 }
 
 /// A quarter of all clusters starts with members of an older release.
@@ -114,6 +123,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
         answers_lost: *pick(prng, &[0, 0, 5, 30]),
         upgrades_from: None,
         window: WINDOW,
+        thresholds: Thresholds::production(),
     }
 }
 

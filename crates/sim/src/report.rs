@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use base::threshold::Coverage;
+
 use crate::counters::Counters;
 use crate::fault::FaultKind;
 use crate::history::Operation;
@@ -30,6 +32,8 @@ pub enum FailureKind {
     Liveness,
     /// The answers to the clients cannot all be true.
     History,
+    /// A count differs from the number of pairs in the same range.
+    Count,
     /// A task of a job did not count exactly once.
     Jobs,
     /// An assertion of the code under test.
@@ -90,6 +94,8 @@ pub struct Report {
     pub simulated_us: u64,
     /// What was seen how often.
     pub counters: Counters,
+    /// Which sides of the size thresholds were reached.
+    pub coverage: Coverage,
     /// Faults planned and their effects, by kind.
     pub effects: BTreeMap<FaultKind, (u64, u64)>,
     /// What clients asked and were told.

@@ -14,9 +14,10 @@ use crate::world::World;
 pub fn run(config: &Config) -> Report {
     let plan = config.plan.clone().unwrap_or_else(|| plan(config));
     let planted = Planted::new(config);
-    let result = catch_unwind(AssertUnwindSafe(|| World::new(config, &plan).run()));
+    let run = || catch_unwind(AssertUnwindSafe(|| World::new(config, &plan).run()));
+    let (result, coverage) = plan.shape.thresholds.apply(run);
     drop(planted);
-    result.unwrap_or_else(|panic| {
+    result.map(|report| Report { coverage, ..report }).unwrap_or_else(|panic| {
         let words = panic.downcast_ref::<String>().cloned();
         let words = words.or_else(|| panic.downcast_ref::<&str>().map(|words| (*words).to_owned()));
         let detail = words.unwrap_or_else(|| "a panic without words".to_owned());
@@ -25,6 +26,7 @@ pub fn run(config: &Config) -> Report {
             trace_hash: 0,
             simulated_us: 0,
             counters: Counters::default(),
+            coverage,
             effects: std::collections::BTreeMap::new(),
             history: Vec::new(),
             recorded: check::History::default(),

@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use base::threshold::Coverage;
 use kernel::Protocol;
 
 use crate::config::{Config, Profile};
@@ -69,6 +70,8 @@ pub struct Tally {
     pub simulated_us: u64,
     /// What was seen how often.
     pub counters: Counters,
+    /// Which sides of the size thresholds were reached.
+    pub coverage: Coverage,
     /// Faults planned and their effects, by kind.
     pub effects: BTreeMap<FaultKind, (u64, u64)>,
     /// Runs in which a check failed.
@@ -81,6 +84,7 @@ impl Tally {
         self.runs += 1;
         self.simulated_us += report.simulated_us;
         self.counters.merge(&report.counters);
+        self.coverage.merge(&report.coverage);
         for (kind, (planned, had)) in &report.effects {
             let sum = self.effects.entry(*kind).or_default();
             *sum = (sum.0 + planned, sum.1 + had);

@@ -193,3 +193,10 @@ fn a_failing_run_shrinks_and_still_fails_in_the_same_way() {
     assert!(shrunk.describe().lines().count() > after.operations.len());
     assert!(sim::shrink(&Config { defect: None, ..config }, 10).is_none(), "nothing to shrink in a sound run");
 }
+
+#[test]
+fn a_count_that_ignores_writes_after_an_open_transaction_is_found() {
+    let defect = Defect::CountStopsAtPrepared;
+    let config = |seed| config(seed, Profile::Network, Some(defect)).with_partitions(4).with_mostly_transactions();
+    first(defect, (0..60).map(config), &[FailureKind::Count]);
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::Defect;
+use base::{Defect, Threshold};
 use sim::{Config, Counter};
 
 #[test]
@@ -17,6 +17,13 @@ fn every_protocol_survives_every_profile() {
     let faults = [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals];
     for counter in faults.into_iter().chain([Counter::SessionReads, Counter::BoundedReads]) {
         assert!(tally.counters.get(counter) > 0, "no run has {}", counter.words());
+    }
+    // Simulated clients stay within the limits that refuse a request. The property tests of `mvcc` exceed those.
+    let refusing = [Threshold::PastPairs, Threshold::FoundBytes];
+    // These need longer runs, and the soak checks them.
+    let slow = [Threshold::LeasesPerTransaction, Threshold::ForgottenTransactions];
+    for missed in tally.coverage.missed() {
+        assert!(refusing.contains(&missed) || slow.contains(&missed), "no run reaches both sides of {missed:?}");
     }
 }
 

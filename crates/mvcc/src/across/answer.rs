@@ -1,24 +1,27 @@
 //! The answer to a transaction over several groups: the whole runs once more, in a store made of what was found.
 //!
 //! Invariant: it is run by the machine that runs transactions in one store, so it is answered like one. Compares are
-//! judged already, and are not repeated.
+//! judged already, and are not repeated. That store has no history: a read of a past revision runs in a store of its
+//! own, whose latest state is what was found at that revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Fault, Revision};
+use base::{Fault, Revision, limits};
 use bytes::Bytes;
 
 use super::evaluation::{Chosen, Evaluation, judge, lease_of};
 use super::part::{failure_of, success_of, whole};
-use crate::command::{Command, Op, Txn};
+use crate::budget::Budget;
+use crate::command::{Command, Op, RangeRequest, Txn};
 use crate::engine::{Batch, Engine, MemEngine};
 use crate::key_counts::Cutter;
-use crate::keys::{self, Rank};
+use crate::keys;
 use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::outcome::{KeyValue, OpResult, Outcome, OutcomeResult, TxnResult};
 use crate::rows::{self, Header};
-use crate::state::State;
+use crate::state::{State, state};
+use crate::txn::read_op;
 
 /// What the client hears of a command that was done at `revision`, or could not be done.
 ///
@@ -44,11 +47,19 @@ pub fn answer(command: &Command, evaluations: &[Evaluation], revision: Revision)
 /// Runs what was chosen of a transaction.
 fn run(txn: &Txn, evaluations: &[Evaluation], chosen: &Chosen, revision: Revision) -> Result<OutcomeResult, Fault> {
     let mut path = Path { chosen, levels: 0, succeeded: Vec::new() };
-    let alone = path.choose(txn);
-    let engine = MemEngine::new();
-    engine.write(store(&alone, evaluations, revision))?;
+    let mut alone = path.choose(txn);
+    let mut past = Past { evaluations, stores: BTreeMap::new(), budget: Budget::new(limits::ANSWER_BYTES_MAX) };
+    let mut ranges = Vec::new();
+    past.read(&mut alone, &mut ranges)?;
+    if !past.budget.is_open() {
+        return Ok(OutcomeResult::AnswerTooLarge);
+    }
+    let engine = store(evaluations.iter().flat_map(|evaluation| &evaluation.pairs), Revision(revision.0 - 1))?;
+    engine.write(leases(&alone))?;
     let mut machine = Machine::open(&engine)?;
-    let outcome = machine.begin(engine.view())?.execute(&Command::Txn(alone), true)?;
+    let mut apply = machine.begin(engine.view())?;
+    apply.bound_answers(past.budget.left());
+    let outcome = apply.execute(&Command::Txn(alone), true)?;
     let mut result = outcome.expect("it was asked for").result;
     if let OutcomeResult::Txn(result) = &mut result {
         let counted: u64 = evaluations.iter().map(|evaluation| evaluation.counted).sum();
@@ -58,7 +69,7 @@ fn run(txn: &Txn, evaluations: &[Evaluation], chosen: &Chosen, revision: Revisio
         {
             (only.revision, deleted.deleted) = (revision, i64::try_from(counted).unwrap_or(i64::MAX));
         }
-        mark(result, &mut path.succeeded.into_iter());
+        complete(result, &mut path.succeeded.into_iter(), &mut ranges.into_iter());
     }
     Ok(result)
 }
@@ -109,48 +120,85 @@ impl Path<'_> {
     }
 }
 
-/// Tells each level whether its compares held.
-fn mark(result: &mut TxnResult, succeeded: &mut impl Iterator<Item = bool>) {
+/// Runs the reads of past revisions.
+struct Past<'a> {
+    evaluations: &'a [Evaluation],
+    stores: BTreeMap<Revision, MemEngine>,
+    budget: Budget,
+}
+
+impl Past<'_> {
+    /// Appends an entry to `results` for each range of `txn`: its result if it reads the past. Such a range is replaced
+    /// by a placeholder that returns no pairs.
+    fn read(&mut self, txn: &mut Txn, results: &mut Vec<Option<OpResult>>) -> Result<(), Fault> {
+        for op in &mut txn.success {
+            match op {
+                Op::Range(range) if range.revision.0 > 0 => {
+                    let revision = std::mem::take(&mut range.revision);
+                    results.push(Some(self.range(revision, range)?));
+                    range.count_only = true;
+                }
+                Op::Range(_) => results.push(None),
+                Op::Txn(nested) => self.read(nested, results)?,
+                Op::Put(_) | Op::DeleteRange(_) | Op::Empty => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn range(&mut self, revision: Revision, range: &RangeRequest) -> Result<OpResult, Fault> {
+        if !self.stores.contains_key(&revision) {
+            let found = self.evaluations.iter().flat_map(|evaluation| &evaluation.past);
+            let pairs = found.filter(|(at, _)| *at == revision).map(|(_, kv)| kv);
+            self.stores.insert(revision, store(pairs, revision)?);
+        }
+        let view = self.stores[&revision].view();
+        Ok(read_op(&*view, &state(&*view)?, range, &mut self.budget)?.result)
+    }
+}
+
+/// Tells each level whether its compares held, and gives reads of the past their results.
+fn complete(
+    result: &mut TxnResult,
+    succeeded: &mut impl Iterator<Item = bool>,
+    ranges: &mut impl Iterator<Item = Option<OpResult>>,
+) {
     result.succeeded = succeeded.next().unwrap_or_default();
     for response in &mut result.responses {
-        if let OpResult::Txn(nested) = &mut response.result {
-            mark(nested, succeeded);
+        match &mut response.result {
+            OpResult::Txn(nested) => complete(nested, succeeded, ranges),
+            OpResult::Range(_) => {
+                if let Some(past) = ranges.next().flatten() {
+                    response.result = past;
+                }
+            }
+            OpResult::Put(_) | OpResult::DeleteRange(_) => {}
         }
     }
 }
 
-/// A store with everything that was found, just before the revision.
-fn store(txn: &Txn, evaluations: &[Evaluation], revision: Revision) -> Batch {
-    let mut rows = BTreeMap::new();
-    let mut last_seen = BTreeMap::new();
-    for (asked, kv) in evaluations.iter().flat_map(|evaluation| &evaluation.past) {
-        rows.insert(keys::history(&kv.key, kv.mod_revision.0, Rank::Version), row(kv));
-        let last = last_seen.entry((&kv.key, kv.mod_revision)).or_insert(*asked);
-        *last = *asked.max(last);
-    }
-    for ((key, _), last) in last_seen {
-        // No read found this version later on. If the key was there, another version says so.
-        rows.insert(keys::history(key, last.0 + 1, Rank::Tombstone), Bytes::from_static(rows::TOMBSTONE));
-    }
-    let pairs: BTreeMap<&Bytes, &KeyValue> =
-        evaluations.iter().flat_map(|evaluation| &evaluation.pairs).map(|kv| (&kv.key, kv)).collect();
-    let mut cutter = Cutter::default();
+/// A store that has these pairs at `revision`.
+fn store<'a>(pairs: impl Iterator<Item = &'a KeyValue>, revision: Revision) -> Result<MemEngine, Fault> {
+    let pairs: BTreeMap<&Bytes, &KeyValue> = pairs.map(|kv| (&kv.key, kv)).collect();
+    let (mut rows, mut cutter) = (BTreeMap::new(), Cutter::default());
     for (key, kv) in &pairs {
-        // A read of the past may need the value of the present version, which the other operations did not.
-        let as_read = rows.get(&keys::history(key, kv.mod_revision.0, Rank::Version)).cloned();
-        rows.insert(keys::current(key), as_read.unwrap_or_else(|| row(kv)));
-        rows.extend(cutter.take(key).map(|(bucket, keys)| (bucket.into(), keys)));
+        rows.insert(keys::current(key).into(), row(kv));
+        rows.extend(cutter.take(key));
     }
-    rows.extend(cutter.finish().map(|(bucket, keys)| (bucket.into(), keys)));
-    // Each store has seen that they exist.
-    let mut leases = Vec::new();
-    named_leases(txn, &mut leases);
-    for id in leases {
-        rows.insert(keys::lease(id), Lease { id, instance: 1, ttl_s: 1, ..Lease::default() }.encode());
-    }
-    let state = State { revision: Revision(revision.0 - 1), keys: pairs.len() as u64, ..State::FRESH };
-    rows.insert(keys::STATE.to_vec(), state.encode());
-    Batch { rows: rows.into_iter().map(|(key, row)| (key.into(), Some(row))).collect() }
+    rows.extend(cutter.finish());
+    let state = State { revision, keys: pairs.len() as u64, ..State::FRESH };
+    rows.insert(Bytes::from_static(keys::STATE), state.encode());
+    let engine = MemEngine::new();
+    engine.write(Batch { rows: rows.into_iter().map(|(key, row)| (key, Some(row))).collect() })?;
+    Ok(engine)
+}
+
+/// The leases that the puts name. Each store has seen that they exist.
+fn leases(txn: &Txn) -> Batch {
+    let mut ids = BTreeSet::new();
+    named_leases(txn, &mut ids);
+    let row = |id| (keys::lease(id).into(), Some(Lease { id, instance: 1, ttl_s: 1, ..Lease::default() }.encode()));
+    Batch { rows: ids.into_iter().map(row).collect() }
 }
 
 fn row(kv: &KeyValue) -> Bytes {
@@ -161,7 +209,7 @@ fn row(kv: &KeyValue) -> Bytes {
     row.into()
 }
 
-fn named_leases(txn: &Txn, leases: &mut Vec<base::LeaseId>) {
+fn named_leases(txn: &Txn, leases: &mut BTreeSet<base::LeaseId>) {
     for op in &txn.success {
         leases.extend(lease_of(op));
         if let Op::Txn(nested) = op {

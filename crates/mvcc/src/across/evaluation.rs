@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use base::codec::put_varint;
-use base::{DecodeError, Fault, LeaseId, Reader, Revision, limits};
+use base::{DecodeError, Fault, LeaseId, Reader, Revision, Threshold, limits};
 use bytes::Bytes;
 
 use super::part::{Part, failure_of, success_of};
@@ -26,9 +26,9 @@ use crate::txn::{check_put, check_range, needs_existing};
 use crate::writer::deleted_bytes;
 
 /// Bytes of pairs that one group finds for a transaction over several: they travel to the member that has the client.
-pub const FOUND_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const FOUND_BYTES_MAX: usize = Threshold::FoundBytes.production();
 /// Pairs that it may read from the past.
-pub const PAST_PAIRS_MAX: usize = 2048;
+pub const PAST_PAIRS_MAX: usize = Threshold::PastPairs.production();
 
 /// What one group found.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -159,7 +159,7 @@ pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Ev
         state,
         counts_only: part.counts_only,
         deleted: Vec::new(),
-        room: FOUND_BYTES_MAX,
+        room: Threshold::FoundBytes.get(),
         room_to_delete: limits::DELETE_BYTES_MAX,
         pairs: BTreeMap::new(),
         found: Evaluation { nested_in: part.nested_in.clone(), compared, ..Evaluation::default() },
@@ -200,13 +200,13 @@ impl Look<'_> {
         if range.revision.0 <= 0 {
             return self.take(&span, self.values_needed(range));
         }
-        let mut past = Vec::new();
+        let (mut past, pairs_max) = (Vec::new(), Threshold::PastPairs.get());
         scan::visit(self.view, &span, Some(range.revision.0), &mut |key, row| {
             past.push((range.revision, rows::read_version(key, &row)?));
-            Ok(if past.len() > PAST_PAIRS_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            Ok(if past.len() > pairs_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         let bytes: usize = past.iter().map(|(_, kv)| stored_bytes(kv)).sum();
-        if past.len() + self.found.past.len() > PAST_PAIRS_MAX || bytes > self.room {
+        if Threshold::PastPairs.is_exceeded_by(past.len() + self.found.past.len()) || bytes > self.room {
             return Err(Reject::TooMuchToRead.into());
         }
         self.room -= bytes;
@@ -260,6 +260,7 @@ impl Look<'_> {
             }
             Ok(if bytes <= self.room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
+        Threshold::FoundBytes.record(bytes > self.room);
         self.room = self.room.checked_sub(bytes).ok_or(Reject::TooMuchToRead)?;
         self.pairs.extend(taken);
         Ok(())

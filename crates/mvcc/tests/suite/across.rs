@@ -1,7 +1,7 @@
 //! Transactions over several stores do, and answer, what one store with all keys does and answers.
 
-use base::{GroupId, NodeId, Revision};
-use mvcc::across::{Evaluation, footprint, judge, split};
+use base::{GroupId, NodeId, Revision, Threshold};
+use mvcc::across::{Evaluation, FOUND_BYTES_MAX, footprint, judge, split};
 use mvcc::{Command, Op, Outcome, OutcomeResult, Put, RangeRequest, Reject, Span, Txn, txn_records};
 use proptest::test_runner::TestCaseError;
 use txn::{CommitProtocol, Entry, Footprint, Prepare, TxnId};
@@ -22,9 +22,13 @@ impl World {
         }
         let txn = &known_revisions(txn, self.revision);
         let (revision, ended) = self.joint(txn, meanwhile);
+        // One store has no limit on what a transaction reads. With a small limit, a refused one must have done nothing.
+        let is_refused = ended == Err(Reject::TooMuchToRead) && Threshold::FoundBytes.get() < FOUND_BYTES_MAX;
+        let done = if is_refused { Txn::default() } else { txn.clone() };
         // The one store gets everything in the order of revisions.
-        let expected = self.write_whole(revision, &Command::Txn(txn.clone()));
+        let expected = self.write_whole(revision, &Command::Txn(done));
         match (ended, expected.result) {
+            _ if is_refused => {}
             (Err(_), OutcomeResult::Rejected(_)) => {}
             (Ok(outcome), expected) => proptest::prop_assert_eq!(outcome.result, expected, "{:?}", txn),
             (Err(reject), expected) => proptest::prop_assert!(false, "{reject} instead of {expected:?}: {txn:?}"),
@@ -43,6 +47,7 @@ impl World {
             Span::Range(..) | Span::From(_) => groups.clone(),
         };
         let parts = split(&Command::Txn(whole.clone()), &groups_of);
+        let before = self.revision;
         self.revision += 1;
         let id = TxnId { node: NodeId(1), number: self.revision as u64 };
         let txn = txn::Txn::new(id, Revision(1), parts.keys().copied(), CommitProtocol::Parallel, &groups).unwrap();
@@ -59,6 +64,7 @@ impl World {
         let revision = self.revision;
         let mut meanwhile = meanwhile.iter();
         self.write_free(meanwhile.next(), &held);
+        self.check_counts(before);
         let evaluations: Vec<Evaluation> = parts.keys().map(|group| self.found(*group, id)).collect();
         let judged = judge(&evaluations);
         let outcome = match &judged {
@@ -188,7 +194,7 @@ fn parts_and_evaluations_have_these_bytes() {
 #[test]
 fn only_values_that_the_answer_shows_count_against_the_bound() {
     let mut world = World::new(2);
-    let large = "v".repeat(mvcc::across::FOUND_BYTES_MAX / 4);
+    let large = "v".repeat(FOUND_BYTES_MAX / 4);
     let puts = (0..10).map(|number| Op::Put(put_of(&format!("b{number}"), &large)));
     world.across(&success(puts.chain([Op::Put(put_of("x", "1"))]).collect()), &[]).unwrap();
     let (all, x) = (span("b", "c"), Op::Range(get("x")));
@@ -262,4 +268,20 @@ fn two_reads_of_the_past_find_the_same_version() {
     });
     let reads = revisions.map(|revision| Op::Range(crate::store::at(revision, span("a", "z"))));
     world.across(&success(reads.into()), &[]).unwrap();
+}
+
+#[test]
+fn thousands_of_keys_are_counted_exactly_in_a_transaction_and_beside_it() {
+    let mut world = World::new(4);
+    for directory in 1..=30 {
+        let puts = (1..=100).map(|number| Op::Put(put_of(&format!("b{directory}/{number}"), "v")));
+        world.across(&success(puts.collect()), &[]).unwrap();
+    }
+    let past = crate::store::at(world.revision, span("b", "c"));
+    // This key is created while a transaction is open in its store.
+    world.across(&success(vec![Op::Range(span("x", "y"))]), &[put_of("b0", "v")]).unwrap();
+    let reads = [RangeRequest { limit: 1, ..past.clone() }, RangeRequest { count_only: true, ..past }];
+    for read in reads {
+        world.across(&success(vec![Op::Range(read), Op::Put(put_of("z", "3"))]), &[]).unwrap();
+    }
 }

@@ -1,6 +1,7 @@
 //! Random requests over few keys, so that they often touch the same ones: keys with zero bytes, prefixes of each other,
 //! and extreme values.
 
+use base::threshold::Thresholds;
 use base::{LeaseId, Level, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
@@ -12,6 +13,12 @@ use proptest::prelude::*;
 
 /// Revisions a run can reach, and some it cannot.
 const REVISIONS: std::ops::Range<i64> = -2..45;
+
+/// Mostly small thresholds, which the few keys of a test exceed.
+pub(crate) fn thresholds() -> impl Strategy<Value = Thresholds> {
+    let small = || any::<u64>().prop_map(|seed| Thresholds::small(&mut base::Prng::new(seed)));
+    prop_oneof![1 => Just(Thresholds::production()), 2 => small().prop_map(Thresholds::without_refusals), 1 => small()]
+}
 
 pub(crate) fn key() -> impl Strategy<Value = Bytes> {
     let keys: [&[u8]; 10] = [b"\0", b"\0\0", b"\0\xff", b"a", b"a\0", b"a\0\x01", b"a\0b", b"ab", b"b", b"\xff\xff"];

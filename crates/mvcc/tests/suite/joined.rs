@@ -1,8 +1,10 @@
 //! Stores behind a joined view answer like one store that got the same writes in order of revision.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
-use base::{LeaseId, Level, Revision};
+use base::threshold::Coverage;
+use base::{LeaseId, Level, Revision, Threshold};
 use bytes::Bytes;
 use mvcc::{
     Command, DeleteRange, Engine as _, EventBudget, EventQuery, Joined, LeaseGrant, MemEngine, Op, Outcome, Put,
@@ -25,6 +27,11 @@ enum Step {
     Txn(Put, Bytes),
     /// A transaction over all stores, and what is written while it is open.
     Across(Txn, Vec<Put>),
+    /// A transaction that reads all keys at the previous revision, which random ones seldom do, and writes one.
+    AcrossWithPast {
+        limit: i64,
+        put: Put,
+    },
     /// Raises the floor to so many revisions below the newest one.
     Compact(i64),
     Sweep(usize),
@@ -39,6 +46,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (generate::put(), generate::key()).prop_map(|(put, key)| Step::Txn(put, key)),
         6 => (generate::txn(), prop::collection::vec(generate::put(), 0..4))
             .prop_map(|(txn, meanwhile)| Step::Across(txn, meanwhile)),
+        4 => (0i64..3, generate::put()).prop_map(|(limit, put)| Step::AcrossWithPast { limit, put }),
         2 => (0i64..6).prop_map(Step::Compact),
         2 => (0usize..4).prop_map(Step::Sweep),
         3 => (1i64..4).prop_map(Step::Gap),
@@ -128,8 +136,26 @@ impl World {
             Step::Sweep(store) => self.parts.get(*store).unwrap_or(&self.whole).sweep(2),
             Step::Gap(revisions) => self.revision += revisions,
             Step::Across(txn, meanwhile) => return self.across(txn, meanwhile),
+            Step::AcrossWithPast { limit, put } => {
+                let past = RangeRequest { revision: Revision(self.revision - 1), limit: *limit, ..span("\0", "\0") };
+                let success = vec![Op::Range(past), Op::Put(put.clone())];
+                return self.across(&Txn { success, ..Txn::default() }, &[]);
+            }
         }
         Ok(())
+    }
+
+    /// Counts and snapshots at `revision`, the last one before the open transaction, agree with the one store.
+    pub(crate) fn check_counts(&self, revision: i64) {
+        let joined = self.joined(revision, Defect::None).unwrap();
+        for request in [span("\0", "\0"), span("a", "c")] {
+            let request = RangeRequest { count_only: true, ..request };
+            let count = |view: &dyn View| mvcc::range(view, &request).unwrap().result.count;
+            assert_eq!(count(&joined), count(&*self.whole.view()), "the count while a transaction is open");
+        }
+        let saved = mvcc::Saved::new(Space::FIRST.view(self.shared.view()), joined).unwrap();
+        let (saved, expected) = (mvcc::state(&saved).unwrap().keys, self.whole.machine.state().keys);
+        assert_eq!(saved, expected, "the keys of a snapshot while a transaction is open");
     }
 
     fn floor(&self) -> i64 {
@@ -257,9 +283,41 @@ proptest! {
         parts in 1u64..5,
         steps in prop::collection::vec(step(), 1..40),
         reads in reads(),
+        thresholds in generate::thresholds(),
     ) {
-        run(parts, &steps, &reads, Defect::None)?;
+        thresholds.apply(|| run(parts, &steps, &reads, Defect::None)).0?;
     }
+}
+
+/// Runs a fixed series of random cases. Returns the sides of thresholds that they reached, or the first failure.
+fn coverage_of_fixed_cases() -> Result<Coverage, String> {
+    let config = Config { cases: 300, failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
+    let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
+    let input = (2u64..5, prop::collection::vec(step(), 10..40), reads(), generate::thresholds());
+    let total = RefCell::new(Coverage::default());
+    let result = runner.run(&input, |(parts, steps, reads, thresholds)| {
+        let (result, coverage) = thresholds.apply(|| run(parts, &steps, &reads, Defect::None));
+        total.borrow_mut().merge(&coverage);
+        result
+    });
+    result.map(|()| total.into_inner()).map_err(|error| error.to_string())
+}
+
+#[test]
+fn random_cases_reach_both_sides_of_every_threshold_of_the_store() {
+    use Threshold::{BucketKeys, CountEvents, CountedKeys, FoundBytes, HistoryRows, PastEvents, PastPairs};
+    let missed = coverage_of_fixed_cases().unwrap().missed();
+    for threshold in [BucketKeys, CountedKeys, CountEvents, PastEvents, HistoryRows, PastPairs, FoundBytes] {
+        assert!(!missed.contains(&threshold), "{threshold:?} is among {missed:?}");
+    }
+}
+
+#[test]
+fn m1_a_count_that_ignores_writes_after_an_open_transaction_is_found() {
+    base::planted::plant(Some(base::Defect::CountStopsAtPrepared));
+    let found = coverage_of_fixed_cases();
+    base::planted::plant(None);
+    assert!(found.is_err_and(|failure| failure.contains("while a transaction is open")));
 }
 
 #[test]

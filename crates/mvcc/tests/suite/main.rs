@@ -20,6 +20,8 @@ mod joined;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
+mod past_cost;
+#[cfg(test)]
 mod random;
 #[cfg(test)]
 mod rules;

@@ -15,8 +15,11 @@ proptest! {
     #![proptest_config(Config { cases: 3000, failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn answers_and_history_equal_the_model(actions in prop::collection::vec(generate::action(), 1..60)) {
-        run(&actions, Defect::None)?;
+    fn answers_and_history_equal_the_model(
+        actions in prop::collection::vec(generate::action(), 1..60),
+        thresholds in generate::thresholds(),
+    ) {
+        thresholds.apply(|| run(&actions, Defect::None)).0?;
     }
 
     #[test]

@@ -307,8 +307,9 @@ proptest! {
     fn partitions_are_saved_as_one_store_and_spread_again(
         parts in 1u64..5,
         steps in prop::collection::vec(step(), 1..50),
+        thresholds in crate::generate::thresholds(),
     ) {
-        run(parts, &steps, Defect::None)?;
+        thresholds.apply(|| run(parts, &steps, Defect::None)).0?;
     }
 }
 

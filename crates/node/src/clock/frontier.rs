@@ -6,11 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use base::{GroupId, Revision};
+use base::{GroupId, Revision, Threshold};
 use mvcc::State;
-
-/// Runs of revisions that are remembered behind a gap. Those that are dropped count as a gap themselves.
-const RUNS_MAX: usize = 4096;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -65,7 +62,7 @@ impl Frontier {
         while let Some(run) = self.runs.first_entry().filter(|run| *run.key() - 1 <= self.reached) {
             self.reached = self.reached.max(run.remove());
         }
-        while self.runs.len() > RUNS_MAX {
+        while Threshold::FrontierRuns.is_exceeded_by(self.runs.len()) {
             self.runs.pop_last();
         }
     }

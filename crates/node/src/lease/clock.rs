@@ -12,11 +12,9 @@ use std::time::Duration;
 
 use base::limits::LEASE_CHECKPOINT_INTERVAL;
 use base::planted::{Defect, planted};
-use base::{Instant, LeaseId};
+use base::{Instant, LeaseId, Threshold};
 use mvcc::{Lease, LeaseChange, LeaseInstance};
 
-/// Places of the queue looked at in one tick, so that no tick takes long.
-const LOOKED_AT_MAX: usize = 4096;
 /// How often the queue is looked at: what runs out within this time ends together.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -226,8 +224,11 @@ impl LeaseClock {
             return;
         }
         self.ticked = now;
-        for _ in 0..LOOKED_AT_MAX {
-            let Some(id) = pop_until(&mut self.queue, now) else { return };
+        for _ in 0..Threshold::LeasesPerTick.get() {
+            let Some(id) = pop_until(&mut self.queue, now) else {
+                Threshold::LeasesPerTick.record(false);
+                return;
+            };
             self.pin(id);
             let deadline = self.leases[&id].deadline;
             if deadline <= now {
@@ -238,6 +239,7 @@ impl LeaseClock {
             }
         }
         // There is more: go on at the next turn.
+        Threshold::LeasesPerTick.record(true);
         self.ticked = now - TICK;
     }
 
@@ -309,7 +311,7 @@ impl LeaseClock {
             taken.push((LeaseInstance { id, instance: self.leases[&id].instance }, 0));
             self.checkpointing.insert(id);
         }
-        for _ in 0..LOOKED_AT_MAX {
+        for _ in 0..Threshold::LeasesPerTick.get() {
             if taken.len() >= max {
                 break;
             }

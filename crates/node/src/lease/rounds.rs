@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::limits::{LEASE_ASKS_MAX, LEASE_BATCH_MAX, LEASE_BATCHES_MAX};
 use base::planted::{Defect, planted};
-use base::{Ballot, Index, Instant, LeaseId};
+use base::{Ballot, Index, Instant, LeaseId, Threshold};
 use bytes::Bytes;
 use kernel::ReadId;
 use mvcc::{Command, LeaseCheckpoint, LeaseExpire, LeaseInstance};
@@ -215,10 +215,12 @@ impl Leases {
         }
         let until = if planted(Defect::OldConfirmation) { now } else { round.asked };
         // After the renewals: what they saved is not due any more.
+        let leases_max = Threshold::LeasesPerExpiry.get();
         finished.over = (self.ending.len()..LEASE_BATCHES_MAX)
-            .map(|_| self.clock.take_due(until, LEASE_BATCH_MAX))
+            .map(|_| self.clock.take_due(until, leases_max))
             .take_while(|batch| !batch.is_empty())
             .collect();
+        Threshold::LeasesPerExpiry.record(finished.over.len() > 1);
         finished
     }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use base::{GroupId, Instant};
+use base::{GroupId, Instant, Threshold};
 use mvcc::Command;
 use txn::{Entry, Progress, Txn, TxnId};
 
@@ -24,8 +24,6 @@ const IN_THE_WAY: Duration = Duration::from_millis(40);
 /// For how long it is remembered how a transaction ended: longer than anything about it may be on its way.
 const REMEMBERED: Duration = Duration::from_secs(30);
 const FORGET_INTERVAL: Duration = Duration::from_secs(1);
-/// Transactions forgotten with one entry.
-const FORGOTTEN_MAX: usize = 1024;
 
 impl Transactions {
     /// What has to be ended, and what a partition may forget.
@@ -99,7 +97,7 @@ impl Transactions {
                 let by = self.new_id();
                 self.coordinators.finish(now, &txn, by, outcome, due);
             }
-            for over in over.chunks(FORGOTTEN_MAX) {
+            for over in over.chunks(Threshold::ForgottenTransactions.cap(over.len()).max(1)) {
                 forgotten.push((group, Entry::Forget(over.iter().map(|(txn, _)| txn.id).collect())));
             }
         }

@@ -3,21 +3,18 @@
 //! Invariant: the events of a watch are sent in the order of revisions, each revision whole, and a progress message
 //! never before the events it covers. Work is done in bounded pieces, and only when the client has room.
 
-use base::Revision;
 use base::planted::{Defect, planted};
+use base::{Revision, Threshold};
 use mvcc::{Event, EventPage, EventQuery};
 
 use super::hub::Hub;
 use super::watcher::{Place, Watcher};
 use super::{NO_REVISION, NO_WATCH, Next, PageRead, Response, ResponseKind, StreamId, WatcherId};
 
-/// Changes looked at for one call; after that, others get their turn.
-const SCANNED_MAX: usize = 4096;
-
 impl Hub {
     /// The next thing to do for a stream whose client has room for one more response.
     pub fn next(&mut self, stream: StreamId) -> Next {
-        let mut left = SCANNED_MAX;
+        let mut left = Threshold::WatchChanges.get();
         loop {
             let Some(mut on) = self.streams.get_mut(&stream) else { return Next::Wait };
             if let Some(response) = on.control.pop_front() {
@@ -47,7 +44,7 @@ impl Hub {
             };
             match next {
                 Some(next) => return next,
-                None if left == 0 => return Next::Yield,
+                None if Threshold::WatchChanges.record(left == 0) => return Next::Yield,
                 None => {}
             }
         }

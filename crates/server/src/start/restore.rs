@@ -36,28 +36,39 @@ fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
     Fault::Io { operation, path: path.display().to_string(), cause: error.to_string() }
 }
 
-/// Reads a whole snapshot, row by row.
+/// Reads a whole snapshot, row by row, and verifies that a member can start from it.
 pub(super) fn read(file: &Path, mut each: impl FnMut(Bytes, Bytes) -> Result<(), Fault>) -> Result<Summary, Fault> {
     let input = File::open(file).map_err(|error| io("open", file, &error))?;
     let bytes = input.metadata().map_err(|error| io("look at", file, &error))?.len();
     let mut snapshot = SnapshotFile::open(BufReader::new(input), &file.display().to_string())?;
     let (mut hash, mut keys, mut state) = (0, 0, None);
+    let mut verifier = mvcc::Verifier::default();
     while let Some(rows) = snapshot.next_rows()? {
         for (key, value) in rows {
             state = mvcc::state_in(&key, &value)?.or(state);
             keys += u64::from(matches!(key.first(), Some(&(mvcc::CURRENT_ROWS | mvcc::HISTORY_ROWS))));
             hash = mvcc::hash::append(hash, &key, &value);
+            let value = verifier.take(&key, value).map_err(|fault| unusable(file, fault))?;
             each(key, value)?;
         }
     }
     let state = state.ok_or_else(|| Fault::Refused(format!("{} holds no state of a store", file.display())))?;
+    verifier.finish().map_err(|fault| unusable(file, fault))?;
     Ok(Summary { hash, revision: state.revision.0, keys, bytes })
+}
+
+/// Names the file in a fault of its rows.
+fn unusable(file: &Path, fault: Fault) -> Fault {
+    let Fault::Corrupt { place, detail } = fault else { return fault };
+    let detail = format!("no member can start from this snapshot, use another one ({place}: {detail})");
+    Fault::Corrupt { place: file.display().to_string(), detail }
 }
 
 /// Verifies a snapshot and says what it holds.
 ///
 /// # Errors
-/// [`Fault::Refused`] if the file is no snapshot; [`Fault::Corrupt`] if it is cut short or altered; [`Fault::Io`].
+/// [`Fault::Refused`] if the file is no snapshot; [`Fault::Corrupt`] if it is cut short or altered, or if no member
+/// can start from it; [`Fault::Io`].
 pub fn summary(file: &Path) -> Result<Summary, Fault> {
     read(file, |_, _| Ok(()))
 }

@@ -385,6 +385,7 @@ impl<'a> World<'a> {
         let simulated_us = now - START_US;
         self.trace.mix(self.schedule.scheduled());
         Report {
+            coverage: base::threshold::Coverage::default(),
             verdict,
             trace_hash: self.trace.hash(),
             simulated_us,

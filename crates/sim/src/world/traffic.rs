@@ -114,12 +114,25 @@ impl World<'_> {
 
     fn read_range(&mut self, view: &dyn View, request: &mvcc::RangeRequest) -> Told {
         match mvcc::range(view, request) {
-            Ok(answer) => Told::Range(answer),
+            Ok(answer) => {
+                self.check_count(view, request, answer.result.count);
+                Told::Range(answer)
+            }
             Err(ReadError::Reject(reject)) => Told::Rejected(reject),
             Err(ReadError::Fault(fault)) => {
                 self.fail(FailureKind::Stopped, format!("a read fails: {fault}"));
                 Told::NotDone
             }
+        }
+    }
+
+    /// Clients read whole ranges, whose keys are counted one by one. A request for the count alone uses buckets and
+    /// events, and must agree.
+    fn check_count(&mut self, view: &dyn View, request: &mvcc::RangeRequest, expected: i64) {
+        let request = mvcc::RangeRequest { count_only: true, ..request.clone() };
+        let counted = mvcc::range(view, &request).map(|response| response.result.count);
+        if counted != Ok(expected) {
+            self.fail(FailureKind::Count, format!("a range of {expected} keys is counted as {counted:?}: {request:?}"));
         }
     }
 

@@ -7,13 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant};
+use base::{GroupId, Instant, Threshold};
 use mvcc::{Lease, LeaseInstance};
 
 use super::copies::Copies;
 
-/// Leases that end with one transaction.
-const LEASES_MAX: usize = 64;
 /// The time that the first try gets: it locks whole partitions. Each further one gets twice as much, up to the maximum.
 const TRY: Duration = Duration::from_secs(1);
 const TRY_MAX: Duration = Duration::from_secs(16);
@@ -82,7 +80,7 @@ impl Together {
     /// The next try, if the last one is over and all its partitions have leaders.
     pub(super) fn due(&mut self, now: Instant) -> Option<JointEnd> {
         if self.sent.is_empty() {
-            self.sent = self.waiting.drain(..self.waiting.len().min(LEASES_MAX)).collect();
+            self.sent = self.waiting.drain(..Threshold::LeasesPerTransaction.cap(self.waiting.len())).collect();
             self.tried = None;
         }
         let is_running = self.tried.is_some_and(|(began, time)| now < began + time);
