@@ -56,6 +56,7 @@ mod saved_partitions;
 mod scale;
 mod settings;
 mod sim;
+mod slow_commit;
 mod snapshot;
 mod snapshot_counts;
 mod tls;

@@ -238,6 +238,8 @@ defects! {
     EndOfAnotherTry = "X17",
     /// A transaction that begins anew reads again only in the partitions where its first try had not prepared.
     RetryKeepsReads = "X18",
+    /// A transaction keeps its locks while its coordinator sends messages, although it receives none.
+    DeafCoordinatorTrusted = "X19",
 }
 
 #[cfg(feature = "planted")]

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use base::planted::{Defect, planted};
-use base::{Ballot, Index, NodeId, ReplicaId};
+use base::{Ballot, Index, Instant, NodeId, ReplicaId};
 
 use crate::entries::Entries;
 use crate::entry::{Entry, Position};
@@ -49,6 +49,20 @@ impl Replica {
         if self.may_campaign() {
             self.pre_campaign();
         }
+    }
+
+    /// Replaces the random part of the election timer, for a host that knows who should campaign first. The pre-vote
+    /// begins `delay_heartbeats` heartbeat intervals after the other voters can be expected to grant it. A message from
+    /// a leader resets the timer as usual.
+    pub fn campaign_early(&mut self, now: Instant, delay_heartbeats: u32) {
+        self.advance(now);
+        if !matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_)) {
+            return;
+        }
+        let interval = self.config.heartbeat_interval;
+        // Another voter may have received one more heartbeat, and is sticky for that much longer.
+        let unstuck = self.heard.map_or(self.now, |heard| heard + self.config.election_timeout + interval);
+        self.election_deadline = self.election_deadline.min(unstuck.max(self.now) + interval * delay_heartbeats);
     }
 
     /// One round above everything heard of, refusals included; the node makes it unique. The answers to the pre-vote

@@ -9,7 +9,7 @@ use std::time::Duration;
 use base::limits::{ENTRY_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use base::planted::{Defect, planted};
 use base::time::micros;
-use base::{Ballot, Index, Instant, ReplicaId};
+use base::{Ballot, Index, Instant, NodeId, ReplicaId};
 use bytes::Bytes;
 
 use crate::entry::{Entry, EntryKind, Position};
@@ -200,6 +200,20 @@ impl Replica {
             let heard = leadership.peers.get(replica).map(|peer| peer.heard);
             replica == self.id() || heard.is_some_and(|at| self.now.since(at) < self.config.election_timeout)
         })
+    }
+
+    /// Whether the nodes that `includes` accepts are a quorum of the membership in effect.
+    pub fn is_quorum(&self, includes: impl Fn(NodeId) -> bool) -> bool {
+        has_quorum(self.timeline.effective(), |replica| self.node_of(replica).is_some_and(&includes))
+    }
+
+    /// When the replica on `node` last responded to this leader. Unlike other messages, a response shows that the link
+    /// works in both directions. `None` if this replica does not lead or `node` is not among its followers.
+    #[must_use]
+    pub fn last_response(&self, node: NodeId) -> Option<Instant> {
+        let RoleState::Leader(leadership) = &self.role else { return None };
+        let on_node = leadership.peers.iter().filter(|(id, _)| self.node_of(*id) == Some(node));
+        on_node.map(|(_, peer)| peer.heard).max()
     }
 
     /// Whether the oldest write under way is older than an election timeout.

@@ -62,6 +62,20 @@ impl Node {
         }
     }
 
+    /// Group 0 has elected `leader`. Partitions that have lost their leader too elect one now: with their own random
+    /// timers, the slowest of many would take nearly two election timeouts. `leader` campaigns first, and the other
+    /// nodes a heartbeat later, in case its log is behind.
+    pub(crate) fn elect_partition_leaders(&mut self, now: Instant, leader: NodeId) {
+        if !self.clock.as_ref().is_some_and(|clock| clock.has_partitions_follow) {
+            return;
+        }
+        let delay_heartbeats = u32::from(leader != self.config.id);
+        for (id, group) in self.groups.iter_mut().filter(|(id, _)| **id != CLOCK_GROUP) {
+            group.replica.campaign_early(now, delay_heartbeats);
+            self.dirty.insert(*id);
+        }
+    }
+
     /// Whether a node is in a partition without a vote.
     fn learns(&self, id: GroupId, node: NodeId) -> bool {
         let members = self.groups[&id].replica.membership();
@@ -163,7 +177,10 @@ impl Node {
         let status = group.replica.status();
         let is_meant = |replica| status.membership.nodes.get(replica).is_some_and(|at| *at != me && is_meant(*at));
         let successor = status.peers.iter().find(|(replica, matched, is_alive)| {
-            let has_log = matched.0 + LAG_MAX >= status.commit.0;
+            // A new leader takes every peer for alive, and may still take a dead node for the leader of group 0. A
+            // handover to that node would block the partition for an election timeout.
+            let has_responded = matched.0 > 0;
+            let has_log = has_responded && matched.0 + LAG_MAX >= status.commit.0;
             is_meant(replica) && *is_alive && has_log && status.membership.voters.contains(replica)
         });
         if let Some((successor, ..)) = successor {

@@ -393,7 +393,13 @@ impl Node {
             while let Some(parked) = group.expired_parked(now) {
                 effects.push(Effect::Reply(parked.ticket, Response::TimedOut));
             }
-            for transfer in group.transfers.extract_if(.., |transfer| transfer.deadline <= now) {
+            // Without a quorum nobody can be elected, and a member that is stopping should not wait for that.
+            let is_reachable = |node| {
+                let is_heard = |connection: &Connection| now < connection.heard + self.silence_max;
+                node == self.config.id || self.connected.get(&node).is_some_and(is_heard)
+            };
+            let is_futile = !group.transfers.is_empty() && !group.replica.is_quorum(is_reachable);
+            for transfer in group.transfers.extract_if(.., |transfer| is_futile || transfer.deadline <= now) {
                 effects.push(Effect::Reply(transfer.ticket, Response::TimedOut));
             }
         }
@@ -477,18 +483,23 @@ impl Node {
 
     fn transfer(&mut self, now: Instant, ticket: Ticket, id: GroupId, to: Option<NodeId>) {
         let deadline = now + self.config.request_timeout;
-        let Some(group) = self.touch(id) else {
+        let Some(group) = self.groups.get_mut(&id) else {
             self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::NotLeader(None))));
             return;
         };
+        self.dirty.insert(id);
         let status = group.replica.status();
+        let is_connected =
+            |replica| status.membership.nodes.get(replica).is_some_and(|at| self.connected.contains_key(at));
         let target = match to {
             Some(node) => status.membership.nodes.iter().find(|(_, n)| **n == node).map(|(replica, _)| *replica),
             // The follower with most of the log among those heard from.
             None => status
                 .peers
                 .iter()
-                .filter(|(replica, _, alive)| *alive && status.membership.voters.contains(replica))
+                .filter(|(replica, _, alive)| {
+                    *alive && is_connected(replica) && status.membership.voters.contains(replica)
+                })
                 .max_by_key(|(_, matched, _)| *matched)
                 .map(|(replica, ..)| *replica),
         };

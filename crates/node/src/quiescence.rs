@@ -112,6 +112,11 @@ impl Node {
         let contact = Contact { ballot, alive: alive.collect() };
         if contact != self.quiescence.contact {
             self.wake_all(now);
+            if contact.ballot != self.quiescence.contact.ballot
+                && let Some(leader) = contact.leader()
+            {
+                self.elect_partition_leaders(now, leader);
+            }
             self.quiescence.contact = contact;
             self.quiescence.awake = self.groups.keys().copied().filter(|id| *id != CLOCK_GROUP).collect();
         }

@@ -226,7 +226,7 @@ pub fn play(script: Script, protocol: Protocol, seed: u64) -> Play {
     Play { config, report, showing }
 }
 
-fn leader_at(report: &Report, at: u64) -> Option<NodeId> {
+pub(crate) fn leader_at(report: &Report, at: u64) -> Option<NodeId> {
     let leads = report.timeline.spans.iter().filter(|span| span.kind == SpanKind::Leads);
     leads.filter(|span| span.from <= at && at <= span.until).max_by_key(|span| span.from).map(|span| span.node)
 }

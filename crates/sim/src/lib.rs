@@ -15,6 +15,7 @@
 //!
 //! Invariant: a run is a function of its configuration, byte for byte. The crate prints nothing.
 
+mod availability;
 mod clock;
 mod commit;
 mod compare;
@@ -51,6 +52,7 @@ mod watches;
 mod workload;
 mod world;
 
+pub use availability::{Outage, Scenario};
 pub use commit::{CommitFault, CommitRow};
 pub use compare::{Play, Row, Script, Showing, play};
 pub use config::{Config, JobWork, Profile};

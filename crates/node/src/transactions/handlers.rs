@@ -15,6 +15,7 @@ use txn::{CommitProtocol, Entry, Message, Prepare, Role, To, Txn, Work};
 
 use super::coordinators::{Client, Due};
 use super::site::Site;
+use super::unapplied::Unapplied;
 use super::{Transact, Transactions, TxnPart};
 use crate::clock::handlers::{ClockDriver, Write};
 use crate::clock::split_authorized;
@@ -87,6 +88,7 @@ impl Transactions {
         let Some(site) = self.sites.get_mut(&group).filter(|site| site.role != role) else { return Vec::new() };
         site.role = role;
         site.asked.clear();
+        site.unapplied = Unapplied::default();
         self.lively.insert(group);
         site.participant.lead(role)
     }
@@ -315,9 +317,9 @@ impl Node {
                 }
             }
             Wanted::Append(entry) => {
-                // If the kernel does not take it, whoever wants it asks again.
+                let site = transactions.sites.get_mut(&group).expect("a partition of this node");
                 let payload = Command::Transaction(Box::new(entry)).encode();
-                self.touch(group).expect("a partition of this node").propose(now, payload);
+                site.unapplied.propose_once(now, self.touch(group).expect("a partition of this node"), payload);
             }
             Wanted::Send(to, message) => transactions.messages.push_back((to, message)),
         }

@@ -5,6 +5,7 @@
 //! - `coordinators`: transactions that this node brings to their end, for its clients or in place of somebody else.
 //! - `handlers`: how a node drives both.
 //! - `recovery`: ends transactions that nobody looks after, and forgets those that are over.
+//! - `unapplied`: keeps repeated requests out of the log.
 //! - `view`, `counts`: tell operators about them.
 //!
 //! ```text
@@ -19,6 +20,7 @@ mod counts;
 mod handlers;
 mod recovery;
 mod site;
+mod unapplied;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

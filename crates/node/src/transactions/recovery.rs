@@ -5,19 +5,21 @@
 
 use std::time::Duration;
 
+use base::planted::{Defect, planted};
 use base::{GroupId, Instant, Threshold};
 use mvcc::Command;
 use txn::{Entry, Progress, Txn, TxnId};
 
 use super::Transactions;
 use super::coordinators::Due;
+use crate::clock::CLOCK_GROUP;
 use crate::effect::Response;
 use crate::node::Node;
 
 /// For how long a leader trusts a coordinator that has asked it to prepare: longer than its client waits.
 const OPEN: Duration = Duration::from_secs(12);
 /// For how long a transaction may be open whose coordinator's node is gone or silent, or has not asked this leader on
-/// its present connection: it may have restarted and forgotten the transaction.
+/// its present connection: it may have restarted and forgotten the transaction. At most half an election timeout.
 const ABANDONED: Duration = Duration::from_millis(500);
 /// For how long older requests wait before a transaction has to give way: most are over by then.
 const IN_THE_WAY: Duration = Duration::from_millis(40);
@@ -30,7 +32,9 @@ impl Transactions {
     fn look_after(
         &mut self,
         now: Instant,
+        abandoned_after: Duration,
         is_there: impl Fn(TxnId, Instant) -> bool,
+        is_unresponsive: impl Fn(GroupId, TxnId) -> bool,
         due: &mut Vec<Due>,
     ) -> Vec<(GroupId, Entry)> {
         let mut to_end = Vec::new();
@@ -45,9 +49,14 @@ impl Transactions {
                 }
             }
             site.asked.retain(|_, asked_at| now < *asked_at + OPEN);
+            // Those in the queue too, or they would hold the locks one after another.
+            let queued = site.participant.queued();
+            to_end.extend(
+                queued.filter(|txn| is_unresponsive(*group, txn.id) && !self.coordinators.has(txn.id)).cloned(),
+            );
             for (id, since) in &site.open {
-                if now >= *since + ABANDONED
-                    && !site.asked.get(id).is_some_and(|asked_at| is_there(*id, *asked_at))
+                let is_trusted = || site.asked.get(id).is_some_and(|asked_at| is_there(*id, *asked_at));
+                if (is_unresponsive(*group, *id) || now >= *since + abandoned_after && !is_trusted())
                     && !self.coordinators.has(*id)
                     && let Some(record) = site.known.records.get(id)
                 {
@@ -121,7 +130,16 @@ impl Node {
             let connection = connected.get(&id.node);
             connection.is_some_and(|connection| connection.since <= asked_at && now < connection.heard + silence_max)
         };
-        let forgotten = transactions.look_after(now, is_there, &mut due);
+        // A coordinator that receives no votes still sends requests, so only its responses count. The other half of the
+        // election timeout is left for the recovery.
+        let (groups, response_timeout) = (&self.groups, silence_max / 2);
+        let is_unresponsive = |partition: GroupId, id: TxnId| {
+            // Under the leader of group 0 a partition may be quiesced, and then gets no responses of its own.
+            let last = [CLOCK_GROUP, partition].iter().find_map(|group| groups[group].replica.last_response(id.node));
+            last.is_some_and(|last| now >= last + response_timeout) && !planted(Defect::DeafCoordinatorTrusted)
+        };
+        let abandoned_after = ABANDONED.min(response_timeout);
+        let forgotten = transactions.look_after(now, abandoned_after, is_there, is_unresponsive, &mut due);
         transactions.take(now, due, &mut self.effects);
         for (group, entry) in forgotten {
             let payload = Command::Transaction(Box::new(entry)).encode();

@@ -11,6 +11,7 @@ use mvcc::{TxnRecords, TxnStep};
 use txn::{Data, Entry, Memory, Outcome, Participant, Progress, Record, Role, Store, Txn, TxnId};
 
 use super::coordinators::COURSES_MAX;
+use super::unapplied::Unapplied;
 use super::view::TxnSteps;
 use crate::clock::handlers::Write;
 
@@ -20,6 +21,7 @@ pub(super) struct Site {
     pub(super) participant: Participant<Write>,
     pub(super) known: Known,
     pub(super) role: Role,
+    pub(super) unapplied: Unapplied,
     /// Since when transactions are open here.
     pub(super) open: BTreeMap<TxnId, Instant>,
     /// When their coordinators last asked this leader to prepare transactions that are not over.
@@ -51,6 +53,7 @@ impl Site {
         Self {
             participant: Participant::new(group, open().cloned()),
             role: Role::Follower,
+            unapplied: Unapplied::default(),
             open: open().map(|record| (record.txn.id, now)).collect(),
             asked: BTreeMap::new(),
             in_the_way: BTreeMap::new(),

@@ -124,3 +124,24 @@ fn only_the_leader_changes_members_and_the_last_one_stays() {
     assert!(matches!(alone.change(Reconfiguration::Remove(NodeId(1))), Response::Refused(_)));
     alone.put_done("k");
 }
+
+#[test]
+fn a_handover_that_nobody_can_take_is_given_up() {
+    // Members, followers that have stopped, followers that are paused, and the longest wait.
+    for (size, stopped, paused, wait_max_ms) in [(3, 2, 0, 0), (5, 3, 0, 200), (3, 0, 2, 1200)] {
+        let mut cluster = Cluster::new(size);
+        let leader = cluster.elect();
+        let followers = cluster.ids().into_iter().filter(|id| *id != leader);
+        for (number, follower) in followers.enumerate().take(stopped + paused) {
+            cluster.freeze(follower);
+            if number < stopped {
+                cluster.event(leader, Event::PeerLost(follower));
+            }
+        }
+        let before = cluster.now;
+        let ticket = cluster.request(leader, Request::TransferLeadership { group: GROUP, to: None });
+        assert_ne!(*cluster.finished(leader, ticket), Answer::Node(Response::Done));
+        let waited = cluster.now.since(before);
+        assert!(waited <= Duration::from_millis(wait_max_ms), "{stopped} stopped, {paused} paused: {waited:?}");
+    }
+}

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{Fault, Revision};
 use mvcc::{ReadError, Reject, View};
-use node::consistency::{Consistency, Plan};
+use node::consistency::Consistency;
 use node::{Request, Response};
 use placement::Reach;
 use tonic::Status;
@@ -83,10 +83,8 @@ impl Gateway {
         if is_led && let Ok(Ok(read_view)) = tokio::time::timeout(FRESH_TIMEOUT, self.latest(reach)).await {
             return Ok(read_view);
         }
-        match stores.plan(reach, Consistency::Eventual, Revision(0)) {
-            Plan::Local { revision, .. } => self.local_view(reach, revision)?.ok_or_else(errors::no_leader),
-            Plan::Behind | Plan::Barrier => Err(errors::no_leader()),
-        }
+        // If the local state is too old as well, this waits for the leader, which may only be busy.
+        Box::pin(self.at_level(reach, Consistency::Eventual, Revision(0))).await
     }
 
     /// A view of these partitions that includes everything acknowledged, anywhere, before the call.

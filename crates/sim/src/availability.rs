@@ -1,0 +1,215 @@
+//! Measures how long requests at the healthy members wait while one member is faulty.
+//!
+//! Invariant: until the fault, a run is equal to the run without it, so the leader of the run without faults is the
+//! leader when the fault begins.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base::NodeId;
+use base::time::micros;
+
+use crate::compare::leader_at;
+use crate::config::{Config, Profile};
+use crate::fault::{Fault, Link, Weather};
+use crate::history::Operation;
+use crate::plan::{Plan, PlannedFault, Shape, plan};
+use crate::report::{Failure, FailureKind, Report};
+use crate::run::run;
+use crate::timeline::SpanKind;
+use crate::workload::{Intent, PlannedOperation};
+use crate::world::START_US;
+
+/// When clients begin: after the first election.
+const LOAD_US: u64 = 3_000_000;
+/// When the fault begins.
+const FAULT_US: u64 = 4_000_000;
+/// How long it lasts.
+const LASTS_US: u64 = 3_000_000;
+/// Clients go on for a second after the fault, because the return of a member may disturb the others too.
+const END_US: u64 = FAULT_US + LASTS_US + 1_000_000;
+/// The time between two requests of a client.
+const INTERVAL_US: u64 = 200_000;
+const CLIENTS_PER_NODE: u64 = 4;
+/// Few, so that transactions wait for each other's locks.
+const KEYS: u64 = 4;
+
+/// What is wrong with the faulty member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outage {
+    /// It receives nothing.
+    ReceivesNothing,
+    /// Nothing that it sends arrives.
+    SendsNothing,
+    /// It receives nothing from the leader.
+    CutFromLeader,
+    /// The leader receives nothing from it.
+    CutToLeader,
+    /// It receives nothing from the other followers.
+    CutFromFollowers,
+    /// The other followers receive nothing from it.
+    CutToFollowers,
+    /// It neither sends nor receives.
+    Isolated,
+    /// Its process is paused.
+    Paused,
+    /// Its process is killed.
+    Killed,
+    /// Its machine loses power, so its connections are not closed.
+    PowerLoss,
+    /// Its disk completes no write.
+    StalledDisk,
+}
+
+impl Outage {
+    /// All outages.
+    pub const ALL: &[Self] = &[
+        Self::ReceivesNothing,
+        Self::SendsNothing,
+        Self::CutFromLeader,
+        Self::CutToLeader,
+        Self::CutFromFollowers,
+        Self::CutToFollowers,
+        Self::Isolated,
+        Self::Paused,
+        Self::Killed,
+        Self::PowerLoss,
+        Self::StalledDisk,
+    ];
+
+    fn fault(self, node: NodeId, leader: NodeId, nodes: u64) -> Fault {
+        let cut = |is_cut: &dyn Fn(Link) -> bool| {
+            let links = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (NodeId(from), NodeId(to))));
+            Fault::Cut { links: links.filter(|link| link.0 != link.1 && is_cut(*link)).collect(), for_us: LASTS_US }
+        };
+        match self {
+            Self::ReceivesNothing => cut(&|(_, to)| to == node),
+            Self::SendsNothing => cut(&|(from, _)| from == node),
+            Self::CutFromLeader => cut(&|link| link == (leader, node)),
+            Self::CutToLeader => cut(&|link| link == (node, leader)),
+            Self::CutFromFollowers => cut(&|(from, to)| to == node && from != leader),
+            Self::CutToFollowers => cut(&|(from, to)| from == node && to != leader),
+            Self::Isolated => cut(&|(from, to)| from == node || to == node),
+            Self::Paused => Fault::Pause { node, for_us: LASTS_US },
+            Self::Killed => Fault::Crash { node, power: false, down_us: LASTS_US },
+            Self::PowerLoss => Fault::Crash { node, power: true, down_us: LASTS_US },
+            Self::StalledDisk => Fault::Stall { node, for_us: LASTS_US },
+        }
+    }
+}
+
+/// A cluster with the server's default timing on a fast network. Every member gets reads, writes and transactions.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    config: Config,
+    plan: Plan,
+    leader: NodeId,
+}
+
+impl Scenario {
+    /// The election timeout of the cluster.
+    pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+    /// Takes the seed, the size, the protocols and the defect from `config`.
+    ///
+    /// # Errors
+    /// The run without a fault fails, or has no leader.
+    pub fn new(config: Config) -> Result<Self, Failure> {
+        let duration = Duration::from_micros(END_US);
+        let config = Config { duration, follows: true, spread: true, ..config.with_profile(Profile::Calm) };
+        let shape = Shape {
+            heartbeat: Self::ELECTION_TIMEOUT / 10,
+            election_timeout: Self::ELECTION_TIMEOUT,
+            fair: Weather { delay_us: 200, jitter_us: 200, drop: 0, duplicate: 0, reorder: 0 },
+            sync_us: (500, 2_000),
+            apply_us: (20, 200),
+            apply_backlog_max: 20_000,
+            answers_lost: 0,
+            ..plan(&config).shape
+        };
+        let plan = Plan { shape, faults: Vec::new(), operations: operations(config.nodes) };
+        let report = passed(&config, plan.clone())?;
+        let leader = leader_at(&report, START_US + FAULT_US).ok_or_else(|| unavailable("no leader".to_owned()))?;
+        Ok(Self { config, plan, leader })
+    }
+
+    /// Checks that every request at the other members succeeds within an election timeout while a follower is faulty.
+    ///
+    /// # Errors
+    /// One does not, or another check of the simulator fails.
+    pub fn check_faulty_follower(&self, outage: Outage) -> Result<(), Failure> {
+        let follower = NodeId(self.leader.0 % self.config.nodes + 1);
+        let report = self.play(follower, outage)?;
+        let is_late = |operation: &&Operation| {
+            let deadline = operation.called_at + micros(Self::ELECTION_TIMEOUT);
+            !operation.is_done() || operation.returned_at.is_none_or(|at| at >= deadline)
+        };
+        let late = report.history.iter().filter(|operation| operation.node != follower).find(is_late);
+        late.map_or(Ok(()), |late| Err(unavailable(format!("no timely response while {follower} is faulty: {late:?}"))))
+    }
+
+    /// After an outage of the leader: the time from the election of its successor until the other members have served
+    /// a new write and a new read of all keys. The time until that election does not depend on partitions.
+    ///
+    /// # Errors
+    /// Nobody is elected, a client never succeeds, or another check of the simulator fails.
+    pub fn failover(&self, outage: Outage) -> Result<Duration, Failure> {
+        let mut scenario = self.clone();
+        // A request that was forwarded to the old leader gets no response; its client must not wait for the timeout.
+        scenario.plan.operations.iter_mut().for_each(|operation| operation.patience_us = INTERVAL_US);
+        // Transactions hold locks when the fault begins. Later ones would pile up, and then queue for the few keys.
+        let is_transaction = |operation: &PlannedOperation| matches!(operation.intent, Intent::PutBoth { .. });
+        scenario.plan.operations.retain(|operation| operation.at < FAULT_US || !is_transaction(operation));
+        let report = scenario.play(self.leader, outage)?;
+        let began = START_US + FAULT_US;
+        let terms = report.timeline.spans.iter().filter(|span| span.kind == SpanKind::Leads);
+        let elected = terms.map(|span| span.from).filter(|from| *from > began).min();
+        let elected = elected.ok_or_else(|| unavailable("no new leader".to_owned()))?;
+        let mut last = elected;
+        let later = scenario.plan.operations.iter().filter(|operation| operation.at >= FAULT_US);
+        let clients = later.filter(|operation| operation.node != self.leader).map(|operation| operation.client);
+        for client in clients.collect::<BTreeSet<_>>() {
+            let mut later = report.history.iter().filter(|call| call.client == client && call.called_at >= began);
+            let first = later.find(|call| call.is_done()).and_then(|call| call.returned_at);
+            last = last.max(first.ok_or_else(|| unavailable(format!("client {client} never succeeds again")))?);
+        }
+        Ok(Duration::from_micros(last - elected))
+    }
+
+    fn play(&self, node: NodeId, outage: Outage) -> Result<Report, Failure> {
+        let fault = outage.fault(node, self.leader, self.config.nodes);
+        passed(&self.config, Plan { faults: vec![PlannedFault { at: FAULT_US, fault }], ..self.plan.clone() })
+    }
+}
+
+fn passed(config: &Config, plan: Plan) -> Result<Report, Failure> {
+    let report = run(&Config { plan: Some(plan), ..config.clone() });
+    report.verdict.failure().cloned().map_or(Ok(report), Err)
+}
+
+const fn unavailable(detail: String) -> Failure {
+    Failure { at: None, kind: FailureKind::Availability, detail }
+}
+
+/// The member that a client sends its requests to.
+const fn home(client: u64) -> NodeId {
+    NodeId(client / CLIENTS_PER_NODE + 1)
+}
+
+/// Each member has a client that writes, one that reads all keys, and two that run transactions. All send a request
+/// two milliseconds before the fault, which therefore interrupts transactions that hold locks.
+fn operations(nodes: u64) -> Vec<PlannedOperation> {
+    let times = (LOAD_US - 2_000..END_US).step_by(INTERVAL_US as usize);
+    let requests = times.zip(0..).flat_map(|(at, round)| {
+        (0..nodes * CLIENTS_PER_NODE).map(move |client| {
+            let key = (client + round) % KEYS;
+            let intent = match client % CLIENTS_PER_NODE {
+                0 => Intent::Put { key, padding: 0 },
+                1 => Intent::Range { from: 0, until: KEYS, serializable: false },
+                _ => Intent::PutBoth { first: key, second: (key + 1) % KEYS },
+            };
+            PlannedOperation { at, client, node: home(client), patience_us: LASTS_US, intent }
+        })
+    });
+    requests.collect()
+}

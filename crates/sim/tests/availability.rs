@@ -1,0 +1,71 @@
+//! Bounds, in virtual time, on how long one faulty member delays the others, and on the work that delays cause.
+
+use std::time::Duration;
+
+use base::{Defect, NodeId};
+use sim::{Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Scenario, Shape, Verdict};
+use txn::CommitProtocol;
+
+fn scenario(config: Config) -> Scenario {
+    let seed = config.seed;
+    Scenario::new(config).unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
+}
+
+#[test]
+fn a_faulty_follower_delays_the_others_by_less_than_an_election_timeout() {
+    // Seed 3 has five members.
+    for (seed, partitions) in [(0, 1), (1, 16), (3, 4)] {
+        let scenario = scenario(Config::new(seed).with_partitions(partitions));
+        for outage in Outage::ALL {
+            assert_eq!(scenario.check_faulty_follower(*outage), Ok(()), "{outage:?} with {partitions} partitions");
+        }
+    }
+}
+
+#[test]
+fn a_leader_that_trusts_a_coordinator_that_receives_nothing_is_found() {
+    let config = Config { defect: Some(Defect::DeafCoordinatorTrusted), ..Config::new(1).with_partitions(16) };
+    let failure = scenario(config).check_faulty_follower(Outage::ReceivesNothing).expect_err("the defect is found");
+    assert_eq!(failure.kind, FailureKind::Availability, "{failure}");
+}
+
+#[test]
+fn failover_takes_no_longer_with_many_partitions_than_with_one() {
+    const SEEDS: u32 = 8;
+    let mean = |partitions| {
+        let gaps = (0..SEEDS).zip([Outage::Killed, Outage::Paused].into_iter().cycle()).map(|(seed, outage)| {
+            let config = Config { nodes: 3, ..Config::new(seed.into()).with_partitions(partitions) };
+            scenario(config).failover(outage).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"))
+        });
+        gaps.sum::<Duration>() / SEEDS
+    };
+    let (one, many) = (mean(1), mean(16));
+    // Election timers are random, and a partition may need one more heartbeat interval.
+    assert!(many <= one + Scenario::ELECTION_TIMEOUT / 5, "{many:?} with 16 partitions, {one:?} with one");
+}
+
+/// The log entries that one transaction over two partitions adds to a run.
+fn entries_decided(commit: CommitProtocol, apply_us: u64) -> u64 {
+    let calm = Config::new(0).with_profile(Profile::Calm).with_partitions(2);
+    let config =
+        Config { commit: Some(commit), spread: true, follows: true, duration: Duration::from_secs(15), ..calm };
+    let shape = Shape { apply_us: (apply_us, apply_us), window: node::clock::WINDOW, ..sim::plan(&config).shape };
+    let intent = Intent::DeleteRange { from: 0, until: 9 };
+    let operations =
+        vec![PlannedOperation { at: 10_000_000, client: 0, node: NodeId(1), patience_us: 5_000_000, intent }];
+    let decided = |operations| {
+        let plan = Plan { shape: shape.clone(), faults: Vec::new(), operations };
+        let report = sim::run(&Config { plan: Some(plan), ..config.clone() });
+        assert_eq!(report.verdict, Verdict::Passed);
+        assert!(report.history.iter().all(sim::Operation::is_done), "{:?}", report.history);
+        report.counters.get(Counter::Decided)
+    };
+    decided(operations) - decided(Vec::new())
+}
+
+#[test]
+fn a_slow_state_machine_gets_each_step_of_a_transaction_once() {
+    for commit in [CommitProtocol::Parallel, CommitProtocol::TwoPhase] {
+        assert_eq!(entries_decided(commit, 400_000), entries_decided(commit, 100), "{commit:?}");
+    }
+}
