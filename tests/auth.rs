@@ -18,7 +18,7 @@ use crate::client::{get_request, prefix_request, put_op, put_request, revision, 
 use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
 use crate::{eventually, run};
 
-const DENIED: &str = "etcdserver: permission denied";
+pub(crate) const DENIED: &str = "etcdserver: permission denied";
 
 /// Prepares users before they count. Each has its name as password.
 pub(crate) struct Admin(AuthClient<Channel>);
@@ -56,23 +56,23 @@ pub(crate) async fn sign_in(channel: Channel, name: &str) -> Result<String, Stat
     sign_in_with(channel, name, name.to_owned()).await
 }
 
-async fn sign_in_with(channel: Channel, name: &str, password: String) -> Result<String, Status> {
+pub(crate) async fn sign_in_with(channel: Channel, name: &str, password: String) -> Result<String, Status> {
     let credentials = pb::AuthenticateRequest { name: name.to_owned(), password };
     AuthClient::new(channel).authenticate(credentials).await.map(|answer| answer.into_inner().token)
 }
 
-fn with<M>(token: &str, message: M) -> tonic::Request<M> {
+pub(crate) fn with<M>(token: &str, message: M) -> tonic::Request<M> {
     with_metadata("token", token, message)
 }
 
 /// Runs a verb at one endpoint.
-fn ctl(endpoint: &str, user: &str, words: &[&str]) -> Ended {
+pub(crate) fn ctl(endpoint: &str, user: &str, words: &[&str]) -> Ended {
     let mut command = Command::new(binary());
     command.args(words).args(["--endpoints", endpoint]).env("ETCDCTL_USER", user);
     run_to_end(command)
 }
 
-fn says(ended: Ended, succeeds: bool, part: &str) {
+pub(crate) fn says(ended: Ended, succeeds: bool, part: &str) {
     assert!(ended.status.success() == succeeds && ended.output.contains(part), "{part}: {}", ended.output);
 }
 

@@ -10,6 +10,8 @@
 
 mod admin;
 mod auth;
+mod auth_credentials;
+mod auth_leases;
 mod auth_matrix;
 mod backup;
 mod bad_input;

@@ -30,6 +30,8 @@ impl Level {
     pub const QUESTIONS_AT_PEER_PORTS: Self = Self(2);
     /// What a release must understand to open the data of a cluster with several partitions.
     pub const PARTITIONS: Self = Self(2);
+    /// From here on the copies of a lease are sealed before a user without the root role revokes it.
+    pub const SEALED_LEASES: Self = Self(3);
     /// The highest that this program understands.
     pub const LATEST: Self = Self(3);
 }

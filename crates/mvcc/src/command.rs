@@ -151,6 +151,12 @@ pub enum LeaseSpread {
     End(Vec<LeaseInstance>),
     /// In group 0: all partitions have seen the end of these leases.
     Remove(Vec<LeaseInstance>),
+    /// In a partition: the copy with a number up to this one accepts no more keys. Known from
+    /// [`Level::SEALED_LEASES`] on.
+    Seal(LeaseInstance),
+    /// In group 0: a [`LeaseRevoke`] that is rejected if the lease, or a copy of it, has a number above this one. Known
+    /// from [`Level::SEALED_LEASES`] on.
+    Revoke(LeaseInstance),
 }
 
 /// Writes one key.
@@ -252,12 +258,12 @@ impl Command {
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
-            | Self::LeaseSpread(LeaseSpread::Note(_) | LeaseSpread::Remove(_)) => true,
+            | Self::LeaseSpread(LeaseSpread::Note(_) | LeaseSpread::Remove(_) | LeaseSpread::Revoke(_)) => true,
             Self::Put(_)
             | Self::DeleteRange(_)
             | Self::Txn(_)
             | Self::Compact(_)
-            | Self::LeaseSpread(LeaseSpread::Copy(_) | LeaseSpread::End(_))
+            | Self::LeaseSpread(LeaseSpread::Copy(_) | LeaseSpread::End(_) | LeaseSpread::Seal(_))
             | Self::Level(_)
             | Self::Rule(_)
             | Self::Transaction(_)

@@ -47,6 +47,8 @@ const SPREAD_NOTE: u8 = 1;
 const SPREAD_COPY: u8 = 2;
 const SPREAD_END: u8 = 3;
 const SPREAD_REMOVE: u8 = 4;
+const SPREAD_SEAL: u8 = 5;
+const SPREAD_REVOKE: u8 = 6;
 
 const MEMBER_ADD: u8 = 1;
 const MEMBER_UPDATE: u8 = 2;
@@ -294,7 +296,9 @@ impl Command {
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),
             Self::Compact(_) | Self::LeaseRevoke(_) | Self::Level(_) => 16,
-            Self::LeaseGrant(_) | Self::Alarm(_) => 24,
+            Self::LeaseGrant(_) | Self::Alarm(_) | Self::LeaseSpread(LeaseSpread::Seal(_) | LeaseSpread::Revoke(_)) => {
+                24
+            }
             Self::LeaseExpire(expire) => expire.leases.len() * 16 + 8,
             Self::LeaseCheckpoint(checkpoint) => checkpoint.leases.len() * 20 + 8,
             Self::LeaseSpread(LeaseSpread::Note(notes)) => notes.len() * 18 + 8,
@@ -356,6 +360,14 @@ fn write_spread(out: &mut Vec<u8>, step: &LeaseSpread) {
         LeaseSpread::Copy(leases) => (SPREAD_COPY, leases),
         LeaseSpread::End(leases) => (SPREAD_END, leases),
         LeaseSpread::Remove(leases) => (SPREAD_REMOVE, leases),
+        LeaseSpread::Seal(copy) => {
+            out.push(SPREAD_SEAL);
+            return write_instance(out, copy);
+        }
+        LeaseSpread::Revoke(checked) => {
+            out.push(SPREAD_REVOKE);
+            return write_instance(out, checked);
+        }
     };
     out.push(kind);
     put_varint(out, leases.len() as u64);
@@ -369,6 +381,8 @@ fn read_spread(reader: &mut Reader) -> Result<LeaseSpread, DecodeError> {
         SPREAD_COPY => LeaseSpread::Copy(read_leases(reader, read_instance)?),
         SPREAD_END => LeaseSpread::End(read_leases(reader, read_instance)?),
         SPREAD_REMOVE => LeaseSpread::Remove(read_leases(reader, read_instance)?),
+        SPREAD_SEAL => LeaseSpread::Seal(read_instance(reader)?),
+        SPREAD_REVOKE => LeaseSpread::Revoke(read_instance(reader)?),
         _ => return Err(reader.error("step of a lease")),
     })
 }

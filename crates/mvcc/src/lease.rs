@@ -17,6 +17,11 @@
 //!
 //! A copy is made only after the note, so the end finds every partition. A partition remembers the highest number whose
 //! end it has seen, and makes no copy up to it: what was on the way all the time comes too late.
+//!
+//! Group 0 does not see the keys of a lease, so it cannot tell whether a user may delete them. The copies are therefore
+//! *sealed* first: they accept no more keys, and the keys are checked. Whoever attaches a key after that needs a new
+//! note with a higher number, and group 0 rejects a revocation that was checked up to a lower one. So a seal whose
+//! revocation never arrives needs no cleanup.
 
 use base::codec::put_varint;
 use base::{DecodeError, Fault, GroupId, LeaseId, Reader, limits};
@@ -29,6 +34,8 @@ use crate::{hash, keys, scan};
 const VERSION: u8 = 1;
 /// The same fields, then those about partitions.
 const VERSION_SPREAD: u8 = 2;
+/// The fields of the first version, for a sealed copy.
+const VERSION_SEALED: u8 = 3;
 
 /// A lease that exists, or the copy of one in a partition: that has no times.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -46,6 +53,8 @@ pub struct Lease {
     pub noted: Vec<(GroupId, u64)>,
     /// It is over. Its id is free when all these partitions have seen that.
     pub is_closing: bool,
+    /// Of a copy: it accepts no more keys until a copy with a higher number replaces it.
+    pub is_sealed: bool,
 }
 
 /// What a command did to the table of leases, for the clock that decides when they are over.
@@ -74,7 +83,11 @@ impl Lease {
     pub(crate) fn encode(&self) -> Bytes {
         let is_spread = self.is_closing || !self.noted.is_empty();
         let mut out = Vec::with_capacity(16 + 6 * self.noted.len());
-        out.push(if is_spread { VERSION_SPREAD } else { VERSION });
+        out.push(match (is_spread, self.is_sealed) {
+            (true, _) => VERSION_SPREAD,
+            (false, true) => VERSION_SEALED,
+            (false, false) => VERSION,
+        });
         put_varint(&mut out, self.instance);
         put_varint(&mut out, self.ttl_s as u64);
         put_varint(&mut out, self.remaining_s as u64);
@@ -91,15 +104,16 @@ impl Lease {
 
     fn decode(id: LeaseId, row: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(row);
-        let is_spread = match reader.u8("lease version")? {
-            VERSION => false,
-            VERSION_SPREAD => true,
+        let (is_spread, is_sealed) = match reader.u8("lease version")? {
+            VERSION => (false, false),
+            VERSION_SPREAD => (true, false),
+            VERSION_SEALED => (false, true),
             _ => return Err(reader.error("lease version")),
         };
         let instance = reader.varint("lease instance")?;
         let mut seconds = |what| i64::try_from(reader.varint(what)?).map_err(|_| reader.error(what));
         let (ttl_s, remaining_s) = (seconds("lease ttl")?, seconds("lease remaining")?);
-        let mut lease = Self { id, instance, ttl_s, remaining_s, ..Self::default() };
+        let mut lease = Self { id, instance, ttl_s, remaining_s, is_sealed, ..Self::default() };
         if is_spread {
             lease.read_spread(&mut reader)?;
         }
@@ -123,6 +137,12 @@ impl Lease {
         if self.noted.is_empty() { Err(reader.error("partitions of a lease")) } else { Ok(()) }
     }
 
+    /// The highest number that the lease or one of its copies has. Every later note or grant gets a higher one.
+    #[must_use]
+    pub fn highest_number(&self) -> u64 {
+        self.noted.iter().map(|(_, number)| *number).fold(self.instance, u64::max)
+    }
+
     /// Notes a partition. The number counts from now on.
     pub(crate) fn note(&mut self, partition: GroupId, number: u64) {
         match self.noted.binary_search_by_key(&partition, |(noted, _)| *noted) {
@@ -140,6 +160,11 @@ pub(crate) fn decoded(id: LeaseId, row: Bytes) -> Result<Lease, Fault> {
 /// The lease, if it exists.
 pub fn lease(view: &dyn View, id: LeaseId) -> Result<Option<Lease>, Fault> {
     view.get(&keys::lease(id))?.map(|row| decoded(id, row)).transpose()
+}
+
+/// Whether a key can be attached to the lease.
+pub(crate) fn accepts_keys(view: &dyn View, id: LeaseId) -> Result<bool, Fault> {
+    Ok(view.get(&keys::lease(id))?.is_some_and(|row| row.first() != Some(&VERSION_SEALED)))
 }
 
 /// The row of a lease as it is where no partitions are noted. One that is closing is about to end there.
@@ -249,6 +274,9 @@ mod tests {
         let lease = Lease { id: LeaseId(7), instance: 300, ttl_s: 60, remaining_s: 5, ..Lease::default() };
         assert_eq!(lease.encode().as_ref(), b"\x01\xac\x02\x3c\x05");
         assert_eq!(Lease::decode(LeaseId(7), lease.encode()).as_ref(), Ok(&lease));
+        let sealed = Lease { id: LeaseId(7), instance: 9, is_sealed: true, ..Lease::default() };
+        assert_eq!(sealed.encode().as_ref(), b"\x03\x09\0\0");
+        assert_eq!(Lease::decode(LeaseId(7), sealed.encode()), Ok(sealed));
         let mut closing = Lease { is_closing: true, ..lease };
         closing.note(GroupId(300), 301);
         closing.note(GroupId(2), 302);
@@ -257,7 +285,7 @@ mod tests {
         assert_eq!(Lease::decode(LeaseId(7), closing.encode()), Ok(closing));
         for bytes in [
             &b""[..],
-            b"\x03\x01\x01\x01",
+            b"\x04\x01\x01\x01",
             b"\x01\x01\x01",
             b"\x01\x01\x01\x01\0",
             b"\x02\x01\x01\x01",

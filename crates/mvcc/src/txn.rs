@@ -9,7 +9,7 @@ use crate::budget::Budget;
 use crate::command::{Op, Put, RangeRequest, Txn};
 use crate::compare;
 use crate::engine::View;
-use crate::keys;
+use crate::lease::accepts_keys;
 use crate::outcome::{OpOutcome, OpResult, Outcome, OutcomeResult, RangeResult, TxnResult};
 use crate::range::{ReadError, evaluate, stored_bytes};
 use crate::reject::Reject;
@@ -109,7 +109,7 @@ pub(crate) fn needs_existing(put: &Put) -> bool {
 
 /// Whether the lease the put names exists.
 pub(crate) fn check_lease(view: &dyn View, put: &Put) -> Result<(), ReadError> {
-    if put.lease.0 != 0 && view.get(&keys::lease(put.lease))?.is_none() {
+    if put.lease.0 != 0 && !accepts_keys(view, put.lease)? {
         return Err(Reject::LeaseNotFound.into());
     }
     Ok(())

@@ -178,6 +178,11 @@ pub(crate) fn long_password(bytes_max: usize) -> Status {
     Status::invalid_argument(format!("etcdserver: a password has at most {bytes_max} bytes"))
 }
 
+/// The `hashedPassword` of a request could never match a password.
+pub(crate) fn bad_password_hash() -> Status {
+    Status::invalid_argument("etcdserver: hashedPassword must be a bcrypt hash, encoded in base64")
+}
+
 /// Some member does not know commands about users yet.
 pub(crate) fn users_not_understood() -> Status {
     Status::failed_precondition(

@@ -66,7 +66,7 @@ impl Report {
     async fn gather(settings: &Settings) -> Result<Self, Failure> {
         let client = Client::new(settings);
         // From the member's own state: the list must also come when there is no quorum.
-        let known = client.members(false).await?;
+        let known = client.members(false).await.map_err(with_advice)?;
         let mut members = known.members;
         members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
         let urls: Vec<String> =
@@ -337,6 +337,16 @@ impl Report {
             object.raw("lag_entries", Some(self.lag(status).to_string()));
         }
         object.finish()
+    }
+}
+
+/// Tells a client without a user how to name one.
+fn with_advice(failure: Failure) -> Failure {
+    match failure {
+        Failure::Request(reason) if reason == mvcc::Reject::UserEmpty.to_string() => {
+            Failure::Request(format!("{reason}; authentication is enabled: add --user NAME, or set SINEW_USER"))
+        }
+        other => other,
     }
 }
 

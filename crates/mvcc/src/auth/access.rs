@@ -9,7 +9,7 @@ use base::LeaseId;
 use bytes::Bytes;
 
 use super::{Auth, Identity, Permission, ROOT, User};
-use crate::command::{Command, DeleteRange, Op, Put, RangeRequest, Txn};
+use crate::command::{Command, DeleteRange, LeaseSpread, Op, Put, RangeRequest, Txn};
 use crate::engine::View;
 use crate::keys;
 use crate::range::ReadError;
@@ -51,6 +51,7 @@ impl Command {
             Self::Txn(txn) => of_txn(txn, &mut needs),
             Self::LeaseGrant(_) => needs.push(Need::User),
             Self::LeaseRevoke(revoke) => needs.push(Need::Attached(Right::Write, revoke.id)),
+            Self::LeaseSpread(LeaseSpread::Revoke(lease)) => needs.push(Need::Attached(Right::Write, lease.id)),
             Self::Compact(_)
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
@@ -72,11 +73,11 @@ impl Command {
     pub fn is_of_clients(&self) -> bool {
         match self {
             Self::Put(_) | Self::DeleteRange(_) | Self::Txn(_) | Self::LeaseGrant(_) | Self::LeaseRevoke(_) => true,
+            Self::LeaseSpread(step) => matches!(step, LeaseSpread::Revoke(_)),
             Self::Auth(change) => !matches!(change, super::AuthChange::Secret(_)),
             Self::Compact(_)
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
-            | Self::LeaseSpread(_)
             | Self::Transaction(_)
             | Self::Alarm(_)
             | Self::Member(_)
@@ -170,7 +171,8 @@ impl Permission {
 
 impl Auth {
     /// Whether the user may do everything.
-    fn is_root(user: &User) -> bool {
+    #[must_use]
+    pub fn is_root(user: &User) -> bool {
         user.roles.contains(ROOT)
     }
 

@@ -8,7 +8,7 @@ use base::{Fault, GroupId, limits};
 use bytes::Bytes;
 
 use super::Apply;
-use crate::command::{LeaseInstance, LeaseSpread};
+use crate::command::{LeaseInstance, LeaseRevoke, LeaseSpread};
 use crate::keys;
 use crate::lease::{self, Lease, LeaseChange, lease};
 use crate::outcome::OutcomeResult;
@@ -20,11 +20,13 @@ impl Apply<'_> {
         Ok(match step {
             LeaseSpread::Note(notes) => OutcomeResult::LeaseCheckpoint(self.note_partitions(notes)?),
             LeaseSpread::Remove(leases) => OutcomeResult::LeaseExpire(self.remove_closed(leases)?),
+            LeaseSpread::Revoke(checked) => self.revoke_checked(checked)?,
             // The first group has the leases themselves, and no copies.
-            LeaseSpread::Copy(_) | LeaseSpread::End(_) if self.machine.space.is_first() => {
+            LeaseSpread::Copy(_) | LeaseSpread::End(_) | LeaseSpread::Seal(_) if self.machine.space.is_first() => {
                 return Err(Reject::LeaseNotFound.into());
             }
             LeaseSpread::Copy(leases) => OutcomeResult::LeaseCheckpoint(self.copy_leases(leases)?),
+            LeaseSpread::Seal(copy) => OutcomeResult::LeaseCheckpoint(u64::from(self.seal_copy(copy)?)),
             LeaseSpread::End(leases) => {
                 OutcomeResult::LeaseExpire(self.end_copies(leases, limits::LEASE_EXPIRE_KEYS_MAX)?)
             }
@@ -36,6 +38,26 @@ impl Apply<'_> {
         let closing = Lease { is_closing: true, ..found };
         self.staged.put(keys::lease(closing.id).into(), closing.encode());
         self.lease_changes.push(LeaseChange::Closing(closing));
+    }
+
+    /// Revokes a lease, unless keys may have been attached to it since the user's permissions were checked.
+    fn revoke_checked(&mut self, checked: &LeaseInstance) -> Result<OutcomeResult, ReadError> {
+        if lease(&self.staged, checked.id)?.is_some_and(|found| found.highest_number() > checked.instance) {
+            // As after a change of roles: nothing was done, and the request must be authorized again.
+            return Err(Reject::OldAuthRevision.into());
+        }
+        self.lease_revoke(&LeaseRevoke { id: checked.id })
+    }
+
+    /// Returns whether a copy was sealed. One that has not arrived yet is created sealed, so that it cannot arrive
+    /// later and accept keys.
+    fn seal_copy(&mut self, noted: &LeaseInstance) -> Result<bool, Fault> {
+        self.copy_leases(&[*noted])?;
+        let Some(copy) = lease(&self.staged, noted.id)?.filter(|copy| copy.instance <= noted.instance) else {
+            return Ok(false);
+        };
+        self.staged.put(keys::lease(copy.id).into(), Lease { is_sealed: true, ..copy }.encode());
+        Ok(true)
     }
 
     fn note_partitions(&mut self, notes: &[(LeaseInstance, GroupId)]) -> Result<u64, Fault> {

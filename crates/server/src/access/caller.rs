@@ -1,9 +1,10 @@
 //! The credentials and origin of a call, not verified yet.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use http::{Extensions, HeaderMap};
+use mvcc::Identity;
 
 /// The common name of the certificate that a client showed. The listener puts it into the extensions of each request of
 /// a connection, if certificates are to name users (`--client-cert-auth`).
@@ -29,6 +30,8 @@ pub(crate) struct Caller {
     pub(crate) token: Option<Arc<str>>,
     pub(crate) certificate: Option<Arc<str>>,
     pub(crate) origin: Option<Origin>,
+    /// Whom the token named when it was first accepted. A stream may outlive its token.
+    pub(crate) authenticated: OnceLock<Identity>,
 }
 
 /// The headers that may carry a token; the second is standard HTTP.
@@ -47,6 +50,7 @@ impl Caller {
             token,
             certificate: certificate.map(|CertificateName(name)| Arc::clone(name)).filter(|name| !name.is_empty()),
             origin: extensions.get::<Origin>().cloned(),
+            authenticated: OnceLock::new(),
         }
     }
 }

@@ -82,10 +82,22 @@ impl Access {
         };
         let known = match &self.kind {
             // Members forward requests with simple tokens, even when clients use JWTs.
-            TokenKind::Jwt(keys) if !SimpleTokens::is_one(token) => keys.current().verify(token),
+            TokenKind::Jwt(keys) if !SimpleTokens::is_one(token) => {
+                keys.current().verify(token).map(|signed| at_current_revision(auth, signed))
+            }
             TokenKind::Jwt(_) | TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
         };
-        known.map(Some).ok_or_else(errors::invalid_token)
+        let identity = known.ok_or_else(errors::invalid_token)?;
+        caller.authenticated.get_or_init(|| identity.clone());
+        Ok(Some(identity))
+    }
+
+    /// Identifies the caller of a stream that is already open, whether or not its token has expired since.
+    pub(crate) fn identify_again(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Status> {
+        match caller.authenticated.get() {
+            Some(identity) => Ok(Some(at_current_revision(auth, identity.clone()))),
+            None => self.identify(auth, caller),
+        }
     }
 
     /// A token for a user whose password was right at this auth revision.
@@ -101,4 +113,11 @@ impl Access {
     pub(crate) fn sign_for_members(&self, auth: &Auth, identity: &Identity) -> Result<String, Status> {
         self.simple.sign(auth, identity).ok_or_else(|| Status::internal("there is nothing to sign tokens with"))
     }
+}
+
+/// Carries an identity over changes of other users and of roles: permissions are checked against the current state
+/// anyway. If the user was deleted or got a new password, the identity keeps its old revision and is rejected for it.
+fn at_current_revision(auth: &Auth, identity: Identity) -> Identity {
+    let is_unchanged = auth.user(&identity.user).is_some_and(|user| user.since <= identity.revision);
+    if is_unchanged { Identity { revision: auth.revision(), ..identity } } else { identity }
 }

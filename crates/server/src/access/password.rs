@@ -2,13 +2,18 @@
 //!
 //! Invariant: password guessing is throttled per address. An address has one password checked at a time, and a failure
 //! delays the next attempt for that user from that address; so half of the workers stay free for other clients. The
-//! response time does not reveal whether a user exists.
+//! response time does not reveal whether a user exists. Attempts are refused only where the last ones have failed, or
+//! at a limit far above any burst of clients.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aws_lc_rs::digest;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use mvcc::{Auth, Identity, Secret};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
@@ -20,19 +25,56 @@ use crate::mutex::Locked;
 const AT_A_TIME: usize = 2;
 /// How long the next try for a user waits after a wrong password from the same address.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
-/// Tries that may wait at one address.
-const WAITING_MAX: usize = 64;
+/// Attempts that may wait in one queue.
+const WAITING_MAX: usize = 4096;
+/// The same after [`FAILURES_TOLERATED`] failures in a row.
+const WAITING_THROTTLED_MAX: usize = 64;
+const FAILURES_TOLERATED: usize = 3;
+/// The costs that bcrypt accepts.
+const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 /// bcrypt ignores bytes beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 
 /// The key of a queue of attempts: an address, or a user at an address.
-type Turn = (Option<IpAddr>, Option<String>);
+type QueueKey = (Option<IpAddr>, Option<String>);
+
+/// Attempts that are checked one after another. It is forgotten once it is empty.
+struct Queue {
+    gate: Arc<Semaphore>,
+    failures_in_a_row: AtomicUsize,
+    /// A digest of the last right password and its stored hash, so that a burst of clients costs one bcrypt run.
+    verified: Mutex<Option<digest::Digest>>,
+}
+
+/// The head of a queue, until it is dropped.
+struct Turn {
+    queue: Arc<Queue>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Turn {
+    fn record(&self, is_right: bool) {
+        if is_right {
+            self.queue.failures_in_a_row.store(0, Ordering::Relaxed);
+        } else {
+            self.queue.failures_in_a_row.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Decodes the `hashedPassword` of a request: a bcrypt hash in base64, as in etcd.
+pub(crate) fn decode_hash(encoded: &str) -> Result<Secret, Status> {
+    let is_bcrypt =
+        |hash: &String| hash.parse::<bcrypt::HashParts>().is_ok_and(|hash| COSTS.contains(&hash.get_cost()));
+    let hash = BASE64.decode(encoded).ok().and_then(|hash| String::from_utf8(hash).ok()).filter(is_bcrypt);
+    hash.map(|hash| Secret(hash.into())).ok_or_else(errors::bad_password_hash)
+}
 
 /// Makes and compares hashes.
 pub(crate) struct Passwords {
     cost: u32,
     workers: Arc<Semaphore>,
-    turns: Arc<Mutex<HashMap<Turn, Arc<Semaphore>>>>,
+    turns: Arc<Mutex<HashMap<QueueKey, Arc<Queue>>>>,
 }
 
 impl Passwords {
@@ -61,15 +103,29 @@ impl Passwords {
     ) -> Result<Identity, Status> {
         // First the user's turn, so that tries for one user leave the address free for others.
         let mine = self.turn((address, Some(user.clone()))).await?;
+        let stored = auth.user(&user).and_then(|user| user.password.clone()).filter(|hash| !hash.0.is_empty());
+        let attempt =
+            stored.as_ref().map(|hash| digest::digest(&digest::SHA256, &[&hash.0[..], password.as_bytes()].concat()));
+        let verified = *mine.queue.verified.locked();
+        if attempt.zip(verified).is_some_and(|(attempt, verified)| attempt.as_ref() == verified.as_ref()) {
+            mine.record(true);
+            heard(true);
+            return Ok(Identity { user, revision: auth.revision() });
+        }
         let place = self.turn((address, None)).await?;
-        let comparing = self.compare(auth, &user, password);
+        let comparing = self.compare(stored, password);
         // A separate task, so that a client cannot avoid the delay or the audit record by disconnecting.
         let trying = tokio::spawn(async move {
             let is_right = comparing.await;
-            drop(place);
             if let Ok(is_right) = is_right {
+                place.record(is_right);
+                mine.record(is_right);
+                if is_right {
+                    *mine.queue.verified.locked() = attempt;
+                }
                 heard(is_right);
             }
+            drop(place);
             if matches!(is_right, Ok(false)) {
                 tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
             }
@@ -84,11 +140,9 @@ impl Passwords {
 
     fn compare(
         &self,
-        auth: &Auth,
-        user: &str,
+        stored: Option<Secret>,
         password: String,
     ) -> impl Future<Output = Result<bool, Status>> + Send + use<> {
-        let stored = auth.user(user).and_then(|user| user.password.clone()).filter(|hash| !hash.0.is_empty());
         let cost = self.cost;
         self.work(move || match stored {
             Some(hash) => {
@@ -122,20 +176,30 @@ impl Passwords {
     }
 
     /// Waits for a turn, which ends when it is dropped.
-    async fn turn(&self, turn: Turn) -> Result<OwnedSemaphorePermit, Status> {
-        let gate = {
+    async fn turn(&self, key: QueueKey) -> Result<Turn, Status> {
+        let queue = {
             let mut turns = self.turns.locked();
-            // Drop the semaphores that are no longer in use.
-            turns.retain(|_, gate| Arc::strong_count(gate) > 1);
-            let gate = Arc::clone(turns.entry(turn).or_insert_with(|| Arc::new(Semaphore::new(1))));
-            if Arc::strong_count(&gate) > WAITING_MAX + 1 {
-                return Err(errors::overloaded());
-            }
-            gate
+            turns.retain(|_, queue| Arc::strong_count(queue) > 1);
+            let empty = || Queue {
+                gate: Arc::new(Semaphore::new(1)),
+                failures_in_a_row: AtomicUsize::new(0),
+                verified: Mutex::new(None),
+            };
+            Arc::clone(turns.entry(key).or_insert_with(|| Arc::new(empty())))
         };
-        // Each waiter and the permit holder keep a clone of `gate`, so its reference count is the queue length.
-        gate.acquire_owned().await.map_err(|_| errors::stopped())
+        refuse_if_full(&queue)?;
+        let permit = Arc::clone(&queue.gate).acquire_owned().await.map_err(|_| errors::stopped())?;
+        // The attempts ahead of this one may have failed.
+        refuse_if_full(&queue)?;
+        Ok(Turn { queue, _permit: permit })
     }
+}
+
+fn refuse_if_full(queue: &Arc<Queue>) -> Result<(), Status> {
+    let is_throttled = queue.failures_in_a_row.load(Ordering::Relaxed) >= FAILURES_TOLERATED;
+    let waiting_max = if is_throttled { WAITING_THROTTLED_MAX } else { WAITING_MAX };
+    // The table and each attempt hold one reference.
+    if Arc::strong_count(queue) > waiting_max + 1 { Err(errors::overloaded()) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -214,27 +278,24 @@ mod tests {
         let passwords = Arc::new(Passwords::new(CHEAP));
         let auth = Arc::new(auth(&passwords).await);
         let address = |last: u8| Some(IpAddr::from([10, 0, 0, last]));
-        let guesses: Vec<_> = (0..200)
-            .map(|number| {
-                let (passwords, auth) = (Arc::clone(&passwords), Arc::clone(&auth));
-                tokio::spawn(async move {
-                    passwords.check(&auth, "alice".to_owned(), number.to_string(), address(1), drop).await.map(drop)
-                })
-            })
-            .collect();
-        tokio::task::yield_now().await;
-        let begun = Instant::now();
-        for from in [1, 2] {
-            // Another user at the same address, and the same user at another one.
-            let user = if from == 1 { "nobody" } else { "alice" };
-            let answer = passwords.check(&auth, user.to_owned(), "right".to_owned(), address(from), drop).await;
-            assert_eq!(answer.is_ok(), from == 2, "{answer:?}");
+        let mut guesses = tokio::task::JoinSet::new();
+        for number in 0..200 {
+            let (passwords, auth) = (Arc::clone(&passwords), Arc::clone(&auth));
+            guesses.spawn(async move {
+                passwords.check(&auth, "alice".to_owned(), number.to_string(), address(1), drop).await.map(drop)
+            });
         }
-        let waited = begun.elapsed();
-        assert!(waited < PAUSE_AFTER_FAILURE * 8, "{waited:?}");
-        assert!(guesses.iter().filter(|guess| guess.is_finished()).count() > 100, "too many are refused at once");
-        let open = guesses.iter().filter(|guess| !guess.is_finished()).count();
-        assert!(open > WAITING_MAX / 2, "{open} guesses still wait for each other");
-        guesses.iter().for_each(tokio::task::JoinHandle::abort);
+        let mut refused = 0;
+        while guesses.len() > WAITING_THROTTLED_MAX {
+            let status = guesses.join_next().await.expect("a guess").expect("no panic").expect_err("a wrong password");
+            refused += usize::from(status.message() == errors::overloaded().message());
+        }
+        assert_eq!(refused, 200 - FAILURES_TOLERATED - WAITING_THROTTLED_MAX);
+        // Another user at the same address is checked, and so is the same user at another one.
+        let other = passwords.check(&auth, "nobody".to_owned(), "right".to_owned(), address(1), drop).await;
+        assert_eq!(other.expect_err("no such user").message(), errors::sign_in_failed().message());
+        passwords.check(&auth, "alice".to_owned(), "right".to_owned(), address(2), drop).await.expect("right");
+        while guesses.try_join_next().is_some() {}
+        assert!(!guesses.is_empty(), "others had to wait for the last guess");
     }
 }

@@ -66,10 +66,11 @@ const RULES: &[(&str, Rule)] = &[
     // The answer reveals keys and client addresses.
     ("sinew.v1.Insight/Top", Rule::Root),
     ("sinew.v1.Partitions/AddRule", Rule::Root),
-    ("sinew.v1.Partitions/List", Rule::User),
+    // The responses reveal key counts, and the keys that transactions lock.
+    ("sinew.v1.Partitions/List", Rule::Root),
+    ("sinew.v1.Partitions/Transactions", Rule::Root),
     ("sinew.v1.Partitions/Locate", Rule::User),
     ("sinew.v1.Partitions/Resolve", Rule::Root),
-    ("sinew.v1.Partitions/Transactions", Rule::User),
     ("sinew.v1.Jobs/Submit", Rule::Request),
     ("sinew.v1.Jobs/Work", Rule::Request),
     ("sinew.v1.Jobs/Progress", Rule::Request),

@@ -6,6 +6,7 @@ mod admission;
 pub(crate) mod fence;
 mod insight;
 mod lease_ids;
+mod lease_permission;
 mod local_reads;
 pub(crate) mod members;
 mod options;
@@ -34,7 +35,7 @@ use base::{GroupId, LeaseId, Level, Revision, limits};
 use bytes::Bytes;
 use mvcc::{
     Command, Limits, Need, Op, OpResult, Outcome, OutcomeResult, RangeRequest, RangeResponse, ReadError, Reject, Right,
-    StateHash, Txn, View,
+    Span, StateHash, Txn, View,
 };
 use node::consistency::Ack;
 use node::routing::{self, Route, Routing};
@@ -297,14 +298,18 @@ impl Gateway {
         }
     }
 
-    /// Renews a lease or reads its remaining time, at the leader.
-    pub(crate) async fn lease(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Option<LeaseTimes>, Status> {
-        // A renewal keeps the lease's keys alive, so it counts as a write to them; its time to live, as a read.
-        let right = if ask == LeaseAsk::KeepAlive { Right::Write } else { Right::Read };
-        let verdict = self.allow(|| vec![Need::User, Need::Attached(right, lease)]).await?;
-        let times = self.lease_times(lease, ask).await?;
+    /// Renews a lease, at the leader.
+    pub(crate) async fn renew(&self, lease: LeaseId) -> Result<Option<LeaseTimes>, Status> {
+        // A renewal keeps the lease's keys alive, so it counts as a write to them.
+        let verdict = self.allow(|| vec![Need::User, Need::Attached(Right::Write, lease)]).await?;
+        let times = self.lease_times(lease, LeaseAsk::KeepAlive).await?;
         self.confirm(&verdict)?;
         Ok(times)
+    }
+
+    /// Reads the remaining time of a lease, at the leader. As in etcd, this needs no permission.
+    pub(crate) async fn time_to_live(&self, lease: LeaseId) -> Result<Option<LeaseTimes>, Status> {
+        self.lease_times(lease, LeaseAsk::TimeToLive).await
     }
 
     async fn lease_times(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Option<LeaseTimes>, Status> {
@@ -333,7 +338,12 @@ impl Gateway {
         self.confirm(&verdict)?;
         match keys {
             Some(None) => Err(errors::answer_too_large()),
-            Some(keys) => Ok((revision, keys)),
+            Some(Some(keys)) => {
+                // The verdict was reached on another view, in which the lease may have had other keys.
+                let need = |key: &Bytes| Need::Keys(Right::Read, Span::Key(key.clone()));
+                self.check_access(&keys.iter().map(need).collect::<Vec<_>>())?;
+                Ok((revision, Some(keys)))
+            }
             None => Ok((revision, None)),
         }
     }

@@ -6,9 +6,11 @@
 //! - A lease lives in group 0; a partition has to know it before it takes a key of it, and it ends only when all of
 //!   them have let its keys go (`node::lease`).
 
+use std::time::Duration;
+
 use base::{GroupId, Index, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, CompactResult, OutcomeResult, Reject};
+use mvcc::{Command, CompactResult, LeaseInstance, LeaseRevoke, LeaseSpread, OutcomeResult, Reject};
 use node::clock::authorized_at;
 use node::consistency::Ack;
 use node::routing::{LeaseCopies, Route, Routing};
@@ -21,9 +23,12 @@ use crate::errors;
 use crate::shared::GROUP;
 use crate::shared::mailbox::Answer;
 
-/// How often a write is proposed because the partition did not know its lease. A lease that keeps its id is known after
-/// the first time.
+/// How often a write is proposed because a partition did not know one of its leases, if another one does not exist.
 const TRIES: usize = 3;
+/// The same if all its leases exist: revocations may seal them repeatedly.
+const TRIES_MAX: usize = 16;
+/// How long a write leaves a sealed lease alone. Without it, a stream of writes could keep a lease from being revoked.
+const SEAL_PAUSE: Duration = Duration::from_millis(100);
 
 impl Gateway {
     /// Proposes a command in its partition, in group 0 or in all partitions.
@@ -42,8 +47,9 @@ impl Gateway {
                 let any = routing.map().partitions_of(b"", b"");
                 let (now, decided) = match command {
                     // Read the revision afterwards, so that it covers the deletion of the lease's keys.
-                    Command::LeaseRevoke(revoke) => {
-                        let decided = self.revoke_everywhere(revoke.id, payload).await?;
+                    Command::LeaseRevoke(LeaseRevoke { id })
+                    | Command::LeaseSpread(LeaseSpread::Revoke(LeaseInstance { id, .. })) => {
+                        let decided = self.revoke_everywhere(*id, payload).await?;
                         let now = self.read_barrier(any).await;
                         if now.is_err() && self.options.ack == Ack::All {
                             // Without that revision the other members cannot be asked.
@@ -113,13 +119,13 @@ impl Gateway {
         }
         self.copy_missing_leases(&copies).await?;
         let not_found = Reject::LeaseNotFound.to_string();
-        for _ in 1..TRIES {
+        for attempt in 1.. {
             match self.decide(partition, payload.clone()).await {
-                // Certainly not applied: this member knew the lease, and the partition has seen its end meanwhile.
+                // Certainly not applied: this member knew the lease, and the partition has ended or sealed it since.
                 Err(status) if status.message() == not_found => {}
                 decided => return decided,
             }
-            if !self.copy_leases(&copies).await? {
+            if !self.copy_leases_again(&copies, attempt).await? {
                 break;
             }
         }
@@ -131,23 +137,37 @@ impl Gateway {
     pub(super) async fn copy_missing_leases(&self, copies: &LeaseCopies) -> Result<(), Status> {
         let missing = copies.missing(|group| self.context.stores.of(group).view());
         for (lease, partition) in missing.map_err(|fault| errors::fault(&fault))? {
-            self.use_lease(lease, partition).await?;
+            self.use_lease(lease, partition, 0).await?;
         }
         Ok(())
     }
 
-    /// Makes all copies; false if none of the leases exists.
-    pub(super) async fn copy_leases(&self, copies: &LeaseCopies) -> Result<bool, Status> {
-        let mut any_exists = false;
-        for (lease, partition) in &copies.0 {
-            any_exists |= self.use_lease(*lease, *partition).await?;
+    /// Makes all copies after a partition has rejected an attempt for its lease. Returns false if the next attempt is
+    /// the last.
+    pub(super) async fn copy_leases_again(&self, copies: &LeaseCopies, attempt: usize) -> Result<bool, Status> {
+        if attempt >= TRIES_MAX {
+            return Err(errors::overloaded());
         }
-        Ok(any_exists)
+        self.catch_up_with(copies.0.iter().map(|(_, partition)| *partition).collect()).await?;
+        let mut sealed_numbers = Vec::new();
+        for (lease, partition) in &copies.0 {
+            let copy = mvcc::lease(&*self.context.stores.of(*partition).view(), *lease);
+            let copy = copy.map_err(|fault| errors::fault(&fault))?;
+            sealed_numbers.push(copy.filter(|copy| copy.is_sealed).map(|copy| copy.instance));
+        }
+        if sealed_numbers.iter().any(Option::is_some) {
+            tokio::time::sleep(SEAL_PAUSE).await;
+        }
+        let mut existing = 0;
+        for ((lease, partition), sealed) in copies.0.iter().zip(sealed_numbers) {
+            existing += usize::from(self.use_lease(*lease, *partition, sealed.unwrap_or(0)).await?);
+        }
+        Ok(existing > 0 && (existing == copies.0.len() || attempt + 1 < TRIES))
     }
 
-    /// Makes a lease known in a partition; false if there is no such lease.
-    async fn use_lease(&self, lease: LeaseId, partition: GroupId) -> Result<bool, Status> {
-        let answer = self.ask_about_lease(lease, LeaseAsk::EnsureCopy { partition, newer_than: 0 }).await?;
+    /// Makes a lease known in a partition, under a number above `newer_than`; false if there is no such lease.
+    async fn use_lease(&self, lease: LeaseId, partition: GroupId, newer_than: u64) -> Result<bool, Status> {
+        let answer = self.ask_about_lease(lease, LeaseAsk::EnsureCopy { partition, newer_than }).await?;
         Ok(answer == Response::Done)
     }
 

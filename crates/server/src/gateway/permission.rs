@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use base::{Index, Revision};
 use http::{Extensions, HeaderMap};
-use mvcc::{Command, Identity, Need, OutcomeResult, Reject};
+use mvcc::{Command, Identity, Need, OutcomeResult, Reject, Right, Span};
 use placement::Reach;
 use tonic::Status;
 
@@ -53,6 +53,8 @@ pub(crate) struct Verdict {
 pub(super) struct Authorized {
     pub(super) who: Option<Identity>,
     pub(super) at: Index,
+    /// What must be proposed instead of the client's command.
+    replacement: Option<Command>,
 }
 
 impl Gateway {
@@ -151,6 +153,17 @@ impl Gateway {
         Ok((generation, identity))
     }
 
+    /// Whether an existing watch may continue. That depends on the user's permissions, not on the age of the token.
+    pub(crate) fn may_keep_watching(&self, span: &Span) -> bool {
+        let access = &self.context.access;
+        let (_, auth) = access.state.get();
+        let Some(caller) = self.caller().filter(|_| auth.is_enabled()) else { return true };
+        let needs = [Need::Keys(Right::Read, span.clone())];
+        let is_allowed =
+            |who: Option<Identity>| auth.check(who.as_ref(), &needs, &*self.context.stores.cluster()).is_ok();
+        access.identify_again(&auth, caller).is_ok_and(is_allowed)
+    }
+
     /// Like [`Self::check_access`], but catches up before it refuses: this member may not have applied a user or a
     /// permission that another member has acknowledged.
     pub(crate) async fn check_access_fresh(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
@@ -168,7 +181,9 @@ impl Gateway {
         let mut give_up_at = None;
         let done = loop {
             let done = match self.authorize(command).await {
-                Ok(authorized) => self.propose_by(&authorized, command).await,
+                Ok(authorized) => {
+                    self.propose_by(&authorized, authorized.replacement.as_ref().unwrap_or(command)).await
+                }
                 Err(refused) => break Err(refused),
             };
             // With a stale auth revision nothing was applied, and the client may still have the permission.
@@ -195,14 +210,14 @@ impl Gateway {
     async fn authorize(&self, command: &Command) -> Result<Authorized, Status> {
         let state = &self.context.access.state;
         let at = state.applied();
-        let who = match self.who {
+        let (who, replacement) = match self.who {
             Who::Member if state.is_enabled() && command.is_of_clients() => {
-                Some(Identity { user: mvcc::auth::ROOT.to_owned(), revision: state.get().1.revision() })
+                (Some(Identity { user: mvcc::auth::ROOT.to_owned(), revision: state.get().1.revision() }), None)
             }
-            Who::Client(_) if self.caller().is_some() => self.check_access_fresh(&command.needs()).await?.1,
-            Who::Member | Who::Client(_) => None,
+            Who::Client(_) if self.caller().is_some() => Box::pin(self.authorize_client(command)).await?,
+            Who::Member | Who::Client(_) => (None, None),
         };
-        Ok(Authorized { who, at })
+        Ok(Authorized { who, at, replacement })
     }
 
     /// Writes a sign-in attempt to the audit log, under the name that the client sent.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Fault, Revision};
+use base::{Fault, GroupId, Revision};
 use mvcc::{ReadError, Reject, View};
 use node::consistency::Consistency;
 use node::{Request, Response};
@@ -127,8 +127,12 @@ impl Gateway {
     /// A revision up to which these partitions are complete here, and at which everything acknowledged before the call
     /// is to be seen.
     pub(crate) async fn read_barrier(&self, reach: Reach) -> Result<Revision, Status> {
+        self.read_barrier_in(self.context.stores.groups(reach)).await
+    }
+
+    /// Like [`Self::read_barrier`], for the partitions of these groups.
+    pub(super) async fn read_barrier_in(&self, groups: Vec<GroupId>) -> Result<Revision, Status> {
         let stores = &self.context.stores;
-        let groups = stores.groups(reach);
         let request = Request::ReadAcross { groups: groups.clone() };
         match self.ask(request).await?.ok_or_else(errors::stopped)? {
             Answer::Node(Response::ReadReadyAt(revision)) => {

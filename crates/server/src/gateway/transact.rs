@@ -20,9 +20,6 @@ use crate::errors;
 use crate::metrics::refusals::Reason;
 use crate::shared::mailbox::Answer;
 
-/// Attempts at a transaction that fails because a partition does not know one of its leases.
-const TRIES: usize = 3;
-
 impl Gateway {
     /// Executes a command whose keys lie in several partitions.
     pub(super) async fn transact(
@@ -36,13 +33,13 @@ impl Gateway {
         let parts: BTreeMap<_, _> = parts.map(|(group, part)| (group, part.routed(routing.known()))).collect();
         let copies = LeaseCopies::of(parts.iter().map(|(group, part)| (*group, part.needs())));
         self.copy_missing_leases(&copies).await?;
-        for _ in 1..TRIES {
+        for attempt in 1.. {
             match self.transact_once(command, &parts, authorized).await? {
-                // A partition has seen the end of a lease, or this member does not know of a new one.
+                // A partition has ended or sealed a lease, or this member does not know of a new one.
                 Err(Reject::LeaseNotFound) => {}
                 done => return done.map_err(|reject| self.refused(reject.into(), errors::rejected(reject))),
             }
-            if !self.copy_leases(&copies).await? {
+            if !self.copy_leases_again(&copies, attempt).await? {
                 break;
             }
         }

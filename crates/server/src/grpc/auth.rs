@@ -11,6 +11,7 @@ use mvcc::{AuthChange, Need, Permission, Reject, Secret};
 use tonic::{Request, Response, Status};
 
 use super::header;
+use crate::access::password::decode_hash;
 use crate::errors;
 use crate::gateway::Gateway;
 
@@ -91,12 +92,13 @@ impl pb::auth_server::Auth for AuthService {
 
     async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
         let gateway = self.gateway.for_caller(&request);
-        let pb::AuthUserAddRequest { name, password, options, .. } = request.into_inner();
+        let pb::AuthUserAddRequest { name, password, options, hashed_password } = request.into_inner();
         if name.is_empty() {
             return Err(errors::rejected(Reject::UserEmpty));
         }
         let password = match options.is_some_and(|options| options.no_password) {
             true => None,
+            false if password.is_empty() && !hashed_password.is_empty() => Some(decode_hash(&hashed_password)?),
             false => Some(self.gateway.context.access.passwords.hash(password).await?),
         };
         let revision = gateway.change_auth(AuthChange::UserAdd(name, password)).await?;
@@ -131,10 +133,11 @@ impl pb::auth_server::Auth for AuthService {
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Answer<pb::AuthUserChangePasswordResponse> {
         let gateway = self.gateway.for_caller(&request);
-        let pb::AuthUserChangePasswordRequest { name, password, .. } = request.into_inner();
-        // An empty password disables this user's sign-in by password, as in etcd.
+        let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.into_inner();
         let hash = match password.is_empty() {
-            true => Secret::default(),
+            // With neither, the user can no longer authenticate by password, as in etcd.
+            true if hashed_password.is_empty() => Secret::default(),
+            true => decode_hash(&hashed_password)?,
             false => self.gateway.context.access.passwords.hash(password).await?,
         };
         let revision = gateway.change_auth(AuthChange::UserPassword(name, hash)).await?;

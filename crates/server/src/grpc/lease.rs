@@ -6,7 +6,6 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use base::{Fault, LeaseId, Revision};
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Right};
-use node::LeaseAsk;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::Stream;
@@ -55,7 +54,7 @@ fn revision(gateway: &Gateway) -> Result<Revision, Status> {
 async fn keep_alive(gateway: Arc<Gateway>, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
     // Read before the renewal, so that it is not above the revision at which the lease ends.
     let header = header(&gateway.context, revision(&gateway)?);
-    let times = gateway.lease(LeaseId(id), LeaseAsk::KeepAlive).await?;
+    let times = gateway.renew(LeaseId(id)).await?;
     gateway.context.metrics.leases_renewed.add(u64::from(times.is_some()));
     // An unknown lease is not an error, it has no time left.
     Ok(pb::LeaseKeepAliveResponse { header, id, ttl: times.map_or(0, |times| times.ttl_s) })
@@ -136,7 +135,10 @@ impl pb::lease_server::Lease for LeaseService {
             granted_ttl: 0,
             keys: Vec::new(),
         };
-        let Some(times) = gateway.lease(LeaseId(id), LeaseAsk::TimeToLive).await? else {
+        if want_keys {
+            gateway.allow(|| vec![Need::User]).await?;
+        }
+        let Some(times) = gateway.time_to_live(LeaseId(id)).await? else {
             return Ok(Response::new(unknown(revision(&self.gateway)?)));
         };
         let (revision, keys) =

@@ -154,7 +154,7 @@ impl WatchStream {
     fn check_access_again(&mut self) -> Result<(), Status> {
         let generation = self.gateway.context.access.state.generation();
         if std::mem::replace(&mut self.judged_at, generation) != generation {
-            let is_allowed = |span: &Span| self.gateway.check_access(&[Need::Keys(Right::Read, span.clone())]).is_ok();
+            let is_allowed = |span: &Span| self.gateway.may_keep_watching(span);
             self.hub.forbid(self.stream, &is_allowed, &self.state()?);
         }
         Ok(())

@@ -6,7 +6,6 @@ use std::time::Duration;
 use base::LeaseId;
 use jobs::{Place, txn};
 use mvcc::{Command, LeaseGrant, LeaseRevoke};
-use node::LeaseAsk;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -37,7 +36,7 @@ pub(super) async fn keep(newest: watch::Receiver<Arc<Gateway>>, session: String)
         sleep(life / 4).await;
         let gateway = Arc::clone(&newest.borrow());
         let asked = Instant::now();
-        match gateway.lease(id, LeaseAsk::KeepAlive).await {
+        match gateway.renew(id).await {
             Ok(Some(_)) => renewed = asked,
             Ok(None) => return,
             // Tried again: an election takes a moment.

@@ -53,6 +53,8 @@ pub(super) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     let mut touched = Touched::default();
     touched.add(&request);
     let writes = txn::may_write(&request);
+    // A user who may not inspect transactions must be refused before anything is written.
+    client.transactions(ListTransactionsRequest::default()).await?;
     let before = client.txn(TxnRequest::default()).await?.header.unwrap_or_default().revision;
     let begun = Instant::now();
     let answer = client.txn(request).await?;

@@ -158,11 +158,15 @@ async fn enable(client: &Client) -> Result<(), Failure> {
 /// Longer than any password.
 const PIPED_BYTES_MAX: u64 = 64 * 1024;
 
-/// The first word of standard input, as etcdctl reads it.
+/// The first line of standard input, without its line ending.
 fn piped_password(streams: &mut Streams<'_>) -> Result<String, Failure> {
     let mut text = String::new();
     Read::take(&mut *streams.input, PIPED_BYTES_MAX).read_to_string(&mut text)?;
-    Ok(text.split_whitespace().next().unwrap_or_default().to_owned())
+    let password = text.lines().next().unwrap_or_default();
+    if password.is_empty() && !text.trim().is_empty() {
+        return Err(Failure::Usage("the first line of standard input is empty: put the password there".to_owned()));
+    }
+    Ok(password.to_owned())
 }
 
 fn ask_for_new(name: &str, interactive: bool, streams: &mut Streams<'_>) -> Result<String, Failure> {

@@ -87,6 +87,51 @@ impl Groups {
 }
 
 #[test]
+fn a_key_attached_after_the_seal_stops_the_revocation() {
+    let seal = |number| Command::LeaseSpread(LeaseSpread::Seal(instance(7, number)));
+    let checked = |number| Command::LeaseSpread(LeaseSpread::Revoke(instance(7, number)));
+    let attach = |groups: &mut Groups| {
+        let put = Put { key: "k".into(), lease: LeaseId(7), ..Put::default() };
+        groups.at_next(Command::Put(put)).result
+    };
+    let not_found = OutcomeResult::Rejected(Reject::LeaseNotFound);
+    let outdated = OutcomeResult::Rejected(Reject::OldAuthRevision);
+    let mut groups = Groups::new();
+    groups.first.apply(&grant(7));
+    groups.first.apply(&note(instance(7, 1)));
+    assert_eq!(groups.first.apply(&checked(1)).result, outdated, "a partition was noted since");
+
+    groups.at_next(seal(2));
+    groups.at_next(copy(instance(7, 2)));
+    assert_eq!(attach(&mut groups), not_found, "the seal overtook the copy");
+
+    groups.first.apply(&note(instance(7, 1)));
+    groups.at_next(copy(instance(7, 3)));
+    groups.at_next(seal(2));
+    assert!(matches!(attach(&mut groups), OutcomeResult::Put(_)), "a late seal does not affect a newer copy");
+    assert_eq!(groups.first.apply(&checked(2)).result, outdated);
+
+    groups.at_next(seal(3));
+    assert_eq!(attach(&mut groups), not_found);
+    assert_eq!(groups.first.apply(&checked(3)).result, OutcomeResult::LeaseRevoke);
+    groups.end(&[instance(7, 3)]);
+    groups.at_next(seal(3));
+    assert_eq!((groups.keys(), groups.copied(7)), (0, None), "a sealed copy ends, and a late seal creates none");
+}
+
+#[test]
+fn seals_and_checked_revocations_have_these_bytes() {
+    for (step, bytes) in [
+        (LeaseSpread::Seal(instance(7, 2)), [1, 16, 5, 14, 2]),
+        (LeaseSpread::Revoke(instance(7, 2)), [1, 16, 6, 14, 2]),
+    ] {
+        let command = Command::LeaseSpread(step);
+        assert_eq!(command.encode().as_ref(), bytes);
+        assert_eq!(Command::decode(command.encode()), Ok(command));
+    }
+}
+
+#[test]
 fn a_partition_knows_a_lease_by_its_copy_until_the_end_has_come() {
     let mut groups = Groups::new();
     let put = Command::Put(put_leased("k", 7));

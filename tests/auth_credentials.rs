@@ -1,0 +1,147 @@
+//! Passwords are stored as given, and tokens and watches survive changes that do not concern their user.
+
+use std::io::{Seek as _, Write as _};
+use std::process::Command;
+
+use api::authpb::permission::Type;
+use api::etcdserverpb as pb;
+use api::etcdserverpb::auth_client::AuthClient;
+use api::etcdserverpb::lease_client::LeaseClient;
+use api::etcdserverpb::watch_client::WatchClient;
+use tokio::task::JoinSet;
+use tokio_stream::StreamExt as _;
+use tonic::transport::Channel;
+use tonic::{Code, Streaming};
+
+use crate::auth::{Admin, DENIED, ctl, says, sign_in, sign_in_with, with};
+use crate::client::put_request;
+use crate::cluster::{Cluster, binary, is_reference, run_to_end};
+use crate::{eventually, run};
+
+/// The bcrypt hash of "U*U", in base64.
+const HASH: &str = "JDJhJDA1JENDQ0NDQ0NDQ0NDQ0NDQ0NDQ0NDQy5FNVlQTzlrbXl1Ukd5aDBYb3VRWWI0WU1KS3Z5T2VX";
+
+#[test]
+fn passwords_are_stored_as_given_and_many_clients_authenticate_at_once() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        // Slow enough for the attempts to queue up.
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=6"]).await;
+        let (channel, endpoint) = (cluster.client(0).channel(), &cluster.endpoints()[0]);
+        let add_piped = |name: &str, input: &str| {
+            let mut file = tempfile::tempfile().expect("a temporary file");
+            file.write_all(input.as_bytes()).and_then(|()| file.rewind()).expect("a write");
+            let mut command = Command::new(binary());
+            command.args(["user", "add", name, "--interactive=false", "--endpoints", endpoint]).stdin(file);
+            run_to_end(command)
+        };
+        says(add_piped("ann", "green tea\r\n"), true, "created");
+        says(add_piped("blank", "\ntea\n"), false, "first line");
+
+        let mut admin = Admin::new(channel.clone());
+        admin.add_user("bob", None).await;
+        let mut users = AuthClient::new(channel.clone());
+        let change = |hash: &str| pb::AuthUserChangePasswordRequest {
+            name: "bob".to_owned(),
+            hashed_password: hash.to_owned(),
+            ..Default::default()
+        };
+        users.user_change_password(change(HASH)).await.expect("a hash");
+        let refused = users.user_change_password(change("dGVh")).await.expect_err("not a hash");
+        assert_eq!(refused.code(), Code::InvalidArgument);
+        let add = pb::AuthUserAddRequest { name: "eve".into(), hashed_password: HASH.into(), ..Default::default() };
+        users.user_add(add).await.expect("a user");
+        admin.enable().await;
+        for (name, password, is_right) in
+            [("ann", "green tea", true), ("ann", "green", false), ("bob", "U*U", true), ("eve", "U*U", true)]
+        {
+            let token = sign_in_with(channel.clone(), name, password.to_owned()).await;
+            assert_eq!(token.is_ok(), is_right, "{name} with {password}: {token:?}");
+        }
+
+        let burst: JoinSet<_> = (0..200).map(|_| sign_in(channel.clone(), "root")).collect();
+        for token in burst.join_all().await {
+            token.expect("the right password");
+        }
+    });
+}
+
+#[test]
+fn without_a_user_a_lease_tells_its_time_and_status_names_the_flag() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
+        let mut leases = LeaseClient::new(cluster.client(0).channel());
+        leases.lease_grant(pb::LeaseGrantRequest { id: 8, ttl: 600 }).await.expect("a lease");
+        Admin::new(cluster.client(0).channel()).enable().await;
+        let endpoint = &cluster.endpoints()[0];
+        says(ctl(endpoint, "", &["lease", "timetolive", "8"]), true, "TTL(600s)");
+        says(ctl(endpoint, "", &["lease", "timetolive", "8", "--keys"]), false, "user name is empty");
+        says(ctl(endpoint, "", &["status"]), false, "--user");
+    });
+}
+
+async fn watch(channel: Channel, token: &str) -> Streaming<pb::WatchResponse> {
+    let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let requests = with(token, tokio_stream::once(create).chain(tokio_stream::pending()));
+    let mut responses = WatchClient::new(channel).watch(requests).await.expect("a stream").into_inner();
+    let created = responses.message().await.expect("a response").expect("a response");
+    assert!(created.created && !created.canceled, "{created:?}");
+    responses
+}
+
+#[test]
+fn a_jwt_and_its_watch_survive_unrelated_changes_and_the_watch_outlives_the_key() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let key = folder.path().join("key");
+        std::fs::write(&key, [b'1'; 32]).expect("a key");
+        let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=1h", key.display());
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4", "--partitions=4", &jwt]).await;
+        let client = cluster.client(0);
+        let mut admin = Admin::new(client.channel());
+        admin.add_user("alice", Some((Type::Readwrite, "a", "b"))).await;
+        admin.enable().await;
+        let token = async |name| sign_in(client.channel(), name).await.expect("a token");
+        let put = async |token: &str| client.kv().put(with(token, put_request("a", "v"))).await;
+        let mut users = AuthClient::new(client.channel());
+        let (alice, root) = (token("alice").await, token("root").await);
+        let mut events = watch(client.channel(), &alice).await;
+        let mut next = async || events.message().await.expect("a response").expect("a response");
+
+        users.role_add(with(&root, pb::AuthRoleAddRequest { name: "one".into() })).await.expect("a role");
+        put(&alice).await.expect("the token is still valid");
+        assert_eq!(next().await.events.len(), 1);
+
+        // A new key invalidates the token as expiry does, at a moment that the test chooses.
+        std::fs::write(folder.path().join("new"), [b'2'; 32]).expect("a key");
+        std::fs::rename(folder.path().join("new"), &key).expect("a rename");
+        eventually("the token is refused", || async {
+            let request = with(&alice, pb::AuthUserGetRequest { name: "alice".into() });
+            match AuthClient::new(client.channel()).user_get(request).await {
+                Err(status) if status.code() == Code::Unauthenticated => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        let (alice, root) = (token("alice").await, token("root").await);
+        users.role_add(with(&root, pb::AuthRoleAddRequest { name: "two".into() })).await.expect("a role");
+        put(&root).await.expect("a put");
+        assert_eq!(next().await.events.len(), 1);
+
+        let change =
+            pb::AuthUserChangePasswordRequest { name: "alice".into(), password: "new".into(), ..Default::default() };
+        users.user_change_password(with(&root, change)).await.expect("a password");
+        let last = next().await;
+        assert!(last.canceled && last.cancel_reason.contains(DENIED), "{last:?}");
+        assert!(put(&alice).await.expect_err("the password has changed").message().contains("auth store is old"));
+    });
+}

@@ -1,0 +1,98 @@
+//! A lease gives a restricted user no power over keys that the user may not write, whichever partition has them.
+
+use api::authpb::permission::Type;
+use api::etcdserverpb as pb;
+use api::etcdserverpb::lease_client::LeaseClient;
+use tonic::{Code, Status};
+
+use crate::auth::{Admin, DENIED, sign_in, with};
+use crate::client::{Client, get_request, put_request};
+use crate::cluster::{Cluster, is_reference};
+use crate::run;
+
+/// A user at one member.
+struct Session {
+    client: Client,
+    token: String,
+}
+
+impl Session {
+    async fn new(client: Client, user: &str) -> Self {
+        Self { token: sign_in(client.channel(), user).await.expect("a token"), client }
+    }
+
+    async fn grant(&self) -> i64 {
+        let request = with(&self.token, pb::LeaseGrantRequest { id: 0, ttl: 600 });
+        LeaseClient::new(self.client.channel()).lease_grant(request).await.expect("a lease").into_inner().id
+    }
+
+    async fn attach(&self, key: &str, lease: i64) -> Result<(), Status> {
+        self.client.kv().put(with(&self.token, pb::PutRequest { lease, ..put_request(key, "v") })).await.map(drop)
+    }
+
+    async fn revoke(&self, id: i64) -> Result<(), Status> {
+        let request = with(&self.token, pb::LeaseRevokeRequest { id });
+        LeaseClient::new(self.client.channel()).lease_revoke(request).await.map(drop)
+    }
+
+    async fn sees(&self, key: &str) -> bool {
+        self.client.kv().range(with(&self.token, get_request(key))).await.expect("a read").into_inner().count == 1
+    }
+}
+
+#[test]
+fn a_restricted_user_never_deletes_another_users_key_through_a_lease() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(3, &["--bcrypt-cost=4", "--partitions=4"]).await;
+        let leader = cluster.leader().await;
+        let follower = (leader + 1) % 3;
+        let mut admin = Admin::new(cluster.client(leader).channel());
+        admin.add_user("alice", Some((Type::Readwrite, "a", "b"))).await;
+        admin.enable().await;
+        let root = Session::new(cluster.client(leader), "root").await;
+        let alice = Session::new(cluster.client(follower), "alice").await;
+
+        // The follower has not applied the attachment when the requests arrive.
+        for round in 0..5 {
+            let (lease, key) = (root.grant().await, format!("lagging{round}/key"));
+            cluster.pause(follower);
+            root.attach(&key, lease).await.expect("a put");
+            let resume = async { cluster.resume(follower) };
+            let (revoked, attached, ()) = tokio::join!(alice.revoke(lease), alice.attach("a/key", lease), resume);
+            assert_eq!(revoked.expect_err("root's key is attached").message(), DENIED);
+            assert_eq!(attached.expect_err("root's key is attached").message(), DENIED);
+            assert!(root.sees(&key).await);
+        }
+
+        // Exactly one of two concurrent requests succeeds. Root begins later from round to round.
+        for round in 0..24 {
+            let (lease, own, key) = (alice.grant().await, format!("a{round}/own"), format!("racing{round}/key"));
+            alice.attach(&own, lease).await.expect("a put");
+            let attach = async {
+                for _ in 0..round % 8 {
+                    assert!(root.sees("lagging0/key").await);
+                }
+                root.attach(&key, lease).await
+            };
+            match tokio::join!(alice.revoke(lease), attach) {
+                (Ok(()), Err(status)) if status.code() == Code::NotFound => assert!(!root.sees(&own).await),
+                (Err(status), Ok(())) if status.message() == DENIED => {
+                    assert!(root.sees(&key).await && root.sees(&own).await);
+                    root.attach(&own, lease).await.expect("the lease still accepts keys");
+                }
+                results => panic!("round {round}: revocation and put returned {results:?}"),
+            }
+        }
+
+        let lease = alice.grant().await;
+        for key in ["a1/x", "a2/x", "a3/x", "a4/x"] {
+            alice.attach(key, lease).await.expect("a put");
+        }
+        alice.revoke(lease).await.expect("all keys are hers");
+        assert!(!alice.sees("a1/x").await && !alice.sees("a4/x").await);
+        assert_eq!(alice.revoke(lease).await.expect_err("already revoked").code(), Code::NotFound);
+    });
+}
