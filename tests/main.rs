@@ -62,6 +62,7 @@ mod slow_commit;
 mod snapshot;
 mod snapshot_counts;
 mod tls;
+mod tls_operations;
 mod top;
 mod transactions;
 mod upgrade;

@@ -5,8 +5,11 @@
 //! | [`settings`] | what is to be served, and whom to trust: what flags say, checked |
 //! | [`files`] | certificates, keys and revocation lists, read from PEM files |
 //! | [`certificate`] | the names and validity period of a certificate |
+//! | [`normalize`] | rewrites certificates that etcd accepts into the profile that `webpki` parses |
+//! | [`chain`] | verifies that a chain leads to a trusted authority |
+//! | [`flaw`] | reasons to refuse a certificate for which `rustls` has no error |
 //! | [`rules`] | checks beyond a valid chain: revocation, allowed names |
-//! | [`verify`] | verifies the chain with `rustls`, then the rules; remembers refused certificates |
+//! | [`verify`] | verifies the chain, then the rules; remembers refused certificates |
 //! | [`messages`] | error messages for failed handshakes that say what to do |
 //! | [`reload`] | the current certificates, read again when the files change |
 //! | [`socket`] | a TCP connection with or without TLS |
@@ -16,9 +19,12 @@
 //! `rustls` configuration, for all ports and all clients.
 
 pub mod certificate;
+mod chain;
 pub mod files;
+mod flaw;
 pub mod issue;
 pub mod messages;
+mod normalize;
 pub mod reload;
 pub mod rules;
 pub mod settings;

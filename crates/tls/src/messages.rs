@@ -55,16 +55,7 @@ fn problem(reason: &CertificateError, shown: &Facts) -> String {
              those who accept need serverAuth"
                 .to_owned()
         }
-        other => unreadable(other),
-    }
-}
-
-/// What is wrong with the form of a certificate.
-pub(crate) fn unreadable(reason: &CertificateError) -> String {
-    match reason {
-        CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
-            "it has the outdated format X.509 version 1; with openssl, sign it with -extfile".to_owned()
-        }
+        CertificateError::Other(flaw) => flaw.to_string(),
         other => other.to_string(),
     }
 }
@@ -107,7 +98,8 @@ fn refused(alert: AlertDescription, side: Side) -> String {
         AlertDescription::UnsupportedCertificate => {
             format!("it refuses {mine}: the extended key usage of the certificate does not fit")
         }
-        AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
+        AlertDescription::CertificateUnknown => format!("it refuses {mine}, or its authority; its own log says why"),
+        AlertDescription::BadCertificate => {
             format!("it refuses {mine}: perhaps because of the host name, or of an authority that it does not trust")
         }
         AlertDescription::ProtocolVersion => "no version of TLS in common".to_owned(),
@@ -134,13 +126,12 @@ mod tests {
         };
         let words = |error: Error, side| explain(&io::Error::other(error), Some(&shown), side);
         let certificate = |error: CertificateError| words(error.into(), Side::Accepting);
-        let outdated = rustls::OtherError(std::sync::Arc::new(io::Error::other("UnsupportedCertVersion")));
         for (text, expected) in [
             (certificate(CertificateError::Expired), "one (serial 1f, issued by ca) is refused: it expired on Jan  2"),
             (certificate(CertificateError::UnknownIssuer), "no authority that is trusted here"),
             (certificate(CertificateError::NotValidForName), "it is for a.example, not for"),
             (certificate(CertificateError::Revoked), "revocation list"),
-            (certificate(CertificateError::Other(outdated)), "outdated format X.509 version 1"),
+            (certificate(crate::flaw::Flaw::ChainTooLong.into()), "is refused: its chain is longer"),
             (words(Error::AlertReceived(AlertDescription::UnknownCA), Side::Dialling), "refuses our certificate"),
             (words(InvalidMessage::InvalidContentType.into(), Side::Dialling), "use http://"),
             (words(Error::NoCertificatesPresented, Side::Accepting), "showed no certificate"),

@@ -8,18 +8,19 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, ServerConfig, StreamOwned};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::certificate::Facts;
-use crate::messages::{Side, explain, unreadable};
+use crate::chain::Authorities;
+use crate::flaw::Flaw;
+use crate::messages::{Side, explain};
 use crate::rules::Rules;
 use crate::settings::{Certificate, Pair, Settings};
 use crate::socket::Socket;
@@ -45,9 +46,9 @@ struct Material {
     own: Option<Arc<CertifiedKey>>,
     when_dialling: Option<Arc<CertifiedKey>>,
     /// Verifies those who connect; without it, they need no certificate.
-    of_clients: Option<Arc<dyn ClientCertVerifier>>,
+    of_clients: Option<Arc<Authorities>>,
     /// Verifies those to whom we connect; without it, all are believed.
-    of_servers: Option<Arc<dyn ServerCertVerifier>>,
+    of_servers: Option<Arc<Authorities>>,
     rules: Arc<Rules>,
     kept: Vec<Kept>,
 }
@@ -197,8 +198,9 @@ impl Tls {
             .map_err(|error| error.to_string())?;
         let builder = match &material.of_clients {
             None => builder.with_no_client_auth(),
-            Some(chain) => builder.with_client_cert_verifier(Arc::new(OfClients {
-                chain: Arc::clone(chain),
+            Some(authorities) => builder.with_client_cert_verifier(Arc::new(OfClients {
+                authorities: Arc::clone(authorities),
+ provider: Arc::clone(&self.settings.suites.provider),
                 rules: Arc::clone(&material.rules),
                 shown: Arc::clone(&shown),
             })),
@@ -216,7 +218,7 @@ impl Tls {
         let shown = Arc::<Shown>::default();
         let provider = Arc::clone(&self.settings.suites.provider);
         let verifier = OfServers {
-            chain: material.of_servers.clone(),
+            authorities: material.of_servers.clone(),
             provider: Arc::clone(&provider),
             rules: Arc::clone(&material.rules),
             shown: Arc::clone(&shown),
@@ -249,57 +251,46 @@ impl Material {
         let revoked = settings.revoked.as_deref().map(files::revoked).transpose()?.unwrap_or_default();
         let asks = own.is_some() && (settings.asks_for_certificate || trusted.is_some());
         let needs_roots = asks || !settings.believes_all;
-        let roots =
-            if needs_roots { Arc::new(roots(settings, trusted.as_deref())?) } else { Arc::new(RootCertStore::empty()) };
-        let provider = || Arc::clone(&settings.suites.provider);
-        let of_clients =
-            asks.then(|| WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider()).build());
-        let of_servers =
-            (!settings.believes_all).then(|| WebPkiServerVerifier::builder_with_provider(roots, provider()).build());
+        let authorities = needs_roots.then(|| authorities(settings, trusted.as_deref())).transpose()?.map(Arc::new);
+        let of_clients = authorities.clone().filter(|_| asks);
+        let of_servers = authorities.filter(|_| !settings.believes_all);
         let rules = Rules { trusted: trusted.unwrap_or_default(), revoked, allowed: settings.allowed.clone() };
-        Ok(Self {
-            own,
-            when_dialling,
-            of_clients: of_clients.transpose().map_err(|error| error.to_string())?,
-            of_servers: of_servers
-                .transpose()
-                .map_err(|error| error.to_string())?
-                .map(|verifier| verifier as Arc<dyn ServerCertVerifier>),
-            rules: Arc::new(rules),
-            kept,
-        })
+        Ok(Self { own, when_dialling, of_clients, of_servers, rules: Arc::new(rules), kept })
     }
 }
 
 fn pair_of(pair: &Pair, settings: &Settings, kept: &mut Vec<Kept>) -> Result<CertifiedKey, String> {
+    let (certificate_file, key_file) = (pair.certificate.display(), pair.key.display());
     let chain = files::certificates(&pair.certificate)?;
     kept.extend(first_to_end(&pair.certificate, &chain));
-    let key = files::key(&pair.key)?;
-    CertifiedKey::from_der(chain, key, &settings.suites.provider).map_err(|error| {
-        let (certificate, key) = (pair.certificate.display(), pair.key.display());
-        match error {
-            rustls::Error::InconsistentKeys(_) => format!("{key} is not the key of {certificate}"),
-            rustls::Error::InvalidCertificate(reason) => {
-                format!("{certificate} cannot be used: {}", unreadable(&reason))
-            }
-            other => format!("{certificate} with {key} cannot be used: {other}"),
-        }
-    })
+    if let Some(flaw) = Flaw::of_key(&chain[0]) {
+        return Err(format!("{certificate_file} cannot be used: {flaw}"));
+    }
+    let key = settings.suites.provider.key_provider.load_private_key(files::key(&pair.key)?);
+    let key = key.map_err(|error| format!("{certificate_file} with {key_file} cannot be used: {error}"))?;
+    // `CertifiedKey::from_der` compares the keys too, but refuses certificates that `normalize` has to rewrite.
+    let (_, leaf) = X509Certificate::from_der(&chain[0])
+        .map_err(|error| format!("{certificate_file} cannot be used: not a certificate: {error}"))?;
+    if key.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
+        return Err(format!("{key_file} is not the key of {certificate_file}"));
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 /// Whose signatures count.
-fn roots(settings: &Settings, trusted: Option<&[CertificateDer<'static>]>) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
+fn authorities(settings: &Settings, trusted: Option<&[CertificateDer<'static>]>) -> Result<Authorities, String> {
+    let mut authorities = Authorities::new(settings.suites.provider.signature_verification_algorithms.all);
     match (trusted, &settings.trusted) {
         (Some(trusted), Some(file)) => {
             for certificate in trusted {
-                let added = roots.add(certificate.clone());
+                let added = authorities.add(certificate.clone());
                 added.map_err(|error| format!("{}: a certificate in it cannot be used: {error}", file.display()))?;
             }
         }
         _ => {
-            let found = rustls_native_certs::load_native_certs();
-            if roots.add_parsable_certificates(found.certs).0 == 0 {
+            // A system's store may hold certificates that cannot be parsed; the others still count.
+            let found = rustls_native_certs::load_native_certs().certs;
+            if found.into_iter().filter_map(|certificate| authorities.add(certificate).ok()).count() == 0 {
                 return Err("this system trusts no authority (package ca-certificates); name a file with the \
                             certificate of yours: --cacert for clients, --trusted-ca-file and --peer-trusted-ca-file for \
                             members"
@@ -307,7 +298,7 @@ fn roots(settings: &Settings, trusted: Option<&[CertificateDer<'static>]>) -> Re
             }
         }
     }
-    Ok(roots)
+    Ok(authorities)
 }
 
 fn first_to_end(file: &Path, chain: &[CertificateDer<'static>]) -> Option<Kept> {

@@ -1,11 +1,11 @@
 //! Who may connect, beyond what a valid chain of signatures says. Pure.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use rustls::CertificateError;
-use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::certificate::Facts;
 use crate::settings::Allowed;
@@ -61,14 +61,43 @@ impl Rules {
 
 /// Whether the certificate is for this host name or IP address.
 pub(crate) fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    let Ok(name) = ServerName::try_from(host) else { return false };
-    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
+    let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };
+    let address = host.parse::<IpAddr>().ok();
+    names.value.general_names.iter().any(|name| match (name, address) {
+        (GeneralName::IPAddress(bytes), Some(IpAddr::V4(address))) => **bytes == address.octets(),
+        (GeneralName::IPAddress(bytes), Some(IpAddr::V6(address))) => **bytes == address.octets(),
+        (GeneralName::DNSName(pattern), None) => matches(pattern, host),
+        _ => false,
+    })
+}
+
+/// A wildcard stands for the whole first label. Unlike `webpki`, Go lets a single label follow it (`*.store`), which is
+/// how the pods of a headless Kubernetes service are named.
+fn matches(pattern: &str, host: &str) -> bool {
+    let host = host.strip_suffix('.').unwrap_or(host);
+    match (pattern.strip_prefix("*."), host.split_once('.')) {
+        (Some(domain), Some((first, rest))) => !first.is_empty() && domain.eq_ignore_ascii_case(rest),
+        _ => pattern.eq_ignore_ascii_case(host),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::issue::{Authority, Subject};
+
+    #[test]
+    fn a_wildcard_matches_exactly_one_label() {
+        let subject = Subject { common_name: "m1".into(), hosts: vec!["*.store".into(), "::1".into()], days: 1 };
+        let certificate = Authority::new("ca", 1).expect("made").issue(&subject).expect("made").der();
+        for host in ["m1.store", "M1.Store.", "::1"] {
+            assert!(is_for(&certificate, host), "{host}");
+        }
+        for host in ["m1", "store", ".store", "a.m1.store", "m1.store.example", "m1.restore", "::2", "0.0.0.1"] {
+            assert!(!is_for(&certificate, host), "{host}");
+        }
+    }
 
     #[test]
     fn names_and_serial_numbers_decide() {

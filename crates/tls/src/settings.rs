@@ -95,7 +95,7 @@ impl Default for Suites {
 }
 
 /// What Go knows beside the suites of this library. They have no forward secrecy or no authenticated encryption.
-const WEAK: [&str; 15] = [
+const WEAK: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -111,6 +111,7 @@ const WEAK: [&str; 15] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
 ];
 
 impl Suites {
@@ -199,6 +200,7 @@ mod tests {
         let good = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
         let weak = "TLS_RSA_WITH_AES_128_CBC_SHA";
         assert_eq!(parse("TLS1.2", "", &[good, weak]), Ok((2, vec![good.to_owned()], 1)));
+        assert_eq!(parse("", "", &[good, "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256"]).expect("weak").2, 1);
         assert_eq!(parse("", "", &["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"]).expect("Go's short name").1.len(), 1);
         assert_eq!(parse("", "", &["TLS_AES_128_GCM_SHA256"]).expect("of TLS 1.3").1.len(), 0);
         for (min, max, ciphers, expected) in [

@@ -1,4 +1,4 @@
-//! Asks the library whether a certificate has a valid chain, then our rules.
+//! The verifiers that `rustls` calls: they check the chain of a certificate, then our rules.
 //!
 //! One of these is made for each connection, so that it can keep the certificate that it refused: the library's error
 //! does not name it, and the log must.
@@ -6,15 +6,16 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::certificate::Facts;
-use crate::rules::Rules;
+use crate::chain::{Authorities, Purpose};
+use crate::flaw::Flaw;
+use crate::normalize::{Rewrites, Role};
+use crate::rules::{Rules, is_for};
 
 /// The certificate that was shown.
 #[derive(Debug, Default)]
@@ -33,14 +34,15 @@ impl Shown {
 /// Verifies those who connect to us.
 #[derive(Debug)]
 pub(crate) struct OfClients {
-    pub(crate) chain: Arc<dyn ClientCertVerifier>,
+    pub(crate) authorities: Arc<Authorities>,
+    pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) rules: Arc<Rules>,
     pub(crate) shown: Arc<Shown>,
 }
 
 impl ClientCertVerifier for OfClients {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
+        self.authorities.subjects()
     }
 
     fn verify_client_cert(
@@ -50,8 +52,9 @@ impl ClientCertVerifier for OfClients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.shown.note(certificate);
+        check_key(certificate)?;
         if !self.rules.is_trusted_itself(certificate, now) {
-            self.chain.verify_client_cert(certificate, between, now)?;
+            self.authorities.verify(certificate, between, Purpose::Client, now)?;
         }
         self.rules.check_revoked(std::iter::once(certificate).chain(between))?;
         self.rules.check_allowed(certificate)?;
@@ -64,7 +67,8 @@ impl ClientCertVerifier for OfClients {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signature)
+        let certificate = Rewrites::default().normalize(certificate, Role::Leaf);
+        verify_tls12_signature(message, &certificate, signature, &self.provider.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -73,11 +77,12 @@ impl ClientCertVerifier for OfClients {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signature)
+        let certificate = Rewrites::default().normalize(certificate, Role::Leaf);
+        verify_tls13_signature(message, &certificate, signature, &self.provider.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
+        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -85,7 +90,7 @@ impl ClientCertVerifier for OfClients {
 #[derive(Debug)]
 pub(crate) struct OfServers {
     /// Without it every server is believed.
-    pub(crate) chain: Option<Arc<dyn ServerCertVerifier>>,
+    pub(crate) authorities: Option<Arc<Authorities>>,
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) rules: Arc<Rules>,
     pub(crate) shown: Arc<Shown>,
@@ -97,15 +102,18 @@ impl ServerCertVerifier for OfServers {
         certificate: &CertificateDer<'_>,
         between: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.shown.note(certificate);
-        let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
-        if self.rules.is_trusted_itself(certificate, now) {
-            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-        } else {
-            chain.verify_server_cert(certificate, between, name, ocsp, now)?;
+        check_key(certificate)?;
+        let Some(authorities) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
+        if !self.rules.is_trusted_itself(certificate, now) {
+            authorities.verify(certificate, between, Purpose::Server, now)?;
+        }
+        if !is_for(certificate, &name.to_str()) {
+            let (expected, presented) = (name.to_owned(), Vec::new());
+            return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
         }
         self.rules.check_revoked(std::iter::once(certificate).chain(between))?;
         // Another cluster's member may answer at this host, with a certificate of the same authority.
@@ -119,7 +127,8 @@ impl ServerCertVerifier for OfServers {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        let certificate = Rewrites::default().normalize(certificate, Role::Leaf);
+        verify_tls12_signature(message, &certificate, signature, &self.provider.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -128,10 +137,16 @@ impl ServerCertVerifier for OfServers {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        let certificate = Rewrites::default().normalize(certificate, Role::Leaf);
+        verify_tls13_signature(message, &certificate, signature, &self.provider.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
     }
+}
+
+/// Refuses a short key by name. Otherwise the signature of the handshake would fail, which looks like a forgery.
+fn check_key(certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
+    Flaw::of_key(certificate).map_or(Ok(()), |flaw| Err(flaw.into()))
 }

@@ -78,7 +78,6 @@ async fn who_is_not_trusted_is_refused_and_both_sides_are_told() {
     let server = folder.issue(&ca, "server", "127.0.0.1", 1);
     let good = settings(&folder.issue(&ca, "good", "a.example", 1), &trusted);
     let accepting = Tls::load(settings(&server, &trusted)).expect("fine");
-    let load = |settings| Tls::load(settings).expect("fine");
     assert_eq!(meet(&accepting, &load(good.clone())).await, Ok("good".to_owned()));
 
     let expired = settings(&folder.issue(&ca, "expired", "a.example", -1), &trusted);
@@ -145,4 +144,77 @@ async fn a_certificate_that_signed_itself_is_trusted_where_it_is_named() {
     assert_eq!(meet(&accepting, &Tls::load(knows).expect("fine")).await, Ok(String::new()));
     let believes = Settings { believes_all: true, ..Settings::default() };
     assert_eq!(meet(&accepting, &Tls::load(believes).expect("fine")).await, Ok(String::new()));
+}
+
+/// A file that `certificates/make.sh` made.
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/certificates/{name}.pem"))
+}
+
+fn showing(name: &str) -> Settings {
+    settings(&Pair { certificate: fixture(name), key: fixture(name) }, &fixture("trusted"))
+}
+
+fn load(settings: Settings) -> Tls {
+    Tls::load(settings).expect("usable files")
+}
+
+#[tokio::test]
+async fn certificates_that_etcd_accepts_work_on_both_sides() {
+    for version in ["TLS1.2", "TLS1.3"] {
+        let (suites, _) = tls::Suites::parse(version, version, &[]).expect("a version");
+        let end = |name| load(Settings { suites: suites.clone(), ..showing(name) });
+        for name in
+            ["ca-true", "any-usage", "critical-policy", "mislabelled", "of-v1-ca", "of-short-path-ca", "of-renewed-ca"]
+        {
+            assert_eq!(meet(&end(name), &end(name)).await, Ok(name.to_owned()), "{version}");
+        }
+        // Version 1 cannot name a host, so only a client can use it.
+        assert_eq!(meet(&end("plain"), &end("v1")).await, Ok("v1".to_owned()), "{version}");
+    }
+}
+
+#[tokio::test]
+async fn unsafe_chains_are_refused_on_both_sides_with_the_reason() {
+    let plain = load(showing("plain"));
+    for (name, reason) in [
+        ("of-listed", "not an authority"),
+        ("of-listed-v1", "not an authority"),
+        ("of-no-sign-ca", "not an authority"),
+        ("of-no-sign-intermediate", "not an authority"),
+        ("of-v1-intermediate", "not an authority"),
+        ("of-expired-ca", "an authority in its chain expired on"),
+        ("of-deep-intermediate", "longer than the path length"),
+        ("of-mail-ca", "the extended key usage of its authority"),
+        ("of-constrained-ca", "name constraints"),
+        ("of-rsa-1024-ca", "has only 1024 bits"),
+        ("forged-v1", "no authority that is trusted here"),
+        ("unknown-critical", "critical extension"),
+        ("sha-1", "SHA-1"),
+    ] {
+        let other = load(showing(name));
+        let (as_client, _) = meet(&plain, &other).await.expect_err(name);
+        let (_, as_server) = meet(&other, &plain).await.expect_err(name);
+        assert!(as_client.contains(reason) && as_server.contains(reason), "{name}: {as_client} / {as_server}");
+    }
+    let short = Tls::load(showing("rsa-1024")).expect_err("a short key");
+    assert!(short.contains("its RSA key has only 1024 bits"), "{short}");
+}
+
+#[tokio::test]
+async fn every_revocation_list_of_a_file_counts() {
+    let accepting = load(Settings { revoked: Some(fixture("revoked")), ..showing("plain") });
+    assert_eq!(meet(&accepting, &load(showing("plain"))).await, Ok("plain".to_owned()));
+    for name in ["ca-true", "any-usage"] {
+        let (reason, _) = meet(&accepting, &load(showing(name))).await.expect_err(name);
+        assert!(reason.contains("revocation list"), "{name}: {reason}");
+    }
+    let folder = Folder::new();
+    let ca = folder.authority("ca");
+    let list = |name| ca.revoke(&tls::files::certificates(&fixture(name)).expect("read")).expect("made");
+    let binary = [list("plain"), list("v1")].concat();
+    std::fs::write(folder.file("crl"), &binary).expect("written");
+    assert_eq!(tls::files::revoked(&folder.file("crl")).expect("two lists").len(), 2);
+    std::fs::write(folder.file("crl"), &binary[..binary.len() - 1]).expect("written");
+    assert!(tls::files::revoked(&folder.file("crl")).is_err(), "the second list is damaged");
 }

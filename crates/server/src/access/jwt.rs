@@ -13,8 +13,6 @@ use aws_lc_rs::{hmac, signature::RsaEncoding, signature::VerificationAlgorithm};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use mvcc::Identity;
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -80,14 +78,12 @@ fn pair_of(method: &str) -> Option<Pair> {
 
 /// The private key in a PEM file; the second part is its public half.
 fn signer(signing: &Signing, pem: &[u8]) -> Result<(Signer, Vec<u8>), String> {
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|error| error.to_string())?;
+    let key = tls::files::private_key(pem)?;
     let rejected = |error: aws_lc_rs::error::KeyRejected| error.to_string();
     let der = key.secret_der();
     Ok(match signing {
         Signing::Rsa(encoding) => {
-            let is_bare = matches!(key, PrivateKeyDer::Pkcs1(_));
-            let pair = if is_bare { RsaKeyPair::from_der(der) } else { RsaKeyPair::from_pkcs8(der) };
-            let pair = pair.map_err(rejected)?;
+            let pair = RsaKeyPair::from_der(der).or_else(|_| RsaKeyPair::from_pkcs8(der)).map_err(rejected)?;
             let public = pair.public_key().as_ref().to_vec();
             (Signer::Rsa(pair, *encoding), public)
         }
@@ -122,13 +118,8 @@ impl Jwt {
         let (signing, algorithm) = pair_of(method).ok_or_else(|| {
             format!("sign-method: '{method}' is none of HS256, RS256, PS256, ES256 (or 384, 512) and EdDSA")
         })?;
-        let given = match public {
-            Some(pem) => {
-                let key = SubjectPublicKeyInfoDer::from_pem_slice(&pem);
-                Some(key.map_err(|error| format!("pub-key: not a PEM file with a PUBLIC KEY: {error}"))?.to_vec())
-            }
-            None => None,
-        };
+        let unreadable = "pub-key: not a PEM file with a PUBLIC KEY or a CERTIFICATE";
+        let given = public.map(|pem| tls::files::public_key(&pem).ok_or(unreadable)).transpose()?;
         let Some(pem) = private else {
             let public =
                 given.ok_or_else(|| format!("{method} needs priv-key=FILE, or pub-key=FILE to verify alone"))?;
@@ -250,6 +241,14 @@ mod tests {
         let other = pem("PRIVATE KEY", other.to_pkcs8v1().expect("DER").as_ref());
         let mixed = Jwt::new("ES256", TTL, Some(other), Some(pem("PUBLIC KEY", public.as_ref())));
         assert!(mixed.is_err_and(|error| error.contains("does not belong")));
+    }
+
+    #[test]
+    fn a_certificate_serves_as_the_public_key_and_labels_do_not_matter() {
+        let both = include_bytes!("../../../tls/tests/certificates/mislabelled.pem").to_vec();
+        let signer = Jwt::new("RS256", TTL, Some(both.clone()), Some(both.clone())).expect("a pair");
+        let reader = Jwt::new("RS256", TTL, None, Some(both)).expect("a certificate");
+        assert_eq!(reader.verify(&signer.sign(&identity()).expect("signed")), Some(identity()));
     }
 
     #[test]

@@ -240,7 +240,7 @@ impl Client {
                 Ok(channel) => {
                     self.first.store(at, Ordering::Relaxed);
                     let request = self.dress(&channel, message).await;
-                    let request = request.map_err(|status| Failure::Request(describe(&status)))?;
+                    let request = request.map_err(|status| Failure::Request(self.explain(status)))?;
                     return Ok((channel, request));
                 }
                 Err(reason) => unreachable.push(format!("{endpoint}: {reason}")),
@@ -462,6 +462,19 @@ impl Client {
             None if wants_tls(&status) => Trouble::Unreachable(SPEAK_TLS.to_owned()),
             None => Trouble::Refused(status),
         }
+    }
+
+    /// Why a request on a connection from [`Client::connected`] failed; the server may have refused the certificate.
+    pub(crate) fn explain(&self, status: Status) -> String {
+        match self.trouble(status) {
+            Trouble::Unreachable(reason) => format!("cannot connect: {reason}"),
+            Trouble::Refused(status) => describe(&status),
+        }
+    }
+
+    /// Whether the server refused only the token, and the next connection gets a new one.
+    pub(crate) fn can_reauthenticate(&self, status: &Status) -> bool {
+        matches!(self.identity, Identity::Password { .. }) && is_about_the_token(status)
     }
 
     /// A request that says who asks, and under which conditions. For streams, which outlive a token.

@@ -3,6 +3,7 @@
 //! Invariant: a watch is asked for again at the revision behind the last one it was told of. Responses hold whole
 //! revisions, so nothing is left out and nothing comes twice, whichever endpoint answers.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
@@ -103,7 +104,7 @@ impl Follower {
             };
             let endpoint = connection.endpoint.clone();
             self.connection = None;
-            if is_final(&lost) {
+            if is_final(&lost) && !self.client.can_reauthenticate(&lost) {
                 return Err(Failure::Request(describe(&lost)));
             }
             writeln!(err, "lost {endpoint} ({}), going on elsewhere", describe(&lost))?;
@@ -142,6 +143,7 @@ impl Follower {
     /// Goes round the endpoints until one takes the watches: within the dial timeout at first, for ever later.
     async fn connect(&mut self, err: &mut dyn Write) -> Result<(), Failure> {
         let give_up = Instant::now() + self.dial_timeout;
+        let mut reported = BTreeSet::new();
         loop {
             let mut troubles = Vec::new();
             for _ in 0..self.endpoints.len() {
@@ -156,7 +158,7 @@ impl Follower {
                         self.connection = Some(connection);
                         return Ok(());
                     }
-                    Err(Trouble::Refused(status)) if is_final(&status) => {
+                    Err(Trouble::Refused(status)) if is_final(&status) && !self.client.can_reauthenticate(&status) => {
                         return Err(Failure::Request(describe(&status)));
                     }
                     Err(Trouble::Refused(status)) => troubles.push(format!("{endpoint}: {}", describe(&status))),
@@ -165,6 +167,11 @@ impl Follower {
             }
             if !self.was_connected && Instant::now() + ROUND_PAUSE >= give_up {
                 return Err(Failure::Request(format!("cannot connect ({})", troubles.join("; "))));
+            }
+            for trouble in troubles {
+                if self.was_connected && reported.insert(trouble.clone()) {
+                    writeln!(err, "cannot connect ({trouble}); trying again")?;
+                }
             }
             sleep(ROUND_PAUSE).await;
         }

@@ -1,6 +1,6 @@
 //! How the verbs speak HTTP/2: what `hyper` and `h2` would otherwise choose for us, and the connection below it.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use tls::{Socket, Tls};
+use tls::{Refreshed, Socket, Tls};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::codegen::Service;
@@ -36,7 +36,8 @@ pub(super) fn tuned(endpoint: Endpoint) -> Endpoint {
         .initial_connection_window_size(CONNECTION_WINDOW)
 }
 
-/// Connects to `host:port`, with TLS or without.
+/// Connects to `host:port`, with TLS or without. Certificates are read again if their files have changed: a command
+/// may run for longer than they are valid.
 ///
 /// # Errors
 /// What went wrong, in words for the user.
@@ -44,6 +45,9 @@ pub(crate) async fn dial(address: &str, tls: Option<&Tls>) -> io::Result<Socket>
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else { return Ok(Socket::Plain(stream)) };
+    if let Refreshed::Failed(reason) = tls.refresh() {
+        writeln!(io::stderr(), "cannot reload the certificates, using the previous ones: {reason}")?;
+    }
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     tls.connect(stream, host, &[b"h2"]).await.map_err(io::Error::other)
 }

@@ -95,7 +95,7 @@ impl Link {
                 Answer::Done(Revision(revision), wire::result(response))
             }
             Err(status) if is_lasting(&status) => Answer::Refused(describe(&status)),
-            Err(status) => self.failed(describe(&status)),
+            Err(status) => self.failed(self.client.explain(status)),
         }
     }
 
@@ -170,11 +170,10 @@ impl Link {
 
     /// Makes a lease: its id, and the seconds it lives.
     pub(super) async fn grant(&self, ttl: i64) -> Result<(i64, i64), Failure> {
-        let open = self.open().await?;
-        let mut request = Request::new(LeaseGrantRequest { id: 0, ttl });
-        *request.metadata_mut() = open.metadata;
+        // Not retried, so it must not use the token of the kept connection, which may have expired.
+        let (channel, mut request) = self.client.connected(LeaseGrantRequest { id: 0, ttl }).await?;
         request.set_timeout(self.patience);
-        let granted = LeaseClient::new(open.channel).lease_grant(request).await;
+        let granted = LeaseClient::new(channel).lease_grant(request).await;
         let granted = granted.map_err(|status| Failure::Request(describe(&status)))?.into_inner();
         Ok((granted.id, granted.ttl))
     }
@@ -190,13 +189,11 @@ impl Link {
 
     /// Opens a watch of all keys that begin like this, from now on.
     pub(super) async fn watch(&self, prefix: Bytes) -> Result<Streaming<WatchResponse>, Failure> {
-        let open = self.open().await?;
         let create = WatchCreateRequest { range_end: txn::end_of(&prefix), key: prefix, ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The stream of requests stays open, or the server ends the watch.
-        let mut request = Request::new(tokio_stream::once(create).chain(tokio_stream::pending()));
-        *request.metadata_mut() = open.metadata;
-        let answers = WatchClient::new(open.channel).watch(request).await;
+        let (channel, request) = self.client.connected(tokio_stream::once(create).chain(tokio_stream::pending())).await?;
+        let answers = WatchClient::new(channel).watch(request).await;
         answers.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: what is not answered when a stream breaks is said again on the next one, to any member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,32 +79,39 @@ pub(super) async fn run(
     };
     let mut worker = Worker { link, jobs, parallel, tasks, runs: Runs::new(), tally, is_closing: false };
     let mut stopped = std::pin::pin!(stop());
-    let mut complaint = String::new();
+    // Each reason is reported once per outage.
+    let mut reported = BTreeSet::new();
     loop {
-        match worker.connect().await {
-            Ok((says, told)) => match worker.serve(&says, told, &mut finished, stopped.as_mut()).await {
-                Ok(reason) => {
-                    let said = writeln!(streams.err, "{}: {reason}", worker.names());
-                    return Some(said.map_err(Failure::from));
+        let problem = match worker.connect().await {
+            Ok((says, told)) => {
+                let was_open = told.is_ok();
+                match worker.serve(&says, told, &mut finished, stopped.as_mut()).await {
+                    Ok(reason) => {
+                        let said = writeln!(streams.err, "{}: {reason}", worker.names());
+                        return Some(said.map_err(Failure::from));
+                    }
+                    Err(status) if status.code() == Code::Unimplemented => return None,
+                    Err(status) if is_lasting(&status) && !link.client.can_reauthenticate(&status) => {
+                        return Some(Err(Failure::Request(crate::ctl::client::describe(&status))));
+                    }
+                    Err(_) if worker.is_closing => return Some(Ok(())),
+                    Err(status) => {
+                        link.client.turn_away();
+                        (!was_open).then(|| link.client.explain(status))
+                    }
                 }
-                Err(status) if status.code() == Code::Unimplemented => return None,
-                Err(status) if is_lasting(&status) => {
-                    return Some(Err(Failure::Request(crate::ctl::client::describe(&status))));
-                }
-                Err(_) if worker.is_closing => return Some(Ok(())),
-                Err(_) => {
-                    complaint.clear();
-                    link.client.turn_away();
-                }
-            },
-            Err(Failure::Request(reason)) if reason == complaint => {}
-            Err(Failure::Request(reason)) => {
+            }
+            Err(Failure::Request(reason)) => Some(reason),
+            Err(other) => return Some(Err(other)),
+        };
+        match problem {
+            None => reported.clear(),
+            Some(reason) if reported.insert(reason.clone()) => {
                 if let Err(failure) = writeln!(streams.err, "{reason}; trying again") {
                     return Some(Err(failure.into()));
                 }
-                complaint = reason;
             }
-            Err(other) => return Some(Err(other)),
+            Some(_) => {}
         }
         tokio::select! {
             () = sleep(PAUSE) => worker.stop_late_ones(),

@@ -2,7 +2,7 @@
 //!
 //! Each error names the flag, what is wrong and what to write instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         None => vec![urls::loopback(PEER_PORT)],
     };
     let listen_client = urls::listen_addresses("listen-client-urls", &client_urls)?;
-    let http_urls = http_urls(flags)?;
+    let http_urls = http_urls(flags);
     let listen_http = listen_http(&http_urls, &listen_client)?;
     let listen_peer = urls::listen_addresses("listen-peer-urls", &peer_urls)?;
     for Listen { address: client, .. } in &listen_client {
@@ -252,15 +252,28 @@ fn cluster_state(text: &str) -> Result<ClusterState, String> {
     }
 }
 
-/// Where health and metrics alone are served, by flag; nowhere by default.
-fn http_urls(flags: &ServeFlags) -> Result<Vec<(&'static str, Vec<Url>)>, String> {
+/// Where health and metrics alone are served, by flag; nowhere by default. A URL that cannot be served is left out with
+/// a warning: the first release ignored these flags, so members run with any value in them.
+fn http_urls(flags: &ServeFlags) -> Vec<(&'static str, Vec<Url>)> {
+    let usable = |flag: &str, text: &str| {
+        let url = urls::parse(flag, text).and_then(|url| {
+            if url.is_secure() && !flags.tls.has_client_port_certificate() {
+                return Err(format!("--{flag}: {url} needs a certificate: give --cert-file and --key-file, or --auto-tls"));
+            }
+            Ok(url)
+        });
+        url.inspect_err(|problem| tracing::warn!("health and metrics are not served at this URL: {problem}")).ok()
+    };
     let given = [
         ("listen-metrics-urls", &flags.listen_metrics_urls),
         ("listen-client-http-urls", &flags.listen_client_http_urls),
     ];
-    let given = given.into_iter().filter_map(|(flag, text)| Some((flag, text.as_ref()?)));
-    let given = given.filter(|(_, text)| !text.trim().is_empty());
-    given.map(|(flag, text)| Ok((flag, urls::parse_list(flag, text)?))).collect()
+    let by_flag = given.map(|(flag, text)| {
+        let items = text.iter().flat_map(|text| text.split(',')).filter(|item| !item.trim().is_empty());
+        let urls: BTreeSet<Url> = items.filter_map(|item| usable(flag, item)).collect();
+        (flag, urls.into_iter().collect())
+    });
+    by_flag.into()
 }
 
 /// The addresses for that. Where clients are served, health and metrics are served anyway.
@@ -523,7 +536,6 @@ mod tests {
     fn addresses_that_cannot_work_are_refused() {
         refused(&["--listen-client-urls=http://0.0.0.0:2379"], "--advertise-client-urls must say");
         refused(&["--initial-cluster=default=http://127.0.0.1:0,b=http://127.0.0.1:1"], "port 0");
-        refused(&["--listen-metrics-urls=https://127.0.0.1:2381"], "needs a certificate");
         refused(&["--listen-peer-urls=http://127.0.0.1:2379"], "another port");
         refused(&["--listen-client-urls=https://127.0.0.1:2379"], "needs a certificate");
     }

@@ -2,18 +2,24 @@
 //!
 //! Three sections hold flags under shorter names. Times are numbers of nanoseconds there, since that is how etcd reads
 //! them; here they may have a unit as well. Keys without a value, and unknown ones, change nothing, as in etcd.
+//!
+//! Invariant: a setting in a security section is either used or stops the start. Ignoring one could leave a port open.
 
 use std::any::TypeId;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{ArgAction, Command};
-use saphyr::{LoadableYamlNode as _, Scalar, ScanError, Yaml};
+use saphyr::{Mapping, Scalar, ScalarStyle, Yaml, YamlLoader};
+use saphyr_parser::Parser;
 
 /// Far above what a person writes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+const SECURITY_SECTIONS: [&str; 2] = ["client-transport-security", "peer-transport-security"];
 
 /// Section, key in it, and the flag that is meant.
 const SECTIONS: &[(&str, &str, &str)] = &[
@@ -81,43 +87,78 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 }
 
 fn parse(text: &str, command: &Command) -> Result<Settings, String> {
-    let documents = Yaml::load_from_str(text).map_err(|error: ScanError| format!("not valid YAML: {error}"))?;
+    let mut loader = YamlLoader::<Yaml<'_>>::default();
+    // Only the flag can tell whether `01` is a number or a name.
+    loader.early_parse(false);
+    let loaded = Parser::new_from_str(text).load(&mut loader, true);
+    if let Some(error) = loaded.as_ref().err().or(loader.error()) {
+        return Err(format!("not valid YAML: {error}"));
+    }
+    let documents = loader.into_documents();
     let mut settings = Settings { flags: Vec::new(), unknown: Vec::new() };
-    let root = match documents.first() {
-        None => return Ok(settings),
-        Some(root) if root.is_null() => return Ok(settings),
-        Some(root) => root.as_mapping().ok_or("not a list of settings like 'name: one'")?,
-    };
-    for (key, value) in root {
-        let key = key.as_str().ok_or_else(|| format!("the key {key:?} is no text"))?;
-        if let Some(section) = value.as_mapping() {
-            for (inner, value) in section {
-                let inner = inner.as_str().unwrap_or_default();
-                let known = SECTIONS.iter().find(|(section, name, _)| (*section, *name) == (key, inner));
-                settings.add(command, known.map_or("", |(.., flag)| flag), format!("{key}: {inner}"), value)?;
+    let Some(root) = documents.first().filter(|root| !is_null(root)) else { return Ok(settings) };
+    for (key, value) in entries(root.as_mapping().ok_or("not a list of settings like 'name: one'")?)? {
+        let is_security = SECURITY_SECTIONS.contains(&key);
+        match value.as_mapping() {
+            Some(section) => {
+                for (inner, value) in entries(section)? {
+                    let known = SECTIONS.iter().find(|(section, name, _)| (*section, *name) == (key, inner));
+                    if known.is_none() && is_security && !is_empty(value) {
+                        return Err(unknown_security_key(key, inner));
+                    }
+                    settings.add(command, known.map_or("", |(.., flag)| flag), format!("{key}: {inner}"), value)?;
+                }
             }
-        } else {
-            settings.add(command, key, key.to_owned(), value)?;
+            None if is_security && !is_empty(value) => {
+                return Err(format!("'{key}' must hold indented settings like 'cert-file: server.crt'"));
+            }
+            None => settings.add(command, key, key.to_owned(), value)?,
         }
     }
     Ok(settings)
 }
 
+fn unknown_security_key(section: &str, key: &str) -> String {
+    let known: Vec<&str> = SECTIONS.iter().filter(|(name, ..)| *name == section).map(|(_, key, _)| *key).collect();
+    format!("'{section}' has the unknown key '{key}'; remove it, or write one of {}", known.join(", "))
+}
+
+/// The entries of a mapping, with those of its merge key (`<<`). Its own keys win, then the earlier of those merged.
+fn entries<'a, 'y>(mapping: &'a Mapping<'y>) -> Result<Vec<(&'a str, &'a Yaml<'y>)>, String> {
+    let (mut all, mut seen, mut merged) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for (key, value) in mapping {
+        let Yaml::Representation(key, style, _) = key else { return Err(format!("the key {key:?} is no text")) };
+        match (&**key, style, value) {
+            ("<<", ScalarStyle::Plain, Yaml::Sequence(sources)) => merged.extend(sources),
+            ("<<", ScalarStyle::Plain, source) => merged.push(source),
+            (key, ..) if seen.insert(key) => all.push((key, value)),
+            _ => return Err(format!("not valid YAML: the key '{key}' is given twice")),
+        }
+    }
+    for source in merged {
+        let source = source.as_mapping().ok_or("'<<' must name a section, as in '<<: *tls', or a list of sections")?;
+        all.extend(entries(source)?.into_iter().filter(|(key, _)| seen.insert(*key)));
+    }
+    Ok(all)
+}
+
 impl Settings {
     fn add(&mut self, command: &Command, flag: &str, key: String, value: &Yaml<'_>) -> Result<(), String> {
-        if value.is_null() {
+        if is_null(value) {
             return Ok(());
         }
         let Some(argument) = command.get_arguments().find(|argument| argument.get_long() == Some(flag)) else {
             self.unknown.push(key);
             return Ok(());
         };
+        let kind = argument.get_value_parser().type_id();
+        let is_text = kind == TypeId::of::<String>() || kind == TypeId::of::<PathBuf>();
         let text = match value {
             Yaml::Sequence(items) => {
-                let items: Option<Vec<String>> = items.iter().map(scalar).collect();
+                let items: Option<Vec<String>> = items.iter().map(|item| scalar(item, is_text)).collect();
                 items.map(|items| items.join(","))
             }
-            single => scalar(single),
+            single => scalar(single, is_text),
         };
         let mut text = text.ok_or_else(|| format!("'{key}' is neither a text, a number nor a list of them"))?;
         if matches!(argument.get_action(), ArgAction::SetTrue) || is_switch(argument) {
@@ -128,7 +169,7 @@ impl Settings {
                 _ => text,
             };
         }
-        if argument.get_value_parser().type_id() == TypeId::of::<Duration>() && value.is_integer() {
+        if kind == TypeId::of::<Duration>() && matches!(resolve(value), Some(Scalar::Integer(_))) {
             text.push_str("ns");
         }
         // Where etcd has a default, an empty text leaves it.
@@ -144,13 +185,29 @@ fn is_switch(argument: &clap::Arg) -> bool {
     argument.get_num_args().is_some_and(|count| count.min_values() == 0)
 }
 
-fn scalar(value: &Yaml<'_>) -> Option<String> {
-    match value {
-        Yaml::Value(Scalar::String(text)) => Some(text.clone().into_owned()),
-        Yaml::Value(Scalar::Integer(number)) => Some(number.to_string()),
-        Yaml::Value(Scalar::FloatingPoint(number)) => Some(number.to_string()),
-        Yaml::Value(Scalar::Boolean(value)) => Some(value.to_string()),
-        _ => None,
+/// What YAML makes of a scalar.
+fn resolve<'y>(value: &Yaml<'y>) -> Option<Scalar<'y>> {
+    let Yaml::Representation(text, style, tag) = value else { return None };
+    Scalar::parse_from_cow_and_metadata(text.clone(), *style, tag.as_ref())
+}
+
+fn is_null(value: &Yaml<'_>) -> bool {
+    matches!(resolve(value), Some(Scalar::Null))
+}
+
+fn is_empty(value: &Yaml<'_>) -> bool {
+    is_null(value) || value.as_sequence().is_some_and(Vec::is_empty) || scalar(value, true).as_deref() == Some("")
+}
+
+/// A scalar as the value of a flag: exactly as written if the flag takes text.
+fn scalar(value: &Yaml<'_>, is_text: bool) -> Option<String> {
+    let Yaml::Representation(written, ..) = value else { return None };
+    match resolve(value)? {
+        Scalar::Null => None,
+        Scalar::Integer(number) if !is_text => Some(number.to_string()),
+        Scalar::FloatingPoint(number) if !is_text => Some(number.to_string()),
+        Scalar::Boolean(value) if !is_text => Some(value.to_string()),
+        _ => Some(written.to_string()),
     }
 }
 
@@ -203,6 +260,31 @@ peer-transport-security: {auto-tls: off, allowed-cn: [a, b]}
     }
 
     #[test]
+    fn merged_keys_count_unless_overridden() {
+        let text = "
+<<: {name: merged, data-dir: d}
+name: own
+client-transport-security: &tls
+  <<: [{client-cert-auth: true}, {client-cert-auth: false, trusted-ca-file: ca}]
+peer-transport-security:
+  trusted-ca-file: peers
+  <<: *tls
+";
+        let expected = "--name=own --client-cert-auth=true --trusted-ca-file=ca --peer-trusted-ca-file=peers \
+                        --peer-client-cert-auth=true --data-dir=d";
+        assert_eq!(flags(text).expect("valid").join(" "), expected);
+    }
+
+    #[test]
+    fn text_stays_as_written() {
+        let text = "{name: 01, data-dir: 1.10, initial-cluster-token: 0x1F, quota-backend-bytes: 8e9, \
+                    peer-transport-security: {allowed-cn: [007, True], ca-file: }}";
+        let expected = "--name=01 --data-dir=1.10 --initial-cluster-token=0x1F --quota-backend-bytes=8000000000 \
+                        --peer-cert-allowed-cn=007,True";
+        assert_eq!(flags(text).expect("valid").join(" "), expected);
+    }
+
+    #[test]
     fn every_section_names_flags_that_exist() {
         let command = with_compatibility(ServeFlags::augment_args(Command::new("serve")));
         for (_, _, flag) in SECTIONS {
@@ -217,6 +299,11 @@ peer-transport-security: {auto-tls: off, allowed-cn: [a, b]}
             ("--name=one", "not a list of settings"),
             ("name: {a: b}\nname: [[1]]", "not valid YAML"),
             ("name: [[1]]", "'name' is neither"),
+            ("name: a\n'name': b", "given twice"),
+            ("<<: tls", "must name a section"),
+            ("client-transport-security: {client-cert-auht: true}", "unknown key 'client-cert-auht'"),
+            ("peer-transport-security: {<<: {ca-file: ca}}", "unknown key 'ca-file'"),
+            ("client-transport-security: [client-cert-auth: true]", "must hold indented settings"),
         ] {
             let error = flags(text).expect_err(text);
             assert!(error.contains(expected), "{text}: {error}");

@@ -84,6 +84,13 @@ pub(crate) struct TlsFlags {
     pub(crate) self_signed_cert_validity: u32,
 }
 
+impl TlsFlags {
+    /// Whether there is a certificate for the ports of clients.
+    pub(super) fn has_client_port_certificate(&self) -> bool {
+        self.auto_tls || self.cert_file.as_ref().is_some_and(|file| !file.as_os_str().is_empty())
+    }
+}
+
 /// The flags of one kind of port, without their prefix.
 struct Group<'a> {
     /// `--` and the prefix of the flags.
@@ -126,7 +133,8 @@ pub(super) fn settings(
     if !common_names.is_empty() && !names(&flags.peer_cert_allowed_hostname).is_empty() {
         return Err("--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude each other; keep one".to_owned());
     }
-    let (suites, weak) = Suites::parse(&flags.tls_min_version, &flags.tls_max_version, &names(&flags.cipher_suites))?;
+    let parsed = Suites::parse(&flags.tls_min_version, &flags.tls_max_version, &names(&flags.cipher_suites));
+    let (suites, weak) = parsed.clone().unwrap_or_default();
     if !weak.is_empty() {
         tracing::warn!("--cipher-suites: not offered, because they are weak: {}", weak.join(", "));
     }
@@ -163,17 +171,22 @@ pub(super) fn settings(
         hosts: hosts_of(listened.iter().chain(urls.advertised)),
         days,
     };
-    let clients = group_settings(&client, urls.client, urls.probes, made(&client, urls.client), &suites)?;
-    let members = group_settings(&peer, urls.peer, &[], made(&peer, urls.peer), &suites)?;
+    let clients = group_settings(&client, urls.client, made(&client, urls.client), &suites)?;
+    let members = group_settings(&peer, urls.peer, made(&peer, urls.peer), &suites)?;
     // A member dials others with TLS as soon as their URLs say so, whatever it speaks itself.
     let dials_members = peer.trusted.is_some() || members.certificate != Certificate::None;
-    Ok((urls.client.iter().chain(urls.probes).any(Url::is_secure).then_some(clients), dials_members.then_some(members)))
+    let serves_clients = urls.client.iter().chain(urls.probes).any(Url::is_secure);
+    match parsed {
+        Err(problem) if serves_clients || dials_members => return Err(problem),
+        Err(problem) => tracing::warn!("ignored, because this member does not use TLS: {problem}"),
+        Ok(_) => {}
+    }
+    Ok((serves_clients.then_some(clients), dials_members.then_some(members)))
 }
 
 fn group_settings(
     group: &Group<'_>,
     urls: &[Url],
-    probes: &[Url],
     made: Certificate,
     suites: &Suites,
 ) -> Result<Settings, String> {
@@ -196,7 +209,7 @@ fn group_settings(
     let certificate = match own {
         Some(own) => Certificate::Files(own),
         None if is_automatic => made,
-        None => match urls.iter().chain(probes).find(|url| url.is_secure()) {
+        None => match urls.iter().find(|url| url.is_secure()) {
             Some(url) => {
                 return Err(format!(
                     "{url} needs a certificate: give {flag}cert-file and {flag}key-file, or {flag}auto-tls"
@@ -308,7 +321,7 @@ mod tests {
             (plain, &["--cert-file=a"], "--cert-file needs --key-file"),
             (plain, &["--peer-key-file=a"], "--peer-key-file needs --peer-cert-file"),
             (plain, &["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"], "exclude each other"),
-            (plain, &["--tls-min-version=TLS1.0"], "--tls-min-version"),
+            (secure, &["--auto-tls", "--tls-min-version=TLS1.0"], "--tls-min-version"),
         ] {
             let error = served(client_url, plain, words).expect_err(expected);
             assert!(error.contains(expected), "{error}");

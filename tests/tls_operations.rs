@@ -1,0 +1,143 @@
+//! TLS in daily operation: commands that outlive their certificate, and flags that must not stop a start.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use crate::cluster::{Cluster, binary, free_port, is_reference, run_to_end};
+use crate::tls::{CLIENT_URLS, Certificates, with_tls};
+use crate::{eventually, run};
+
+/// A command that is killed when the test ends.
+struct Background {
+    process: Child,
+    log: PathBuf,
+}
+
+impl Background {
+    fn start(mut command: Command, log: PathBuf) -> Self {
+        let file = File::create(&log).expect("a log");
+        command.stdin(Stdio::null()).stdout(file.try_clone().expect("a handle")).stderr(file);
+        Self { process: command.spawn().expect("the program starts"), log }
+    }
+
+    async fn prints(&self, expected: &str) {
+        eventually(expected, || async {
+            let log = std::fs::read_to_string(&self.log).expect("the log");
+            if log.contains(expected) { Ok(()) } else { Err(log) }
+        })
+        .await;
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.process.kill().expect("killed");
+        self.process.wait().expect("a child process");
+    }
+}
+
+async fn logs(cluster: &Cluster, expected: &str) {
+    eventually(expected, || async {
+        let log = cluster.output(0);
+        if log.contains(expected) { Ok(()) } else { Err(log) }
+    })
+    .await;
+}
+
+#[test]
+fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let certificates = Certificates::new();
+        let (own, list) = (certificates.issue("renewed", 1), certificates.file("list"));
+        std::fs::write(&list, certificates.authority.revoke(&[]).expect("made")).expect("written");
+        let mut cluster = Cluster::prepare(1, &[&format!("--client-crl-file={}", list.display())]);
+        with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);
+        cluster.nodes[0].flags.extend(certificates.flags(""));
+        cluster.restart(0);
+        let address = cluster.nodes[0].endpoint();
+        let put = async |value: &str| {
+            eventually("a put", || async {
+                let client = certificates.client_as("client", &address).await?;
+                client.put("a", value).await.map_err(|status| status.to_string())
+            })
+            .await
+        };
+        let command = |words: &[&str]| {
+            let mut command = Command::new(binary());
+            command.args(words).env("ETCDCTL_ENDPOINTS", &address).env("ETCDCTL_CACERT", certificates.file("ca.crt"));
+            command.env("ETCDCTL_CERT", &own.certificate).env("ETCDCTL_KEY", &own.key);
+            command.env("ETCDCTL_DIAL_TIMEOUT", "60s").env("ETCDCTL_COMMAND_TIMEOUT", "60s");
+            command
+        };
+        put("first").await;
+        let submitted = run_to_end(command(&["job", "submit", "one", "--from-keys", "a"]));
+        assert!(submitted.status.success(), "{}", submitted.output);
+        // The task ends when the file appears, or when the worker is gone.
+        let gate = certificates.file("gate");
+        let script = r#"echo started >&2; until [ -e "$0" ]; do kill -0 $PPID || exit 1; sleep 0.1; done"#;
+        let work = command(&["job", "work", "one", "--", "sh", "-c", script, gate.to_str().expect("UTF-8")]);
+        let mut worker = Background::start(work, certificates.file("worker.log"));
+        let watch = Background::start(command(&["watch", "a", "--rev=1"]), certificates.file("watch.log"));
+        worker.prints("started").await;
+        watch.prints("first").await;
+
+        let old = ::tls::files::certificates(&own.certificate).expect("read");
+        std::fs::write(&list, certificates.authority.revoke(&old).expect("made")).expect("written");
+        cluster.kill(0);
+        cluster.restart(0);
+        worker.prints("refuses our certificate: revoked").await;
+        watch.prints("refuses our certificate: revoked").await;
+
+        certificates.issue("renewed", 1);
+        put("second").await;
+        watch.prints("second").await;
+        std::fs::write(&gate, "").expect("written");
+        let process = std::cell::RefCell::new(&mut worker.process);
+        let status = eventually("the worker finishes the job", || async {
+            process.borrow_mut().try_wait().expect("a child process").ok_or_else(|| "it still runs".to_owned())
+        })
+        .await;
+        assert!(status.success(), "{status}");
+    });
+}
+
+#[test]
+fn flags_that_the_first_release_ignored_only_warn() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let metrics = format!("--listen-metrics-urls=unix://metrics:0,https://127.0.0.1:{}", free_port());
+        let cluster = Cluster::start_with(1, &[&metrics, "--cipher-suites=AES"]).await;
+        for warning in ["unix sockets are not available", "needs a certificate", "does not use TLS: --cipher-suites"] {
+            logs(&cluster, warning).await;
+        }
+    });
+}
+
+#[test]
+fn a_member_that_changed_to_tls_is_not_advised_to_change_back() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let certificates = Certificates::new();
+        let mut cluster = Cluster::prepare(2, &[]);
+        let node = &mut cluster.nodes[0];
+        node.flags.extend(certificates.flags("peer-"));
+        with_tls(&mut node.flags, &["--listen-peer-urls"]);
+        let outdated = node.flags.clone();
+        with_tls(&mut node.flags, &["--initial-advertise-peer-urls", "--initial-cluster"]);
+        cluster.restart(0);
+        logs(&cluster, "serving").await;
+        cluster.kill(0);
+        cluster.nodes[0].flags = outdated;
+        cluster.restart(0);
+        logs(&cluster, "in --initial-advertise-peer-urls and in --initial-cluster").await;
+        assert!(!cluster.output(0).contains("--peer-urls=http://"), "{}", cluster.output(0));
+    });
+}
