@@ -264,8 +264,20 @@ fn a_member_that_holds_something_else_raises_an_alarm_and_nothing_is_served() {
         .await;
         let put = || async { cluster.client(1).put("k", "v").await.map_err(|status| status.to_string()) };
         eventually("a write", put).await;
-        // Several comparisons of those who are left.
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        let comparisons = || async {
+            let mut count = 0.0;
+            for at in 0..2 {
+                let found = crate::metrics::metrics(&cluster, at).await;
+                count += found.values("sinew_member_comparisons_total", "").iter().sum::<f64>();
+            }
+            count
+        };
+        let before = comparisons().await;
+        eventually("the remaining members are compared twice", || async {
+            let count = comparisons().await - before;
+            if count >= 2.0 { Ok(()) } else { Err(format!("{count} comparisons")) }
+        })
+        .await;
         eventually("another write", put).await;
         assert_eq!(cluster.client(0).alarms().await, []);
     });

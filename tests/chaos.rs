@@ -43,11 +43,6 @@ async fn a_moment(prng: &mut base::Prng) {
     tokio::time::sleep(between(prng, 100, 900)).await;
 }
 
-#[expect(clippy::print_stderr, reason = "a test that does nothing must say so")]
-fn skipped(why: &str) {
-    eprintln!("SKIPPED: {why}");
-}
-
 #[test]
 fn nodes_killed_and_frozen_at_random_tell_no_lie() {
     kill_and_freeze(Duration::ZERO);
@@ -222,7 +217,7 @@ fn cables_pulled_and_put_back_lose_nothing() {
         let mut prng = seed(34);
         let mut cluster = Cluster::prepare(3, &[]);
         let Some(cables) = Namespaces::around(&mut cluster) else {
-            return skipped("network namespaces are not permitted here, so no cable can be pulled");
+            return crate::skip("network namespaces are not permitted here, so no cable can be pulled");
         };
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
@@ -257,7 +252,7 @@ fn failing_fsync_stops_the_node_and_loses_nothing() {
             ["strace", "-D", "-f", "-qqq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject];
         let permitted = Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").output();
         if !permitted.is_ok_and(|output| output.status.success()) {
-            return skipped("there is no strace that may be used here, so no fsync can be made to fail");
+            return crate::skip("there is no strace that may be used here, so no fsync can be made to fail");
         }
         let mut cluster = Cluster::prepare(3, &[]);
         cluster.nodes[1].wrapper = wrapper.map(str::to_owned).into();
@@ -287,7 +282,7 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
         let mut prng = seed(36);
         let mut cluster = Cluster::prepare(3, &[]);
         let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else {
-            return skipped("mounting a tmpfs is not permitted here, so no disk can be filled");
+            return crate::skip("mounting a tmpfs is not permitted here, so no disk can be filled");
         };
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use crate::cluster::{Cluster, binary, is_reference};
-use crate::run;
+use crate::{eventually, run};
 
 const HEADER: &str = r#"{"format":"sinew-history","version":1,"start_revision":1,"numbering":"dense"}"#;
 const PUT: &str = r#"{"id":1,"client":1,"node":0,"invoked":1,"returned":2,"request":{"put":{"key":"a","value":"1"}},"outcome":{"done":{"revision":2,"response":{"put":{}}}}}"#;
@@ -132,12 +131,12 @@ fn without_a_verdict_the_exit_code_is_not_that_of_a_violation() {
     if is_reference() {
         return;
     }
-    let words =
-        ["check", "cluster", "--endpoints", "127.0.0.1:1", "--dial-timeout", "200ms", "--command-timeout", "1s"];
+    let endpoint = format!("127.0.0.1:{}", crate::cluster::free_port());
+    let words = ["check", "cluster", "--endpoints", &endpoint, "--dial-timeout", "200ms", "--command-timeout", "1s"];
     let nobody = Command::new(binary()).args(words).output().expect("the program");
     let (out, err) = texts(&nobody);
     assert_eq!(nobody.status.code(), Some(2), "{out}{err}");
-    assert!(err.contains("127.0.0.1:1") && out.is_empty(), "{out}{err}");
+    assert!(err.contains(&endpoint) && out.is_empty(), "{out}{err}");
     // A history that nothing can be said about is no history that is fine.
     let watch =
         r#"{"id":1,"client":1,"node":0,"invoked":1,"returned":9,"request":{"watch":{"key":"a"}},"outcome":"unknown"}"#;
@@ -165,10 +164,15 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
         command.args(["--endpoints", &endpoints.join(",")]).arg("--record").arg(&record);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let process = command.spawn().expect("the program starts");
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        eventually("the check writes", || async {
+            let found = cluster.client(0).range(crate::client::prefix_request("sinew-check")).await;
+            let count = found.map_err(|status| status.to_string())?.count;
+            if count > 0 { Ok(()) } else { Err(String::from("no keys")) }
+        })
+        .await;
         let leader = cluster.leader().await;
         cluster.kill(leader);
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_ne!(cluster.leader().await, leader, "the others elect a leader");
         cluster.restart(leader);
         let output = tokio::task::spawn_blocking(|| process.wait_with_output()).await;
         let output = output.expect("a thread").expect("the program ends");

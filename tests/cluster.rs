@@ -59,6 +59,11 @@ pub(crate) fn free_port() -> u16 {
     free_ports(1)
 }
 
+/// The URL of a member that never starts.
+pub(crate) fn unused_url() -> String {
+    format!("http://127.0.0.1:{}", free_port())
+}
+
 /// The first of `count` neighbouring ports nobody listens on; no other call of this run returns one of them.
 pub(crate) fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);

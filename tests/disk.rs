@@ -65,8 +65,7 @@ fn full_disk_is_named_loses_nothing_and_ends_with_the_space_given_back() {
         let mut cluster = Cluster::prepare(1, &[]);
         let data_dir = cluster.nodes[0].data_dir.clone();
         let Some(disk) = SmallDisk::mount(&data_dir) else {
-            eprintln!("SKIPPED: mounting a tmpfs is not permitted here, so no disk can be filled");
-            return;
+            return crate::skip("mounting a tmpfs is not permitted here, so no disk can be filled");
         };
         cluster.restart(0);
         cluster.wait_ready().await;
@@ -87,15 +86,17 @@ fn full_disk_is_named_loses_nothing_and_ends_with_the_space_given_back() {
         }
         let said = said.unwrap_or_else(|| panic!("{acknowledged} large writes fitted on a full disk"));
         // The reference stops when it cannot write its log; either way the node says why.
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        eventually("the node names the cause", || async {
+            let words = format!("{said} {}", cluster.output(0)).to_lowercase();
+            if words.contains("no space left") || words.contains("space exceeded") { Ok(()) } else { Err(words) }
+        })
+        .await;
         let stopped = cluster.exited(0);
-        let words = format!("{said} {}", cluster.output(0)).to_lowercase();
-        assert!(words.contains("no space left") || words.contains("space exceeded"), "{said:?}, stopped: {stopped:?}");
         if !is_reference() {
             assert_eq!(stopped, None, "it can still serve reads");
             assert_eq!(node.get("full/0").await.expect("a read").count, 1);
             let warning = |line: &&str| line.contains("no space left") && line.contains(&*data_dir.to_string_lossy());
-            assert!(cluster.output(0).lines().find(warning).is_some(), "the message must name the place:\n{words}");
+            assert!(cluster.output(0).lines().find(warning).is_some(), "the message must name the place");
         }
         if let Some(status) = stopped {
             assert!(!status.success(), "stopping for want of space is a failure: {status}");

@@ -96,7 +96,7 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
         let mut cluster = Cluster::prepare(3, &[]);
         let disks: Vec<_> = cluster.nodes.iter().filter_map(|node| SmallDisk::mount(&node.data_dir)).collect();
         if disks.len() < 3 {
-            return eprintln!("SKIPPED: mounting a tmpfs is not permitted here, so no disk can be filled");
+            return crate::skip("mounting a tmpfs is not permitted here, so no disk can be filled");
         }
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;

@@ -186,27 +186,34 @@ fn a_leader_that_was_stopped_ends_no_lease_when_it_goes_on() {
         let cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
         let other = cluster.client((leader + 1) % 3);
-        let lease = other.grant(4).await.expect("a lease");
+        let mut renewed = Instant::now();
+        let lease = other.grant(8).await.expect("a lease");
         other.put_leased("k", lease).await;
         cluster.pause(leader);
-        let mut renewed = Instant::now();
-        let paused = Instant::now();
-        let mut resumed = false;
-        while paused.elapsed() < Duration::from_secs(14) {
+        let expired_at_old_leader = Instant::now() + Duration::from_secs(9);
+        let old = cluster.client(leader);
+        let mut is_resumed = false;
+        // Renews through the new leader, and at last through the old one, which must have stepped down for that.
+        loop {
             let asked = Instant::now();
-            match other.keep_alive(lease).await {
-                Ok(1..) => renewed = asked,
-                // On a very busy machine its client may really have been too late; nothing can be told then.
-                Ok(_) => return assert!(renewed.elapsed() > at_least(4), "ended while its client renewed it"),
-                Err(_) => {}
+            match if is_resumed { &old } else { &other }.keep_alive(lease).await {
+                Ok(1..) if is_resumed => break,
+                Ok(1..) => {
+                    renewed = asked;
+                    if asked > expired_at_old_leader {
+                        cluster.resume(leader);
+                        is_resumed = true;
+                    }
+                }
+                Ok(_) => {
+                    assert!(renewed.elapsed() > at_least(8), "ended while its client renewed it");
+                    return crate::skip("the machine was too busy to renew the lease in time");
+                }
+                Err(status) => assert!(renewed.elapsed() < crate::PATIENCE, "no renewal succeeds: {status}"),
             }
-            if !resumed && paused.elapsed() > Duration::from_secs(8) {
-                cluster.resume(leader);
-                resumed = true;
-            }
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert!(other.has("k").await || renewed.elapsed() > at_least(4));
+        assert!(other.has("k").await || renewed.elapsed() > at_least(8));
     });
 }
 

@@ -36,6 +36,7 @@ mod jobs;
 mod jobs_edges;
 mod judge;
 mod large;
+mod learners;
 mod lease;
 mod load;
 mod members;
@@ -44,6 +45,7 @@ mod metadata;
 mod metrics;
 mod netns;
 mod overload;
+mod packaging;
 mod partition_rules;
 mod partitions;
 mod proxy;
@@ -96,6 +98,13 @@ async fn eventually<T, F: Future<Output = Result<T, String>>>(what: &str, mut at
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Reports that the calling test cannot run here. Writes past the output capture, which hides what a passing test says.
+fn skip(reason: &str) {
+    let thread = std::thread::current();
+    let line = format!("SKIPPED {}: {reason}\n", thread.name().expect("a test's thread has its name"));
+    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).expect("standard error");
 }
 
 /// The seed of this run: fixed unless the environment names one, so that a failure can be repeated.

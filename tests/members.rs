@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::client::Client;
-use crate::cluster::{Cluster, free_ports, is_reference, run_to_end, serve};
+use crate::cluster::{Cluster, free_ports, is_reference, run_to_end, serve, unused_url};
 use crate::{eventually, run};
 
 pub(crate) const NOT_ENOUGH: &str = "etcdserver: re-configuration failed due to not enough started members";
@@ -102,7 +102,7 @@ fn a_dead_member_is_replaced_in_two_commands_and_the_new_one_counts() {
         let added = client.add(&peer_url(&cluster, dead), false).await.expect("a new member");
         let new = added.member.as_ref().expect("a member").id;
         assert_ne!(new, old, "ids are given away once");
-        let early = client.add("http://127.0.0.1:9", false).await.expect_err("the last one has not started");
+        let early = client.add(&unused_url(), false).await.expect_err("the last one has not started");
         assert_eq!(early.message(), NOT_ENOUGH);
         renew(&mut cluster, dead, &added);
         cluster.restart(dead);
@@ -179,16 +179,20 @@ fn what_could_cost_the_majority_is_refused() {
         let nowhere = client.add("nowhere", false).await.expect_err("not a URL");
         let invalid = "etcdserver: given member URLs are invalid";
         assert_eq!((nowhere.code(), nowhere.message()), (Code::InvalidArgument, invalid));
-        let learner = client.add("http://127.0.0.1:9", true).await.expect("a learner").member.expect("a member");
+        let learner = client.add(&unused_url(), true).await.expect("a learner").member.expect("a member");
         assert!(learner.is_learner && learner.name.is_empty(), "{learner:?}");
         let behind = client.promote(learner.id).await.expect_err("it has not started");
         let text = "etcdserver: can only promote a learner member which is in sync with leader";
         assert_eq!((behind.code(), behind.message()), (Code::FailedPrecondition, text));
-        let second = client.add("http://127.0.0.1:10", true).await.expect_err("one learns already");
+        let second = client.add(&unused_url(), true).await.expect_err("one learns already");
         assert_eq!(second.message(), "etcdserver: too many learner members in cluster");
         client.remove(learner.id).await.expect("a learner counts for nothing");
         cluster.kill(dead);
-        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        eventually("the leader loses its connection", || async {
+            let peers = crate::metrics::metrics(&cluster, leader).await.values("etcd_network_active_peers", "");
+            if peers.iter().sum::<f64>() < 2.0 { Ok(()) } else { Err(format!("{peers:?}")) }
+        })
+        .await;
         eventually("the leader notices", || async {
             match client.remove(other_id).await {
                 Err(status) if status.message() == NOT_ENOUGH => Ok(()),

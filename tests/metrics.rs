@@ -181,3 +181,38 @@ fn the_size_is_what_is_stored_from_the_first_write_on_and_no_quota_is_minus_one(
         assert!(again >= before + 900_000, "{after}, then {again}");
     });
 }
+
+#[test]
+fn client_requests_are_counted_by_api_version() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        for _ in 0..2 {
+            let request = crate::client::with_metadata("client-api-version", "3.5", crate::client::get_request("k"));
+            cluster.client(0).kv().range(request).await.expect("a read");
+        }
+        let labels = r#"client_api_version="3.5",type="unary""#;
+        assert_eq!(metrics(&cluster, 0).await.values("etcd_server_client_requests_total", labels), [2.0]);
+    });
+}
+
+#[test]
+fn the_size_in_use_falls_after_a_physical_compaction() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        let mut prng = crate::seed(42);
+        // Random, so that compression alone frees nothing.
+        let value: Vec<u8> = (0..500_000).map(|_| prng.below(256) as u8).collect();
+        let mut revision = 0;
+        for _ in 0..10 {
+            revision = crate::client::revision(client.put("k", value.clone()).await.expect("a put").header.as_ref());
+        }
+        let request = api::etcdserverpb::CompactionRequest { revision, physical: true };
+        client.kv().compact(request).await.expect("a compaction");
+        eventually("the size falls", || async {
+            let size = metrics(&cluster, 0).await.sum("etcd_mvcc_db_total_size_in_use_in_bytes");
+            if size > 0.0 && size < 2_000_000.0 { Ok(()) } else { Err(format!("{size} bytes")) }
+        })
+        .await;
+    });
+}

@@ -392,7 +392,7 @@ async fn renew_until_the_end(client: Client, id: i64) -> (u64, i64) {
 fn a_learner_that_gets_another_address_stays_a_learner() {
     run(async {
         let cluster = Cluster::start(3).await;
-        let (url, other) = ("http://127.0.0.1:9", "http://127.0.0.1:19");
+        let (url, other) = (&*crate::cluster::unused_url(), &*crate::cluster::unused_url());
         let added = eventually("a learner", || async {
             cluster.client(0).add(url, true).await.map_err(|status| status.to_string())
         })

@@ -31,11 +31,10 @@ fn a_member_with_data_is_judged_by_no_list() {
         let (client, own) = (cluster.client(0), peer_url(&cluster, 0));
         let id = client.id().await;
         client.put("restart", "v").await.expect("a put");
-        client.add("http://127.0.0.1:9", false).await.expect("a member that never starts");
-        let grown = format!("n0={own},two=http://127.0.0.1:9");
-        for (at, (state, list)) in
-            [("new", &*grown), ("existing", &grown), ("new", "two=http://127.0.0.1:9")].into_iter().enumerate()
-        {
+        let absent = crate::cluster::unused_url();
+        client.add(&absent, false).await.expect("a member that never starts");
+        let (grown, other) = (format!("n0={own},two={absent}"), format!("two={absent}"));
+        for (at, (state, list)) in [("new", &*grown), ("existing", &grown), ("new", &other)].into_iter().enumerate() {
             cluster.kill(0);
             if at == 0 {
                 forget_first_members(&cluster.nodes[0]);
@@ -69,7 +68,7 @@ fn three_members_start_with_a_list_that_names_a_fourth() {
         let mut cluster = Cluster::start(3).await;
         cluster.client(0).put("restart", "v").await.expect("a put");
         let names: Vec<String> = (0..3).map(|at| format!("n{at}={}", peer_url(&cluster, at))).collect();
-        let list = format!("{},n3=http://127.0.0.1:9", names.join(","));
+        let list = format!("{},n3={}", names.join(","), crate::cluster::unused_url());
         for at in 0..3 {
             cluster.kill(at);
             set(&mut cluster.nodes[at].flags, "--initial-cluster", &list);

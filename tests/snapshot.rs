@@ -184,7 +184,7 @@ fn no_token_comes_again_after_a_restore_unless_the_revision_is_told_to() {
         );
 
         if has_partitions() {
-            return; // Their clock begins with a new window, so no revision comes again so soon.
+            return crate::skip("with partitions the clock begins a new window, so no revision is repeated");
         }
         // A restore that is told to go on where the snapshot was taken does it, and the check sees it.
         let (mut again, mut new) = (before, Cluster::prepare(1, &[]));

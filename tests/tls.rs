@@ -337,7 +337,7 @@ fn a_running_cluster_changes_to_tls_member_by_member_under_writes() {
         // A change of members is passed on to the leader at the peer port, whatever clients need.
         let leader = cluster.leader().await;
         let follower = &cluster.nodes[(leader + 1) % 3].endpoint();
-        let new = "--peer-urls=https://127.0.0.1:1";
+        let new = &*format!("--peer-urls=https://127.0.0.1:{}", free_port());
         let output = certificates.verb(&["member", "add", "new", new, "--learner"], follower, "client");
         says(&output, 0, "added as learner to cluster");
     });

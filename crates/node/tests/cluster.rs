@@ -1,10 +1,8 @@
-//! Whole nodes on a minimal host: virtual time, log and engine in memory, a network that the test controls.
-//!
-//! The host carries out effects at once and in order, which is the simplest legal host; faults beyond cut links and
-//! lost nodes are left to the simulator.
+//! Whole nodes with one group: replication, forwarding, snapshots.
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
+mod harness;
 #[path = "cluster/leases.rs"]
 mod leases;
 #[path = "cluster/levels.rs"]
@@ -12,68 +10,18 @@ mod levels;
 #[path = "cluster/members.rs"]
 mod members;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::{GroupId, Index, Instant, LeaseId, Level, Lsn, NodeId, ReplicaId, Synced};
+use base::{GroupId, Index, Instant, LeaseId, Level, NodeId};
 use bytes::Bytes;
-use kernel::{Entry, Mark, Member, Membership, Protocol, Record};
-use mvcc::{Batch, Command, Engine, Machine, MemEngine, Outcome, OutcomeResult, Put, RangeRequest};
-use node::{
-    Effect, Event, GroupStart, Node, NodeConfig, PeerMessage, Request, Response, SnapshotId, Ticket, Uncertainty,
-};
+use harness::{Answer, Cluster, Host, Setup, membership};
+use kernel::{Mark, Protocol};
+use mvcc::{Command, Engine, Outcome, OutcomeResult, Put, RangeRequest};
+use node::{Effect, Event, PeerMessage, Request, Response, SnapshotId, Ticket, Uncertainty};
 
 const GROUP: GroupId = GroupId(0);
-const START: Instant = Instant(1_000_000);
-const STEP: Duration = Duration::from_millis(5);
-
-/// What a request was answered with.
-#[derive(Debug, PartialEq, Eq)]
-enum Answer {
-    Node(Response),
-    Applied(Outcome),
-}
-
-struct Host {
-    node: Node,
-    engine: MemEngine,
-    machine: Machine,
-    log: BTreeMap<Index, Entry>,
-    answers: BTreeMap<Ticket, Answer>,
-    snapshots_out: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
-    snapshots_in: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
-    /// A stalled disk: persistence is promised and not acknowledged.
-    stalled: bool,
-    unacknowledged: Option<Lsn>,
-    /// What is applied is not told to the node until somebody asks for it.
-    keeps_word: bool,
-    word: Vec<Event>,
-    /// A slow disk: a snapshot is being installed until somebody lets it end.
-    slow_install: bool,
-    install: Option<SnapshotId>,
-    /// Stopped like a process is: nothing happens, and what arrives waits.
-    frozen: bool,
-    frozen_inbox: VecDeque<(NodeId, PeerMessage)>,
-    /// How fast the clock goes, in thousandths of the true time.
-    clock_rate: u64,
-    /// Commands that were applied.
-    applied: Vec<Command>,
-}
-
-struct Cluster {
-    now: Instant,
-    hosts: BTreeMap<NodeId, Host>,
-    network: VecDeque<(NodeId, NodeId, PeerMessage)>,
-    cut: BTreeSet<(NodeId, NodeId)>,
-    next_ticket: u64,
-    /// Every message sent so far, as bytes.
-    sent: BTreeSet<Vec<u8>>,
-}
-
-fn membership(size: u64) -> Membership {
-    let members: Vec<Member> = (1..=size).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
-    Membership::initial(&members)
-}
+const SETUP: Setup = Setup { level: Level::LATEST, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 0) };
 
 impl Host {
     fn new(id: u64, size: u64, now: Instant) -> Self {
@@ -82,233 +30,23 @@ impl Host {
 
     /// A node of a release that understands this much.
     fn of_release(level: Level, id: u64, size: u64, now: Instant) -> Self {
-        let config = kernel::Config {
-            group: GROUP,
-            node: NodeId(id),
-            replica: ReplicaId(id),
-            protocol: Protocol::Raft,
-            heartbeat_interval: Duration::from_millis(100),
-            election_timeout: Duration::from_millis(1000),
-            seed: id,
-            leader_priority: 0,
-            weigh: kernel::Weigh::LENGTH,
-        };
-        let mark = Mark { membership: membership(size).into(), ..Default::default() };
-        let recovered = kernel::Recovered { mark, ..Default::default() };
-        let node_config = NodeConfig {
-            id: NodeId(id),
-            seed: id << 32,
-            request_timeout: Duration::from_secs(7),
-            apply_backlog_max: 1000,
-            log_retained_bytes: 0,
-            level,
-        };
-        let engine = MemEngine::new();
-        Self {
-            node: Node::new(node_config, vec![GroupStart { config, recovered }], Lsn(1), now).unwrap(),
-            machine: Machine::open(&engine).unwrap(),
-            engine,
-            log: BTreeMap::new(),
-            answers: BTreeMap::new(),
-            snapshots_out: BTreeMap::new(),
-            snapshots_in: BTreeMap::new(),
-            stalled: false,
-            unacknowledged: None,
-            keeps_word: false,
-            word: Vec::new(),
-            slow_install: false,
-            install: None,
-            frozen: false,
-            frozen_inbox: VecDeque::new(),
-            clock_rate: 1000,
-            applied: Vec::new(),
-        }
+        Self::start(Setup { level, ..SETUP }, id, |_| membership(1..=size), now)
     }
-
-    /// Carries out one effect; what happens because of it at once comes back as events.
-    fn carry_out(&mut self, effect: Effect, sends: &mut Vec<(NodeId, PeerMessage)>) -> Vec<Event> {
-        match effect {
-            Effect::Send(to, message) => sends.push((to, message)),
-            Effect::Reply(ticket, response) => self.answer(ticket, Answer::Node(response)),
-            Effect::Persist(lsn, batch) => {
-                for record in batch.into_iter().flat_map(|(_, records)| records) {
-                    self.record(record);
-                }
-                if self.stalled {
-                    self.unacknowledged = Some(lsn);
-                } else {
-                    return vec![Event::Persisted(Synced::attest(lsn))];
-                }
-            }
-            Effect::Apply { group, commands, mark } => {
-                let mut encoded = Vec::new();
-                kernel::wire::encode_mark(&mark, &mut encoded);
-                let mut apply = self.machine.begin(self.engine.view()).unwrap();
-                let mut outcomes = Vec::new();
-                for task in commands {
-                    let outcome = apply.command(&task.payload, task.reply.is_some()).unwrap();
-                    self.applied.push(Command::decode(task.payload).unwrap());
-                    outcomes.extend(task.reply.zip(outcome));
-                }
-                let changes = apply.take_lease_changes();
-                let level = apply.level();
-                self.engine.write(apply.finish(encoded.into()).0).unwrap();
-                for (ticket, outcome) in outcomes {
-                    self.answer(ticket, Answer::Applied(outcome));
-                }
-                let applied = Event::Applied { group, index: mark.position.index };
-                let word = vec![Event::LeasesChanged { group, changes }, Event::LevelReached { group, level }, applied];
-                if !self.keeps_word {
-                    return word;
-                }
-                self.word.extend(word);
-            }
-            Effect::Load(group, request) => {
-                let entries = self.log.range(request.from..request.until).map(|(_, entry)| entry.clone()).collect();
-                return vec![Event::Loaded { group, to: request.to, entries }];
-            }
-            Effect::SnapshotOpen(_, id) => {
-                self.snapshots_out.insert(id, self.engine.rows());
-                let mark = mvcc::mark(&*self.engine.view()).unwrap().unwrap();
-                return vec![Event::SnapshotOpened { id, mark: kernel::wire::decode_mark(mark).unwrap() }];
-            }
-            Effect::SnapshotRead(id) => {
-                let rows = self.snapshots_out.get_mut(&id).unwrap();
-                let rest = rows.split_off(rows.len().min(3));
-                let chunk = encode_rows(&std::mem::replace(rows, rest));
-                return vec![Event::SnapshotChunk { id, chunk, last: rows.is_empty() }];
-            }
-            Effect::SnapshotClose(id) => drop(self.snapshots_out.remove(&id)),
-            Effect::SnapshotWrite { id, sequence, chunk, .. } => {
-                if sequence == 0 {
-                    self.snapshots_in.insert(id, Vec::new());
-                }
-                self.snapshots_in.get_mut(&id).unwrap().extend(decode_rows(chunk));
-                return vec![Event::SnapshotWritten { id, sequence }];
-            }
-            Effect::SnapshotInstall { group, id, .. } => {
-                if self.slow_install {
-                    self.install = Some(id);
-                    return Vec::new();
-                }
-                let rows = self.snapshots_in.remove(&id).unwrap();
-                self.engine = MemEngine::new();
-                self.engine.write(Batch { rows: rows.into_iter().map(|(k, v)| (k, Some(v))).collect() }).unwrap();
-                self.machine = Machine::open(&self.engine).unwrap();
-                let leases = mvcc::leases(&*self.engine.view()).unwrap();
-                return vec![Event::LeasesLoaded { group, leases }, Event::SnapshotInstalled { id }];
-            }
-            Effect::SnapshotDiscard(id) => drop(self.snapshots_in.remove(&id)),
-        }
-        Vec::new()
-    }
-
-    fn record(&mut self, record: Record) {
-        match record {
-            Record::HardState { .. } => {}
-            Record::Append(entries) => self.log.extend(entries.iter().map(|entry| (entry.index, entry.clone()))),
-            Record::Truncate { from } => drop(self.log.split_off(&from)),
-            Record::Compact { base, keep_suffix } => {
-                let rest = self.log.split_off(&base.index.next());
-                self.log = if keep_suffix { rest } else { BTreeMap::new() };
-            }
-        }
-    }
-
-    fn answer(&mut self, ticket: Ticket, answer: Answer) {
-        assert!(self.answers.insert(ticket, answer).is_none(), "{ticket:?} answered twice");
-    }
-}
-
-fn encode_rows(rows: &[(Bytes, Bytes)]) -> Bytes {
-    let mut out = Vec::new();
-    for (key, value) in rows {
-        base::codec::put_bytes(&mut out, key);
-        base::codec::put_bytes(&mut out, value);
-    }
-    out.into()
-}
-
-fn decode_rows(chunk: Bytes) -> Vec<(Bytes, Bytes)> {
-    let mut reader = base::Reader::new(chunk);
-    let mut rows = Vec::new();
-    while reader.remaining() > 0 {
-        rows.push((reader.bytes("key").unwrap(), reader.bytes("value").unwrap()));
-    }
-    rows
 }
 
 impl Cluster {
     fn new(size: u64) -> Self {
-        let now = START;
-        let hosts: BTreeMap<_, _> = (1..=size).map(|id| (NodeId(id), Host::new(id, size, now))).collect();
-        let mut cluster =
-            Self { now, hosts, network: VecDeque::new(), cut: BTreeSet::new(), next_ticket: 1, sent: BTreeSet::new() };
-        for from in cluster.ids() {
-            for to in cluster.ids().into_iter().filter(|to| *to != from) {
-                cluster.event(from, Event::PeerConnected(to));
-            }
-        }
-        cluster
+        Self::start(SETUP, size)
     }
 
-    fn ids(&self) -> Vec<NodeId> {
-        self.hosts.keys().copied().collect()
-    }
-
-    /// Gives a node an event and plays everything out on it.
-    fn event(&mut self, id: NodeId, event: Event) {
-        let now = self.clock(id);
-        let host = self.hosts.get_mut(&id).unwrap();
-        let mut events = VecDeque::from([event]);
-        let mut sends = Vec::new();
-        while let Some(event) = events.pop_front() {
-            host.node.handle(now, event);
-            for effect in host.node.finish_turn(now) {
-                events.extend(host.carry_out(effect, &mut sends));
-            }
-            host.node.check();
-        }
-        for (to, message) in sends {
+    /// The distinct small messages sent so far, encoded.
+    fn small_messages(&self) -> BTreeSet<Vec<u8>> {
+        let encode = |message: &PeerMessage| {
             let mut wire = Vec::new();
             message.encode(&mut wire);
-            assert_eq!(PeerMessage::decode(wire.clone().into()).as_ref(), Ok(&message), "the wire keeps every message");
-            if wire.len() < 4096 {
-                self.sent.insert(wire);
-            }
-            if !self.cut.contains(&(id, to)) {
-                self.network.push_back((id, to, message));
-            }
-        }
-    }
-
-    /// What a node takes for the time.
-    fn clock(&self, id: NodeId) -> Instant {
-        let passed = self.now.0 - START.0;
-        Instant(START.0 + passed * self.hosts[&id].clock_rate / 1000)
-    }
-
-    /// Delivers what is under way, then lets time pass, until `done` or the limit.
-    fn run_until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
-        for _ in 0..20_000 {
-            while let Some((from, to, message)) = self.network.pop_front() {
-                if self.hosts[&to].frozen {
-                    self.hosts.get_mut(&to).unwrap().frozen_inbox.push_back((from, message));
-                } else if !self.cut.contains(&(from, to)) {
-                    self.event(to, Event::Peer(from, message));
-                }
-            }
-            if done(self) {
-                return;
-            }
-            self.now = self.now + STEP;
-            for id in self.ids() {
-                if !self.hosts[&id].frozen && self.hosts[&id].node.next_deadline() <= self.clock(id) {
-                    self.event(id, Event::Tick);
-                }
-            }
-        }
-        panic!("{what} did not happen");
+            wire
+        };
+        self.sent.iter().map(encode).filter(|wire| wire.len() < 4096).collect()
     }
 
     fn leader(&self) -> Option<NodeId> {
@@ -339,13 +77,6 @@ impl Cluster {
         self.ids().into_iter().find(|id| *id != leader).unwrap()
     }
 
-    fn request(&mut self, on: NodeId, request: Request) -> Ticket {
-        let ticket = Ticket(self.next_ticket);
-        self.next_ticket += 1;
-        self.event(on, Event::Request(ticket, request));
-        ticket
-    }
-
     fn put(&mut self, on: NodeId, key: &str, value: &str) -> Ticket {
         let put = Put {
             key: Bytes::copy_from_slice(key.as_bytes()),
@@ -366,38 +97,6 @@ impl Cluster {
         let request = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
         let response = mvcc::range(&*self.hosts[&on].engine.view(), &request).unwrap();
         response.result.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
-    }
-
-    fn isolate(&mut self, id: NodeId) {
-        for other in self.ids().into_iter().filter(|other| *other != id) {
-            self.cut.insert((id, other));
-            self.cut.insert((other, id));
-        }
-    }
-
-    fn heal(&mut self) {
-        self.cut.clear();
-    }
-
-    fn run_for(&mut self, time: Duration) {
-        let end = self.now + time;
-        while self.now < end {
-            // In pieces that `run_until` does not take for a hang.
-            let piece = end.min(self.now + Duration::from_secs(50));
-            self.run_until("time", |cluster| cluster.now >= piece);
-        }
-    }
-
-    fn freeze(&mut self, id: NodeId) {
-        self.hosts.get_mut(&id).unwrap().frozen = true;
-    }
-
-    fn thaw(&mut self, id: NodeId) {
-        let host = self.hosts.get_mut(&id).unwrap();
-        host.frozen = false;
-        for (from, message) in std::mem::take(&mut host.frozen_inbox) {
-            self.network.push_back((from, id, message));
-        }
     }
 }
 
@@ -601,7 +300,7 @@ fn a_second_snapshot_leaves_the_one_that_is_being_installed_alone() {
     cluster.run_until("the installation to begin", |c| c.hosts[&behind].install.is_some());
     let first = cluster.hosts[&behind].install.unwrap();
     // Whoever leads next would wait until it is told that the first one is over. Should it not:
-    let sent = std::mem::take(&mut cluster.sent).into_iter().filter_map(|sent| PeerMessage::decode(sent.into()).ok());
+    let sent = cluster.small_messages().into_iter().filter_map(|sent| PeerMessage::decode(sent.into()).ok());
     let chunks = sent.filter(|message| matches!(message, PeerMessage::SnapshotChunk { .. }));
     let mut offered = 0;
     for mut offer in chunks {
@@ -699,7 +398,7 @@ fn a_damaged_message_is_refused_or_survived() {
     let read = cluster.request(behind, Request::Read { group: GROUP });
     cluster.finished(behind, read);
     let mut fuzz = fuzz::Fuzz::new("peer-message", env!("CARGO_MANIFEST_DIR")).allocating(16 << 20);
-    for message in std::mem::take(&mut cluster.sent).into_iter().step_by(7) {
+    for message in cluster.small_messages().into_iter().step_by(7) {
         fuzz = fuzz.seed(message);
     }
     let mut number = 0;

@@ -77,6 +77,8 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// Operations allowed per branch of a transaction.
     pub max_txn_ops: usize,
+    /// Learners that the cluster may have, not counting a new member that is promoted automatically.
+    pub max_learners: usize,
     /// Concurrent streams per client connection.
     pub max_concurrent_streams: u32,
     /// Storage quota in bytes; 0 means the default, a negative number no limit.

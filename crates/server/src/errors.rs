@@ -217,9 +217,33 @@ pub(crate) fn stopped_while_deciding() -> Status {
     refused(&Response::Unknown(Uncertainty::LeaderFailed))
 }
 
+/// The source of the status that [`learner`] returns, by which [`is_learner`] recognizes it.
+#[derive(Debug)]
+struct NotSupportedForLearner;
+
+impl std::fmt::Display for NotSupportedForLearner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("etcdserver: rpc not supported for learner")
+    }
+}
+
+impl std::error::Error for NotSupportedForLearner {}
+
 /// A learner serves only what needs no vote.
 pub(crate) fn learner() -> Status {
-    Status::failed_precondition("etcdserver: rpc not supported for learner")
+    let mut status = Status::failed_precondition(NotSupportedForLearner.to_string());
+    status.set_source(std::sync::Arc::new(NotSupportedForLearner));
+    status
+}
+
+/// [`learner`] with the code that it had before etcd 3.6.
+pub(crate) fn learner_before_3_6() -> Status {
+    Status::unavailable(NotSupportedForLearner.to_string())
+}
+
+/// Whether [`learner`] made this status.
+pub(crate) fn is_learner(status: &Status) -> bool {
+    std::error::Error::source(status).is_some_and(|source| source.is::<NotSupportedForLearner>())
 }
 
 pub(crate) fn no_leader() -> Status {

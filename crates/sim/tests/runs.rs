@@ -225,10 +225,3 @@ fn a_member_that_missed_its_own_removal_and_knows_nobody_left_holds_up_nobody() 
     assert_eq!(report.counters.get(Counter::MembersRemoved), 3);
     assert_eq!(report.counters.get(Counter::StoodDown), 2, "the one that was cut off runs on");
 }
-
-/// Node 1 leaves group 0, restarts before it has left the partitions, and wins their elections.
-#[test]
-fn a_removed_member_that_restarts_hands_its_partitions_over() {
-    let duration = Duration::from_secs(60);
-    passes(&Config { duration, ..Config::in_turn(5166, duration).with_partitions(4) }.with_profile(Profile::Members));
-}

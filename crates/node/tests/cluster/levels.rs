@@ -17,7 +17,7 @@ impl Cluster {
     }
 
     fn level_of(&self, id: NodeId) -> Level {
-        self.hosts[&id].machine.level()
+        self.hosts[&id].stores[&GROUP].machine.level()
     }
 
     fn reaches(&mut self, level: Level) {
@@ -41,8 +41,10 @@ fn a_cluster_of_one_release_reaches_its_level_with_one_entry() {
 fn a_member_of_an_older_release_keeps_the_level_also_when_it_is_away() {
     let mut cluster = Cluster::new(3);
     cluster.replace_by(3, Level::FIRST);
-    cluster.elect();
+    cluster.leads_at(GROUP, NodeId(1));
     cluster.run_for(Duration::from_secs(10));
+    // It comes back with an empty disk, so the leader of that time must never have had an acknowledgement from it.
+    cluster.leads_at(GROUP, NodeId(3));
     cluster.isolate(NodeId(3));
     cluster.run_for(Duration::from_secs(10));
     assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(Level::FIRST));

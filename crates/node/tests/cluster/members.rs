@@ -1,8 +1,10 @@
 //! Members that come and go, on whole nodes.
 
+use base::ReplicaId;
 use kernel::Refusal;
 use node::Reconfiguration;
 
+use super::harness::STEP;
 use super::*;
 
 impl Cluster {

@@ -1,10 +1,13 @@
 //! Several partitions with one clock, on whole nodes: writes and reads look like those of one store.
 //!
-//! The state machines are as simple as can be, so that every answer can be judged at the end: see `world`.
+//! Each write has a key of its own, so that every answer can be judged at the end: see `world`.
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
+#[path = "../harness/mod.rs"]
+mod harness;
 mod quiescence;
+mod removal;
 mod watches;
 mod world;
 
@@ -73,10 +76,10 @@ fn requests_that_wait_share_a_question_to_the_clock() {
         cluster.leads_at(partition(group), asker);
     }
     cluster.written(asker, partition(1));
-    cluster.questions = 0;
+    cluster.sent.clear();
     let tickets: Vec<Ticket> = (0..40).map(|n| cluster.write(asker, partition(1 + n % 4))).collect();
     cluster.run_until("all writes", |c| tickets.iter().all(|ticket| c.answer(*ticket).is_some()));
-    assert!((1..=4).contains(&cluster.questions), "{} questions for 40 writes", cluster.questions);
+    assert!((1..=4).contains(&cluster.questions()), "{} questions for 40 writes", cluster.questions());
     cluster.judge();
 }
 
@@ -170,15 +173,15 @@ fn a_clock_that_breaks_its_rules_is_noticed() {
 
 #[test]
 fn a_cluster_with_one_partition_says_nothing_of_a_clock() {
-    let mut cluster = Cluster::with_groups(Protocol::Raft, 3, &[CLOCK]);
+    let mut cluster = Cluster::new(Protocol::Raft, 3, 0);
     cluster.run_for(Duration::from_secs(3));
     let ticket = cluster.write(NodeId(1), CLOCK);
     cluster.run_until("a write", |c| c.answer(ticket).is_some());
     let refused = cluster.request(NodeId(2), Request::ReadAcross { groups: vec![CLOCK] });
     assert!(matches!(cluster.answer(refused), Some(Answer::Node(Response::Refused(_)))));
-    assert_eq!(cluster.questions, 0);
+    assert_eq!(cluster.questions(), 0);
     assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Clock { .. })));
-    let commands = cluster.commands(CLOCK);
+    let commands: Vec<_> = cluster.hosts[&NodeId(1)].applied.iter().map(mvcc::Command::encode).collect();
     assert_eq!(commands, [world::put(ticket)], "the command travels as it was given");
 }
 

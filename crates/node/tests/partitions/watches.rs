@@ -116,6 +116,7 @@ fn watched(protocol: Protocol, seed: u64) -> (Vec<Revision>, Vec<Revision>) {
         cluster.run_for(Duration::from_millis(100));
         watching.turn(&mut cluster);
     }
+    cluster.check_order();
     let written = |number| cluster.written_behind(watching.at, partition(number), Revision(0));
     let mut truth: Vec<_> = (1..=PARTITIONS).flat_map(written).map(|(revision, _)| revision).collect();
     truth.sort();

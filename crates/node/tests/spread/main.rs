@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
 mod chaos;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod transactions;
 mod world;
 

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
 mod clients;
+mod one_store;
 mod partition_rules;
 mod partitions;
 mod predicates;
@@ -23,11 +24,11 @@ const SEEDS: u64 = 1500;
 type Run = fn(u64, &mut Seen) -> (Truth, Vec<Record>);
 
 fn one_store(seed: u64, seen: &mut Seen) -> (Truth, Vec<Record>) {
-    World::new(seed).run(seen)
+    World::one_store(seed).run(seen)
 }
 
 fn partitions(seed: u64, seen: &mut Seen) -> (Truth, Vec<Record>) {
-    partitions::World::new(seed).run(seen)
+    World::partitions(seed).run(seen)
 }
 
 /// Runs one world; the predicates that do not hold, with the reasons.

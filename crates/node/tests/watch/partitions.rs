@@ -5,20 +5,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, Instant, Prng, Revision};
+use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{
-    Change, Command, Compact, DeleteRange, Engine, EventBudget, GroupEngine, Machine, MemEngine, Put, Space, State,
+    Change, Command, Compact, DeleteRange, Engine, EventPage, GroupEngine, Machine, MemEngine, Put, Space, State,
 };
-use node::watch::{Config, Create, Hub, PageRead, Question, Source, StreamId};
+use node::watch::{Create, Hub, PageRead, Question, Source, StreamId};
 
-use crate::clients::{Clients, Seen};
+use crate::clients::Seen;
 use crate::record::{Record, Truth};
+use crate::world::{Store, World};
 
 const PARTITIONS: u64 = 3;
 const STEPS: u64 = 300;
-const CLIENTS_MAX: usize = 5;
-const INTERVAL: Duration = Duration::from_millis(40);
 
 /// The partition of a key: those with the same first letter lie together.
 fn partition_of(key: &[u8]) -> GroupId {
@@ -51,47 +50,65 @@ struct Batch {
     changes: Option<Vec<Arc<Change>>>,
 }
 
-pub(crate) struct World {
-    prng: Prng,
+pub(crate) struct Partitions {
     partitions: Vec<Partition>,
     /// The last revision that the clock gave out.
     clock: Revision,
-    hub: Hub,
     mail: VecDeque<Batch>,
     /// Questions under way, with the clock's answer.
     questions: Vec<(Question, Revision)>,
-    reads: Vec<(StreamId, PageRead)>,
-    clients: Clients,
-    now: Instant,
 }
 
-impl World {
-    pub(crate) fn new(seed: u64) -> Self {
+impl Partitions {
+    fn state(&self, source: Source) -> State {
+        let stores = self.partitions.iter().filter(|partition| match source {
+            Source::Partition(group) => partition.group == group,
+            Source::All => true,
+        });
+        let states: Vec<_> = stores.map(|partition| partition.machine.state()).collect();
+        let revision = states.iter().map(|state| state.revision).max().unwrap();
+        let compacted = states.iter().map(|state| state.compacted).max().unwrap();
+        State { revision, compacted, keys: 0, ahead: 0 }
+    }
+}
+
+impl Store for Partitions {
+    fn create(&self, hub: &mut Hub, stream: StreamId, create: &Create) {
+        let source = source_of(&create.key, &create.range_end);
+        let state = self.state(source);
+        // The clock is asked where no store knows what comes after now.
+        let now = if source == Source::All { self.clock } else { state.revision };
+        hub.create_in(source, stream, create, &state, now);
+    }
+
+    fn applied(&self) -> Revision {
+        self.state(Source::All).revision
+    }
+
+    fn decided(&self) -> Revision {
+        self.clock
+    }
+
+    fn page(&self, read: &PageRead) -> Result<EventPage, Revision> {
+        let stores = self.partitions.iter().filter(|partition| match read.source {
+            Source::Partition(group) => partition.group == group,
+            Source::All => true,
+        });
+        read.read_joined(stores.map(|partition| partition.engine.view()).collect()).unwrap()
+    }
+}
+
+impl World<Partitions> {
+    pub(crate) fn partitions(seed: u64) -> Self {
         let shared = Arc::new(MemEngine::new());
-        let config = Config {
-            progress_interval: INTERVAL,
-            watchers_per_stream_max: 6,
-            recent_bytes_max: 4096,
-            pending_max: 3,
-            budget: EventBudget { events_max: 4, bytes_max: 64 },
-            seed,
-        };
         let partition = |group| {
             let engine = GroupEngine::new(Arc::clone(&shared), Space::of(group).unwrap());
             let machine = Machine::open(&engine).unwrap();
             Partition { group, engine, machine, log: VecDeque::new(), is_stalled: false, changes: Vec::new() }
         };
-        Self {
-            prng: Prng::new(seed),
-            partitions: (1..=PARTITIONS).map(GroupId).map(partition).collect(),
-            clock: Revision(1),
-            hub: Hub::over_partitions(config),
-            mail: VecDeque::new(),
-            questions: Vec::new(),
-            reads: Vec::new(),
-            clients: Clients::default(),
-            now: Instant(0),
-        }
+        let partitions = (1..=PARTITIONS).map(GroupId).map(partition).collect();
+        let store = Partitions { partitions, clock: Revision(1), mail: VecDeque::new(), questions: Vec::new() };
+        Self::over(store, Hub::over_partitions, seed)
     }
 
     /// Runs to the end, where everybody has taken everything.
@@ -106,19 +123,15 @@ impl World {
     /// What really happened, in the order of revisions.
     fn truth(&self) -> Truth {
         let mut by_revision: BTreeMap<Revision, Vec<&Change>> = BTreeMap::new();
-        for change in self.partitions.iter().flat_map(|partition| &partition.changes) {
+        for change in self.store.partitions.iter().flat_map(|partition| &partition.changes) {
             by_revision.entry(change.revision).or_default().push(change);
         }
-        let floor = self.partitions.iter().map(|partition| partition.machine.state().compacted).max();
+        let floor = self.store.partitions.iter().map(|partition| partition.machine.state().compacted).max();
         let mut truth = Truth { floor: floor.unwrap(), ..Truth::default() };
         for (revision, parts) in by_revision {
             truth.add(&Change { revision, events: parts.iter().flat_map(|part| part.events.clone()).collect() });
         }
         truth
-    }
-
-    fn chance(&mut self, one_in: u64) -> bool {
-        self.prng.below(one_in) == 0
     }
 
     fn some_partition(&mut self) -> usize {
@@ -140,32 +153,28 @@ impl World {
             28 => self.read(seen),
             _ => self.leave(seen),
         }
-        for (stream, pace) in self.clients.paces() {
-            if self.chance(pace) {
-                self.clients.take_one(&mut self.hub, stream, &mut self.reads, seen);
-            }
-        }
+        self.take(seen);
         while let Some(question) = self.hub.next_question() {
-            self.questions.push((question, self.clock));
+            self.store.questions.push((question, self.store.clock));
         }
         self.hub.take_woken();
     }
 
     fn stall(&mut self) {
         let at = self.some_partition();
-        self.partitions[at].is_stalled = !self.partitions[at].is_stalled;
+        self.store.partitions[at].is_stalled = !self.store.partitions[at].is_stalled;
     }
 
     /// Something is decided, in one partition or in several at one revision.
     fn write(&mut self) {
         if self.chance(12) {
-            let revision = Revision((self.clock.0 - self.prng.below(25) as i64).max(1));
+            let revision = Revision((self.store.clock.0 - self.prng.below(25) as i64).max(1));
             let compact = Command::Compact(Compact { revision }).encode();
-            self.partitions.iter_mut().for_each(|partition| partition.log.push_back((None, compact.clone())));
+            self.store.partitions.iter_mut().for_each(|partition| partition.log.push_back((None, compact.clone())));
             return;
         }
         // Some revisions are never used.
-        self.clock.0 += 1 + self.prng.below(2) as i64;
+        self.store.clock.0 += 1 + self.prng.below(2) as i64;
         let first = self.some_partition();
         let count = if self.chance(4) { 1 + self.some_partition() } else { 1 };
         for at in (first..first + count).map(|at| at % PARTITIONS as usize) {
@@ -176,8 +185,8 @@ impl World {
                 let value = vec![b'v'; self.prng.below(40) as usize];
                 Command::Put(Put { key, value: value.into(), ..Put::default() })
             };
-            let entry = mvcc::stamp(&command.encode(), self.clock);
-            self.partitions[at].log.push_back((Some(self.clock), entry));
+            let entry = mvcc::stamp(&command.encode(), self.store.clock);
+            self.store.partitions[at].log.push_back((Some(self.store.clock), entry));
         }
     }
 
@@ -185,8 +194,8 @@ impl World {
     fn apply(&mut self) {
         let at = self.some_partition();
         let count = 1 + self.prng.below(4) as usize;
-        if !self.partitions[at].is_stalled {
-            let batch = self.partitions[at].apply(count);
+        if !self.store.partitions[at].is_stalled {
+            let batch = self.store.partitions[at].apply(count);
             self.publish(batch);
         }
     }
@@ -195,15 +204,15 @@ impl World {
     fn publish(&mut self, batch: Batch) {
         let is_wanted = |source| source == Source::All || source == Source::Partition(batch.group);
         if self.hub.sources().any(is_wanted) {
-            self.mail.push_back(batch);
+            self.store.mail.push_back(batch);
         }
     }
 
     /// Brings a batch to the hub; now and then it gets lost, or loses what is in it.
     fn deliver(&mut self, seen: &mut Seen) {
-        let Some(batch) = self.mail.pop_front() else { return };
+        let Some(batch) = self.store.mail.pop_front() else { return };
         // A host says that it dropped something, at the latest with what comes after it.
-        let is_followed = self.mail.iter().any(|later| later.group == batch.group);
+        let is_followed = self.store.mail.iter().any(|later| later.group == batch.group);
         let changes = match self.prng.below(30) {
             0 if is_followed => return seen.lost += 1,
             1 => None,
@@ -217,140 +226,47 @@ impl World {
 
     /// Answers one of the questions, if its partitions have applied as much; sometimes nobody could tell.
     fn answer(&mut self, seen: &mut Seen) {
-        if self.questions.is_empty() {
+        if self.store.questions.is_empty() {
             return;
         }
-        let at = self.prng.below(self.questions.len() as u64) as usize;
-        let (question, revision) = &self.questions[at];
-        let all: Vec<_> = self.partitions.iter().map(|partition| partition.group).collect();
+        let at = self.prng.below(self.store.questions.len() as u64) as usize;
+        let (question, revision) = &self.store.questions[at];
+        let all: Vec<_> = self.store.partitions.iter().map(|partition| partition.group).collect();
         let groups = question.groups(&all);
-        let concerned = self.partitions.iter().filter(|partition| groups.contains(&partition.group));
+        let concerned = self.store.partitions.iter().filter(|partition| groups.contains(&partition.group));
         let is_settled = concerned.into_iter().all(|partition| partition.has_applied(*revision));
         let settled = is_settled.then_some(*revision);
         if settled.is_none() && !self.chance(10) {
             return;
         }
-        while !self.mail.is_empty() {
+        while !self.store.mail.is_empty() {
             self.deliver(seen);
         }
-        let (question, _) = self.questions.swap_remove(at);
+        let (question, _) = self.store.questions.swap_remove(at);
         self.hub.answered(&question, settled, self.now);
-    }
-
-    fn join(&mut self) {
-        if self.clients.open.len() < CLIENTS_MAX {
-            let pace = [1, 1, 2, 20, 60][self.prng.below(5) as usize];
-            self.clients.connect(&mut self.hub, pace, self.now);
-        }
-    }
-
-    fn some_client(&mut self) -> Option<StreamId> {
-        let at = self.prng.below(self.clients.open.len().max(1) as u64) as usize;
-        self.clients.open.keys().nth(at).copied()
     }
 
     fn create(&mut self, seen: &mut Seen) {
         let Some(stream) = self.some_client() else { return };
         let start = match self.prng.below(6) {
             0..2 => 0,
-            2..5 => (self.clock.0 - self.prng.below(25) as i64).max(1),
-            _ => self.clock.0 + self.prng.below(12) as i64,
+            2..5 => (self.store.clock.0 - self.prng.below(25) as i64).max(1),
+            _ => self.store.clock.0 + self.prng.below(12) as i64,
         };
-        seen.future += u64::from(start > self.clock.0 + 1);
+        seen.future += u64::from(start > self.store.clock.0 + 1);
         let (key, range_end) =
             [("a0", ""), ("a", "b"), ("b", "c"), ("b1", ""), ("c", "d"), ("a", "c"), ("b", "\0"), ("", "\0")]
                 [self.prng.below(8) as usize];
-        let create = Create {
-            id: [0, 0, 0, 7][self.prng.below(4) as usize],
-            key: key.into(),
-            range_end: range_end.into(),
-            start: Revision(start),
-            skip_puts: self.chance(8),
-            skip_deletes: self.chance(8),
-            prev_kv: self.chance(2),
-            progress_notify: self.chance(2),
-            fragment: false,
-        };
-        self.ask(stream, create);
-    }
-
-    fn ask(&mut self, stream: StreamId, create: Create) {
-        if !self.hub.has_room(stream) {
-            return;
-        }
-        let source = source_of(&create.key, &create.range_end);
-        let state = self.state(source);
-        // The clock is asked where no store knows what comes after now.
-        let now = if source == Source::All { self.clock } else { state.revision };
-        self.hub.create_in(source, stream, &create, &state, now);
-        self.clients.open.get_mut(&stream).unwrap().asked.push_back(create);
-    }
-
-    fn state(&self, source: Source) -> State {
-        let stores = self.partitions.iter().filter(|partition| match source {
-            Source::Partition(group) => partition.group == group,
-            Source::All => true,
-        });
-        let states: Vec<_> = stores.map(|partition| partition.machine.state()).collect();
-        let revision = states.iter().map(|state| state.revision).max().unwrap();
-        let compacted = states.iter().map(|state| state.compacted).max().unwrap();
-        State { revision, compacted, keys: 0, ahead: 0 }
-    }
-
-    fn request(&mut self) {
-        let Some(stream) = self.some_client() else { return };
-        let revision = self.state(Source::All).revision;
-        let ids: Vec<_> = self.clients.open[&stream].watches.keys().copied().collect();
-        match ids.first() {
-            Some(id) if self.chance(3) => self.hub.cancel(stream, *id, revision),
-            _ => {
-                self.hub.progress(stream, revision);
-                self.clients.asks_progress(stream, self.clock);
-            }
-        }
-    }
-
-    /// A client goes away, and perhaps comes back for the events behind the last one it got.
-    fn leave(&mut self, seen: &mut Seen) {
-        if !self.chance(3) {
-            return;
-        }
-        let Some(stream) = self.some_client() else { return };
-        let client = self.clients.open.remove(&stream).unwrap();
-        self.hub.close(stream);
-        if self.chance(2) {
-            return;
-        }
-        let elsewhere = self.clients.connect(&mut self.hub, 1, self.now);
-        for create in self.clients.resumed(&client) {
-            self.ask(elsewhere, create);
-            seen.resumed += 1;
-        }
-    }
-
-    /// Answers one of the reads that wait.
-    fn read(&mut self, seen: &mut Seen) {
-        if self.reads.is_empty() {
-            return;
-        }
-        let at = self.prng.below(self.reads.len() as u64) as usize;
-        let (stream, read) = self.reads.swap_remove(at);
-        seen.pages += 1;
-        let stores = self.partitions.iter().filter(|partition| match read.source {
-            Source::Partition(group) => partition.group == group,
-            Source::All => true,
-        });
-        let page = read.read_joined(stores.map(|partition| partition.engine.view()).collect()).unwrap();
-        self.hub.page(stream, read.watcher, page);
+        self.watch(stream, key.into(), range_end.into(), start);
     }
 
     /// Everything is applied and arrives, and every client takes what there is.
     fn settle(&mut self, seen: &mut Seen) {
-        for at in 0..self.partitions.len() {
-            let batch = self.partitions[at].apply(usize::MAX);
+        for at in 0..self.store.partitions.len() {
+            let batch = self.store.partitions[at].apply(usize::MAX);
             self.publish(batch);
         }
-        while !self.mail.is_empty() {
+        while !self.store.mail.is_empty() {
             self.deliver(seen);
         }
         for _ in 0..1000 {
@@ -360,9 +276,9 @@ impl World {
                 busy = true;
             }
             while let Some(question) = self.hub.next_question() {
-                self.questions.push((question, self.clock));
+                self.store.questions.push((question, self.store.clock));
             }
-            while !self.questions.is_empty() {
+            while !self.store.questions.is_empty() {
                 self.answer(seen);
                 busy = true;
             }

@@ -126,6 +126,7 @@ pub(crate) async fn run(gateway: Gateway, interval: Duration, mut stop: watch::R
                 let was_known = doubt.since.is_some();
                 let step = doubt.step(Instant::now(), &said, gateway.context.member_list.members().len());
                 act(&gateway, step, was_known, &Seen { revision, said }).await;
+                gateway.context.metrics.member_comparisons.add(1);
             }
             Err(status) => debug!(%status, "members could not be compared"),
         }

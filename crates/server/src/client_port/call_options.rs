@@ -1,7 +1,7 @@
-//! The conditions that a client's metadata sets for any call: a deadline (`grpc-timeout`), and an error if there is no
-//! leader (`hasleader`).
+//! The conditions that a client's metadata sets for any call: a deadline (`grpc-timeout`), an error if there is no
+//! leader (`hasleader`), and the status codes of an older API (`client-api-version`).
 //!
-//! Invariant: both are handled here, for all calls. A call that ends early is dropped where it waits, as if its client
+//! Invariant: they are handled here, for all calls. A call that ends early is dropped where it waits, as if its client
 //! had gone away, so code that waits must clean up when it is dropped.
 
 use std::future::pending;
@@ -23,6 +23,8 @@ use crate::gateway::Context;
 // These are looked up in every request, which is faster with a `HeaderName` than with a string.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 static NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+/// etcd's Go client sends its major and minor version here.
+pub(super) static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 /// Digits of a timeout, by the protocol of gRPC.
 const DIGITS_MAX: usize = 8;
 
@@ -34,6 +36,8 @@ pub(crate) type Serving<'a> = Pin<Box<dyn Future<Output = Response<AnswerBody>> 
 pub(crate) struct CallOptions {
     timeout: Option<HeaderValue>,
     needs_leader: bool,
+    /// The Go client tries another endpoint only if a learner refuses with the code that its own release defines.
+    is_before_3_6: bool,
 }
 
 impl CallOptions {
@@ -41,7 +45,8 @@ impl CallOptions {
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
         let timeout = headers.get(&TIMEOUT).cloned();
         let needs_leader = headers.get(&NEEDS_LEADER).is_some_and(|value| value == "true");
-        (timeout.is_some() || needs_leader).then_some(Self { timeout, needs_leader })
+        let is_before_3_6 = headers.get(&API_VERSION).is_some_and(|version| version == "3.4" || version == "3.5");
+        (timeout.is_some() || needs_leader || is_before_3_6).then_some(Self { timeout, needs_leader, is_before_3_6 })
     }
 
     /// Serves a call under its conditions, or answers with the error that one of them demands.
@@ -69,6 +74,9 @@ impl CallOptions {
             Some(at) => timeout_at(at, answering).await.map_err(|_| errors::too_late())??,
             None => answering.await?,
         };
+        if self.is_before_3_6 && answer.extensions().get::<Status>().is_some_and(errors::is_learner) {
+            return Err(errors::learner_before_3_6());
+        }
         if is_unary {
             return Ok(answer);
         }

@@ -138,11 +138,11 @@ mod tests {
             }
             response
         };
-        drop(response(one.start("/etcdserverpb.KV/Range"), answered(&[])));
-        drop(response(two.start("/etcdserverpb.KV/Range"), answered(&[("grpc-status", "11")])));
-        drop(two.start("/etcdserverpb.KV/Range").expect("known"));
-        assert!(one.start("/etcdserverpb.KV/Rage").is_none());
-        let (mut all_bytes, mut asked) = (0, request(one.start("/etcdserverpb.KV/Put").as_ref(), put()));
+        drop(response(one.start("/etcdserverpb.KV/Range", None), answered(&[])));
+        drop(response(two.start("/etcdserverpb.KV/Range", None), answered(&[("grpc-status", "11")])));
+        drop(two.start("/etcdserverpb.KV/Range", None).expect("known"));
+        assert!(one.start("/etcdserverpb.KV/Rage", None).is_none());
+        let (mut all_bytes, mut asked) = (0, request(one.start("/etcdserverpb.KV/Put", None).as_ref(), put()));
         while let Some(frame) = asked.frame().await {
             all_bytes += frame.expect("nothing fails").data_ref().map_or(0, Bytes::len);
         }

@@ -180,7 +180,8 @@ impl Services {
     ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
         let open = self.open.begin(&request);
         let is_grpc = request.method() == http::Method::POST;
-        let call = if is_grpc && open.is_some() { self.calls.start(request.uri().path()) } else { None };
+        let version = request.headers().get(&super::call_options::API_VERSION);
+        let call = if is_grpc && open.is_some() { self.calls.start(request.uri().path(), version) } else { None };
         if let Some(call) = &call {
             connection.calls(call.begun());
         }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use base::Revision;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use mvcc::AlarmKind;
+use node::consistency::Consistency;
 use placement::Reach;
 use serde_json::json;
 use tonic::Status;
@@ -39,6 +41,7 @@ pub(crate) async fn serve<B>(gateway: &Gateway, request: &Request<B>) -> Respons
             }),
         ),
         "/metrics" => metrics(gateway),
+        "/readyz" | "/readyz/" if query.has("consistency") => probe_levels(gateway, &query).await,
         _ => match path.strip_prefix("/livez").map(|rest| (rest, &LIVEZ[..])).or_else(|| {
             let rest = path.strip_prefix("/readyz")?;
             Some((rest, &READYZ[..]))
@@ -63,6 +66,8 @@ enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    /// A read at this consistency level, which a learner serves too.
+    Read(Consistency),
 }
 
 const LIVEZ: [Check; 1] = [Check::SerializableRead];
@@ -75,6 +80,11 @@ impl Check {
             Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
             Self::NonLearner => "non_learner",
+            Self::Read(Consistency::Strong) => "strong_read",
+            Self::Read(Consistency::Bounded(_)) => "bounded_read",
+            Self::Read(Consistency::Session(_)) => "session_read",
+            Self::Read(Consistency::Snapshot) => "snapshot_read",
+            Self::Read(Consistency::Eventual) => "eventual_read",
         }
     }
 
@@ -91,6 +101,13 @@ impl Check {
                     count => Err(format!("no leader in {count} partitions")),
                 },
                 Ok(Err(status)) => Err(status.message().to_owned()),
+                Err(_) => Err(String::from("etcdserver: request timed out")),
+            },
+            Self::Read(_) if !gateway.context.readiness.borrow().is_reached() => {
+                Err(String::from("this member is still starting"))
+            }
+            Self::Read(level) => match tokio::time::timeout(PROBE_TIMEOUT, read_at(gateway, level)).await {
+                Ok(result) => result.map_err(|status| status.message().to_owned()),
                 Err(_) => Err(String::from("etcdserver: request timed out")),
             },
             Self::NonLearner => {
@@ -112,6 +129,26 @@ async fn read(gateway: &Gateway) -> Result<(), Status> {
         gateway.read_barrier(Reach::All).await?;
     }
     Ok(())
+}
+
+/// Waits until a read of all keys could be served at `level`.
+async fn read_at(gateway: &Gateway, level: Consistency) -> Result<(), Status> {
+    // A snapshot read must name a revision; it is served locally whenever an eventual read is.
+    let level = if level == Consistency::Snapshot { Consistency::Eventual } else { level };
+    gateway.reading_at(level).readable(Reach::All, false, Revision(0)).await.map(drop)
+}
+
+/// `/readyz?consistency=LEVEL`: whether this member serves reads at each of the given levels.
+async fn probe_levels(gateway: &Gateway, query: &Query<'_>) -> Response<Full<Bytes>> {
+    let mut checks = vec![Check::DataCorruption];
+    for level in query.all("consistency") {
+        // Some HTTP clients escape the `=` of `bounded=1s`.
+        match level.replace("%3D", "=").replace("%3d", "=").parse() {
+            Ok(level) => checks.push(Check::Read(level)),
+            Err(advice) => return text(StatusCode::BAD_REQUEST, &format!("invalid consistency level: {advice}\n")),
+        }
+    }
+    probe(gateway, &checks, query).await
 }
 
 async fn probe(gateway: &Gateway, checks: &[Check], query: &Query<'_>) -> Response<Full<Bytes>> {
@@ -203,7 +240,7 @@ fn metrics(gateway: &Gateway) -> Response<Full<Bytes>> {
     response
 }
 
-/// Reads `a=b&c` queries; percent-escapes never occur in the names and values used here.
+/// Reads `a=b&c` queries, without decoding percent-escapes.
 struct Query<'a>(&'a str);
 
 impl<'a> Query<'a> {

@@ -26,8 +26,6 @@ const PATIENCE: Duration = Duration::from_secs(7);
 /// How long a new leader may take to hear from the other members.
 const SETTLING: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(20);
-/// Learners at a time, as in etcd.
-const LEARNERS_MAX: usize = 1;
 
 fn precondition(text: &str) -> Status {
     Status::failed_precondition(format!("etcdserver: {text}"))
@@ -86,6 +84,22 @@ fn refuse_taken(member_list: &MemberList, id: Option<NodeId>, urls: &[String]) -
     }
 }
 
+/// Refuses a learner beyond `--max-learners`, and a voter while the one that was added before is still catching up.
+fn refuse_too_many(gateway: &Gateway, is_learner: bool) -> Result<(), Status> {
+    let context = &gateway.context;
+    let status = context.node_status.get();
+    let members = context.member_list.members();
+    let (future_voters, learners): (Vec<_>, Vec<_>) =
+        members.iter().filter(|member| learns(&status, member.id)).partition(|member| member.promotes);
+    if is_learner && learners.len() >= context.learners_max {
+        return Err(precondition("too many learner members in cluster"));
+    }
+    if !is_learner && !future_voters.is_empty() {
+        return Err(not_enough_started());
+    }
+    Ok(())
+}
+
 fn is_in(status: &GroupStatus, id: NodeId) -> bool {
     status.membership.nodes.values().any(|node| *node == id)
 }
@@ -129,15 +143,7 @@ pub(crate) async fn add(gateway: &Gateway, urls: &[String], is_learner: bool) ->
     let member_list = &gateway.context.member_list;
     refuse_early_tls(member_list, &peer_urls)?;
     refuse_taken(member_list, None, &peer_urls)?;
-    let learners = gateway.context.node_status.look(|status| status.membership.learners.len());
-    if learners >= LEARNERS_MAX {
-        let waits = member_list.members().iter().any(|member| member.promotes);
-        return Err(match waits && !is_learner {
-            // The member added before has not started yet, or is still catching up.
-            true => not_enough_started(),
-            false => precondition("too many learner members in cluster"),
-        });
-    }
+    refuse_too_many(gateway, is_learner)?;
     let id = member_list.new_id(&peer_urls, random());
     let record = MemberRecord { id, peer_urls, promotes: !is_learner, ..MemberRecord::default() };
     write_down(gateway, MemberStep::Add(record)).await?;

@@ -95,6 +95,7 @@ pub(crate) struct Context {
     pub(crate) access: Access,
     pub(crate) lease_ids: LeaseIds,
     pub(crate) lease_ttl_min_s: i64,
+    pub(crate) learners_max: usize,
     pub(crate) election_timeout: Duration,
     pub(crate) key_waits: Arc<KeyWaits>,
     pub(crate) large_reads: Arc<Semaphore>,

@@ -51,7 +51,7 @@ impl Gateway {
     }
 
     /// The same gateway for reads at this level.
-    pub(super) fn reading_at(&self, level: Consistency) -> Self {
+    pub(crate) fn reading_at(&self, level: Consistency) -> Self {
         Self { options: Options { consistency: Some(level), ..self.options }, ..self.clone() }
     }
 

@@ -162,7 +162,10 @@ impl pb::kv_server::Kv for KvService {
         let request = request.into_inner();
         let (revision, _) = gateway.propose(&convert::compact_request(&request)).await?;
         if request.physical {
-            self.gateway.context.maintenance.swept(Revision(request.revision)).await;
+            let maintenance = &self.gateway.context.maintenance;
+            maintenance.swept(Revision(request.revision)).await;
+            // The sweep only writes tombstones. The rows take space until the engine has compacted them.
+            maintenance.made_room(maintenance.make_room()).await;
         }
         Ok(Response::new(pb::CompactionResponse { header: header(&self.gateway.context, revision) }))
     }

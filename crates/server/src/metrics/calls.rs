@@ -127,6 +127,10 @@ const CODES: [&str; 17] = [
     "DataLoss",
     "Unauthenticated",
 ];
+/// Values of the label `client_api_version`. The list is fixed, so that clients cannot create series without bound. The
+/// first is for clients that send no version, and the last for all versions that are not listed.
+const CLIENT_VERSIONS: [&str; 7] = ["unknown", "3.3", "3.4", "3.5", "3.6", "3.7", "other"];
+
 #[derive(Debug, Default)]
 struct MethodCalls {
     started: Counter,
@@ -140,17 +144,23 @@ struct MethodCalls {
 #[derive(Debug)]
 pub(crate) struct Calls {
     methods: Box<[MethodCalls]>,
+    /// Unary and streaming calls, for each of [`CLIENT_VERSIONS`].
+    by_version: [[Counter; 2]; CLIENT_VERSIONS.len()],
     received_bytes: Counter,
     sent_bytes: Counter,
 }
 
 impl Calls {
     /// Counts a call that begins, if its method is one of ours.
-    pub(crate) fn start(self: &Arc<Self>, path: &str) -> Option<Call> {
+    pub(crate) fn start(self: &Arc<Self>, path: &str, client_version: Option<&http::HeaderValue>) -> Option<Call> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
         let method = METHODS.iter().position(|method| method.1 == name && method.0 == service)?;
         let call = Call { calls: Arc::clone(self), method, code: Code::Cancelled, begun: Instant::now() };
         call.counters().started.add(1);
+        let version = client_version.map_or(0, |version| {
+            CLIENT_VERSIONS.iter().position(|known| version == known).unwrap_or(CLIENT_VERSIONS.len() - 1)
+        });
+        self.by_version[version][usize::from(!call.is_unary())].add(1);
         if !call.kind().receives_many() {
             call.counters().received.add(1);
         }
@@ -167,6 +177,7 @@ impl AllCalls {
     pub(crate) fn for_thread(&self) -> Arc<Calls> {
         let calls = Arc::new(Calls {
             methods: METHODS.iter().map(|_| MethodCalls::default()).collect(),
+            by_version: Default::default(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
         });
@@ -206,6 +217,15 @@ impl AllCalls {
             // Methods that were never called are left out, since each takes twenty lines.
             if took.iter().any(|took| !took.is_empty()) {
                 Histogram::write_sum(&took, out, name, &labels(*method));
+            }
+        }
+        let name = "etcd_server_client_requests_total";
+        header(out, name, "counter", "Client requests, by the API version of the client.");
+        for (at, version) in CLIENT_VERSIONS.iter().enumerate() {
+            for (kind, word) in ["unary", "stream"].iter().enumerate() {
+                let sum: u64 = threads.iter().map(|calls| calls.by_version[at][kind].get()).sum();
+                writeln!(out, "{name}{{client_api_version=\"{version}\",type=\"{word}\"}} {sum}")
+                    .expect("a String takes everything");
             }
         }
         let mut total = |name: &str, help: &str, counter: &dyn Fn(&Calls) -> &Counter| {

@@ -97,6 +97,7 @@ pub(crate) struct Metrics {
     pub(crate) refusals: Refusals,
     pub(crate) disks: Disks,
     pub(crate) commands_applied: Counter,
+    pub(crate) member_comparisons: Counter,
     /// Bytes that the applied commands took in the log.
     pub(crate) command_bytes: Counter,
     pub(crate) proposals_failed: Counter,
@@ -246,6 +247,7 @@ impl Metrics {
         process::write(o);
         self.traffic.write(o, gauges.member);
         counter(o, "sinew_peer_dropped_messages_total", "Messages dropped: peer queue full.", &self.peer_dropped);
+        counter(o, "sinew_member_comparisons_total", "Corruption checks completed.", &self.member_comparisons);
         counter(o, "sinew_commands_applied_total", "Commands applied.", &self.commands_applied);
         counter(o, "sinew_client_connections_total", "Client connections accepted.", &self.client_connections);
         counter(

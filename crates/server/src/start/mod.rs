@@ -139,6 +139,7 @@ impl Server {
             admission: Admission::default(),
             access: Access::new(&config.access),
             lease_ids: LeaseIds::new(random()),
+            learners_max: config.max_learners,
             lease_ttl_min_s: node::lease_ttl_min_s(config.election_timeout),
             election_timeout: config.election_timeout,
             key_waits: Arc::default(),

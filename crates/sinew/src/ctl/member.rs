@@ -136,7 +136,7 @@ fn advise(failure: Failure) -> Failure {
         "etcdserver: can only promote a learner member which is in sync with leader" => {
             "; start it, and try again when it has the data"
         }
-        "etcdserver: too many learner members in cluster" => "; promote or remove the one there is",
+        "etcdserver: too many learner members in cluster" => "; promote or remove one, or raise --max-learners",
         "etcdserver: Peer URLs already exists" => {
             "; another member is to be reached there: to replace it, remove it first"
         }

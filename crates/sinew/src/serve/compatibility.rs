@@ -36,7 +36,6 @@ const NO_WHITELIST: &str =
 const NO_V2: &str = "the v2 API is gone; clients use the v3 API";
 const NO_JSON: &str = "requests in JSON are not served yet; use gRPC";
 const ALWAYS_STRICT: &str = "a change of the members that could cost the majority is always refused";
-const ONE_LEARNER: &str = "one learner at a time; each is promoted as soon as it has the data";
 const CHECKSUMS: &str = "checksums find damaged files without it; --corrupt-check-time compares what the members hold";
 
 /// Flag, what it takes, what happens, and the values that describe what Sinew does anyway.
@@ -88,7 +87,6 @@ const TABLE: &[Row] = &[
     ("strict-reconfig-check", Switch, Advise(ALWAYS_STRICT), ON),
     ("pre-vote", Switch, Warn, ON),
     ("initial-election-tick-advance", Switch, Warn, ON),
-    ("max-learners", Value, Advise(ONE_LEARNER), &["1"]),
     ("snapshot-count", Value, Warn, NONE),
     ("snapshot-catchup-entries", Value, Warn, NONE),
     ("experimental-snapshot-catchup-entries", Value, Warn, NONE),

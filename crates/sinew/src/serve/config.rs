@@ -93,6 +93,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         election_timeout,
         max_request_bytes: flags.max_request_bytes,
         max_txn_ops: flags.max_txn_ops,
+        max_learners: flags.max_learners,
         max_concurrent_streams: flags.max_concurrent_streams,
         quota_backend_bytes: flags.quota_backend_bytes,
         auto_compaction: auto_compaction(&flags.auto_compaction_mode, &flags.auto_compaction_retention)?,

@@ -109,6 +109,9 @@ pub(crate) struct ServeFlags {
     /// Operations in one branch of a transaction
     #[arg(long, value_name = "COUNT", default_value_t = limits::TXN_OPS_MAX, help_heading = "Limits")]
     pub(crate) max_txn_ops: usize,
+    /// Members that may be added with --learner; set the same value on all members
+    #[arg(long, value_name = "COUNT", default_value_t = 1, help_heading = "Limits")]
+    pub(crate) max_learners: usize,
     /// Concurrent requests of one client connection
     #[arg(long, value_name = "COUNT", default_value_t = limits::STREAMS_PER_CONNECTION_MAX, help_heading = "Limits")]
     pub(crate) max_concurrent_streams: u32,

@@ -1,0 +1,262 @@
+//! One node with its logs and state machines in memory. It carries out effects at once and in order.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{GroupId, Index, Instant, Level, Lsn, NodeId, ReplicaId, Revision, Synced};
+use bytes::Bytes;
+use kernel::{Entry, Mark, Member, Membership, Protocol, Record};
+use mvcc::{Batch, Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space};
+use node::{Effect, Event, GroupStart, Node, NodeConfig, PeerMessage, Response, SnapshotId, Ticket};
+
+/// The result of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    Node(Response),
+    Applied(Outcome),
+}
+
+/// How a node is configured.
+#[derive(Clone, Copy)]
+pub(crate) struct Setup {
+    pub(crate) protocol: Protocol,
+    /// Groups beside group 0.
+    pub(crate) partitions: u64,
+    pub(crate) level: Level,
+    pub(crate) log_retained_bytes: u64,
+}
+
+impl Setup {
+    /// A node that keeps its whole log.
+    pub(crate) const fn new(protocol: Protocol, partitions: u64) -> Self {
+        Self { protocol, partitions, level: Level::FIRST, log_retained_bytes: u64::MAX }
+    }
+}
+
+/// The state machine of one group.
+pub(crate) struct Store {
+    pub(crate) engine: GroupEngine<MemEngine>,
+    pub(crate) machine: Machine,
+}
+
+impl Store {
+    fn open(shared: &Arc<MemEngine>, group: GroupId) -> Self {
+        let engine = GroupEngine::new(Arc::clone(shared), Space::of(group).unwrap());
+        Self { machine: Machine::open(&engine).unwrap(), engine }
+    }
+}
+
+pub(crate) struct Host {
+    pub(crate) node: Node,
+    pub(crate) engine: Arc<MemEngine>,
+    pub(crate) stores: BTreeMap<GroupId, Store>,
+    logs: BTreeMap<GroupId, BTreeMap<Index, Entry>>,
+    /// The changes of all groups, in the order in which they were applied.
+    pub(crate) changes: Vec<(GroupId, Change)>,
+    /// The requests that were completed since the cluster last looked.
+    pub(super) completed: Vec<Ticket>,
+    pub(crate) answers: BTreeMap<Ticket, Answer>,
+    pub(crate) snapshots_out: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
+    pub(crate) snapshots_in: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
+    /// A stalled disk: persistence is promised and not acknowledged.
+    pub(crate) stalled: bool,
+    pub(crate) unacknowledged: Option<Lsn>,
+    /// What is applied is not told to the node until somebody asks for it.
+    pub(crate) keeps_word: bool,
+    pub(crate) word: Vec<Event>,
+    /// A slow disk: a snapshot is being installed until somebody lets it end.
+    pub(crate) slow_install: bool,
+    pub(crate) install: Option<SnapshotId>,
+    /// Stopped like a process is: nothing happens, and what arrives waits.
+    pub(crate) frozen: bool,
+    pub(crate) frozen_inbox: VecDeque<(NodeId, PeerMessage)>,
+    /// How fast the clock goes, in thousandths of the true time.
+    pub(crate) clock_rate: u64,
+    /// The commands that group 0 has applied.
+    pub(crate) applied: Vec<Command>,
+}
+
+/// These nodes as voters.
+pub(crate) fn membership(nodes: impl IntoIterator<Item = u64>) -> Membership {
+    let members: Vec<Member> = nodes.into_iter().map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
+    Membership::initial(&members)
+}
+
+impl Host {
+    /// A node with an empty disk, whose groups have these `members`.
+    pub(crate) fn start(setup: Setup, id: u64, members: impl Fn(GroupId) -> Membership, now: Instant) -> Self {
+        let groups = || (0..=setup.partitions).map(GroupId);
+        let start = |group: GroupId| {
+            let config = kernel::Config {
+                group,
+                node: NodeId(id),
+                replica: ReplicaId(id),
+                protocol: setup.protocol,
+                heartbeat_interval: Duration::from_millis(100),
+                election_timeout: Duration::from_millis(1000),
+                seed: id * 1000 + group.0,
+                leader_priority: 0,
+                weigh: kernel::Weigh::LENGTH,
+            };
+            let mark = Mark { membership: members(group).into(), ..Default::default() };
+            GroupStart { config, recovered: kernel::Recovered { mark, ..Default::default() } }
+        };
+        let config = NodeConfig {
+            id: NodeId(id),
+            seed: id << 32,
+            request_timeout: Duration::from_secs(7),
+            apply_backlog_max: 1000,
+            log_retained_bytes: setup.log_retained_bytes,
+            level: setup.level,
+        };
+        let node = Node::new(config, groups().map(start).collect(), Lsn(1), now).unwrap();
+        let engine = Arc::new(MemEngine::new());
+        Self {
+            node: if setup.partitions > 0 { node.with_clock(Revision(1)) } else { node },
+            stores: groups().map(|group| (group, Store::open(&engine, group))).collect(),
+            engine,
+            logs: BTreeMap::new(),
+            changes: Vec::new(),
+            completed: Vec::new(),
+            answers: BTreeMap::new(),
+            snapshots_out: BTreeMap::new(),
+            snapshots_in: BTreeMap::new(),
+            stalled: false,
+            unacknowledged: None,
+            keeps_word: false,
+            word: Vec::new(),
+            slow_install: false,
+            install: None,
+            frozen: false,
+            frozen_inbox: VecDeque::new(),
+            clock_rate: 1000,
+            applied: Vec::new(),
+        }
+    }
+
+    /// Carries out one effect; what happens because of it at once comes back as events.
+    pub(crate) fn carry_out(&mut self, effect: Effect, sends: &mut Vec<(NodeId, PeerMessage)>) -> Vec<Event> {
+        match effect {
+            Effect::Send(to, message) => sends.push((to, message)),
+            Effect::Reply(ticket, response) => self.answer(ticket, Answer::Node(response)),
+            Effect::Persist(lsn, batch) => {
+                for (group, records) in batch {
+                    records.into_iter().for_each(|record| self.record(group, record));
+                }
+                if self.stalled {
+                    self.unacknowledged = Some(lsn);
+                } else {
+                    return vec![Event::Persisted(Synced::attest(lsn))];
+                }
+            }
+            Effect::Apply { group, commands, mark } => {
+                let Store { engine, machine } = self.stores.get_mut(&group).unwrap();
+                let level_before = machine.level();
+                let mut apply = machine.begin(engine.view()).unwrap();
+                apply.keep_changes();
+                let mut outcomes = Vec::new();
+                for task in commands {
+                    let outcome = apply.command(&task.payload, task.reply.is_some()).unwrap();
+                    outcomes.extend(task.reply.zip(outcome));
+                    if group == GroupId(0) {
+                        self.applied.push(Command::decode(task.payload).unwrap());
+                    }
+                }
+                let (leases, steps, level) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.level());
+                let mut encoded = Vec::new();
+                kernel::wire::encode_mark(&mark, &mut encoded);
+                let (batch, changes) = apply.finish(encoded.into());
+                engine.write(batch).unwrap();
+                self.changes.extend(changes.into_iter().map(|change| (group, change)));
+                for (ticket, outcome) in outcomes {
+                    self.answer(ticket, Answer::Applied(outcome));
+                }
+                let events = [
+                    (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases }),
+                    (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps }),
+                    (level > level_before).then_some(Event::LevelReached { group, level }),
+                    Some(Event::Applied { group, index: mark.position.index }),
+                ];
+                if !self.keeps_word {
+                    return events.into_iter().flatten().collect();
+                }
+                self.word.extend(events.into_iter().flatten());
+            }
+            Effect::Load(group, request) => {
+                let entries = self.logs[&group].range(request.from..request.until).map(|(_, e)| e.clone()).collect();
+                return vec![Event::Loaded { group, to: request.to, entries }];
+            }
+            Effect::SnapshotOpen(_, id) => {
+                assert_eq!(self.stores.len(), 1, "a snapshot here is the whole engine");
+                self.snapshots_out.insert(id, self.engine.rows());
+                let mark = mvcc::mark(&*self.engine.view()).unwrap().unwrap();
+                return vec![Event::SnapshotOpened { id, mark: kernel::wire::decode_mark(mark).unwrap() }];
+            }
+            Effect::SnapshotRead(id) => {
+                let rows = self.snapshots_out.get_mut(&id).unwrap();
+                let rest = rows.split_off(rows.len().min(3));
+                let chunk = encode_rows(&std::mem::replace(rows, rest));
+                return vec![Event::SnapshotChunk { id, chunk, last: rows.is_empty() }];
+            }
+            Effect::SnapshotClose(id) => drop(self.snapshots_out.remove(&id)),
+            Effect::SnapshotWrite { id, sequence, chunk, .. } => {
+                if sequence == 0 {
+                    self.snapshots_in.insert(id, Vec::new());
+                }
+                self.snapshots_in.get_mut(&id).unwrap().extend(decode_rows(chunk));
+                return vec![Event::SnapshotWritten { id, sequence }];
+            }
+            Effect::SnapshotInstall { group, id, .. } => {
+                if self.slow_install {
+                    self.install = Some(id);
+                    return Vec::new();
+                }
+                let rows = self.snapshots_in.remove(&id).unwrap();
+                self.engine = Arc::new(MemEngine::new());
+                self.engine.write(Batch { rows: rows.into_iter().map(|(k, v)| (k, Some(v))).collect() }).unwrap();
+                self.stores.insert(group, Store::open(&self.engine, group));
+                let leases = mvcc::leases(&*self.engine.view()).unwrap();
+                return vec![Event::LeasesLoaded { group, leases }, Event::SnapshotInstalled { id }];
+            }
+            Effect::SnapshotDiscard(id) => drop(self.snapshots_in.remove(&id)),
+        }
+        Vec::new()
+    }
+
+    fn record(&mut self, group: GroupId, record: Record) {
+        let log = self.logs.entry(group).or_default();
+        match record {
+            Record::HardState { .. } => {}
+            Record::Append(entries) => log.extend(entries.iter().map(|entry| (entry.index, entry.clone()))),
+            Record::Truncate { from } => drop(log.split_off(&from)),
+            Record::Compact { base, keep_suffix } => {
+                let rest = log.split_off(&base.index.next());
+                *log = if keep_suffix { rest } else { BTreeMap::new() };
+            }
+        }
+    }
+
+    fn answer(&mut self, ticket: Ticket, answer: Answer) {
+        assert!(self.answers.insert(ticket, answer).is_none(), "{ticket:?} answered twice");
+        self.completed.push(ticket);
+    }
+}
+
+fn encode_rows(rows: &[(Bytes, Bytes)]) -> Bytes {
+    let mut out = Vec::new();
+    for (key, value) in rows {
+        base::codec::put_bytes(&mut out, key);
+        base::codec::put_bytes(&mut out, value);
+    }
+    out.into()
+}
+
+fn decode_rows(chunk: Bytes) -> Vec<(Bytes, Bytes)> {
+    let mut reader = base::Reader::new(chunk);
+    let mut rows = Vec::new();
+    while reader.remaining() > 0 {
+        rows.push((reader.bytes("key").unwrap(), reader.bytes("value").unwrap()));
+    }
+    rows
+}

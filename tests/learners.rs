@@ -1,0 +1,72 @@
+//! Learners: how many there may be, how they refuse requests, and what their readiness probe reports.
+
+use tonic::Code;
+
+use crate::client::{get_request, put_request, with_metadata};
+use crate::cluster::{Cluster, is_reference, unused_url};
+use crate::members::{NOT_ENOUGH, peer_url, renew, set};
+use crate::{eventually, http, run};
+
+#[test]
+fn max_learners_limits_learners_but_not_voters() {
+    if is_reference() {
+        return; // 3.5 has no such flag.
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--max-learners=2"]).await;
+        let client = cluster.client(0);
+        for _ in 0..2 {
+            client.add(&unused_url(), true).await.expect("a learner");
+        }
+        let third = client.add(&unused_url(), true).await.expect_err("one too many");
+        assert_eq!(third.message(), "etcdserver: too many learner members in cluster");
+        client.add(&unused_url(), false).await.expect("a voter beside learners");
+        let second = client.add(&unused_url(), false).await.expect_err("the first voter has not started");
+        assert_eq!(second.message(), NOT_ENOUGH);
+    });
+}
+
+#[test]
+fn a_learner_reports_its_levels_and_refuses_with_the_code_of_the_client() {
+    if is_reference() {
+        return; // It has no consistency levels.
+    }
+    run(async {
+        let mut cluster = Cluster::prepare(2, &[]);
+        let alone = format!("n0={}", peer_url(&cluster, 0));
+        set(&mut cluster.nodes[0].flags, "--initial-cluster", &alone);
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        let added = cluster.client(0).add(&peer_url(&cluster, 1), true).await.expect("a learner");
+        renew(&mut cluster, 1, &added);
+        cluster.restart(1);
+        let port = cluster.nodes[1].client_port;
+        let readyz = |query: &'static str| async move {
+            let response = tokio::task::spawn_blocking(move || http::get(port, &format!("/readyz?{query}"))).await;
+            response.expect("a thread").map_err(|error| error.to_string())
+        };
+        eventually("the learner serves all levels", || async {
+            let response = readyz("consistency=strong&consistency=bounded%3D1s&consistency=snapshot").await?;
+            if response.0 == 200 { Ok(()) } else { Err(response.1) }
+        })
+        .await;
+        assert_eq!(readyz("").await.expect("a response").0, 503);
+        assert_eq!(readyz("consistency=weak").await.expect("a response").0, 400);
+
+        let mut kv = cluster.client(1).kv();
+        for (version, code) in
+            [("3.4", Code::Unavailable), ("3.5", Code::Unavailable), ("3.6", Code::FailedPrecondition)]
+        {
+            let read = kv.range(with_metadata("client-api-version", version, get_request("k"))).await.map(drop);
+            let write = kv.put(with_metadata("client-api-version", version, put_request("k", "v"))).await.map(drop);
+            for refused in [read, write] {
+                let status = refused.expect_err("a learner");
+                assert_eq!((status.code(), status.message()), (code, "etcdserver: rpc not supported for learner"));
+            }
+        }
+
+        cluster.kill(0);
+        let (code, body) = readyz("consistency=eventual&consistency=strong").await.expect("a response");
+        assert!(code == 503 && body.contains("[+]eventual_read ok") && body.contains("[-]strong_read"), "{body}");
+    });
+}
