@@ -188,7 +188,7 @@ fn tasks_fail_with_reasons_and_are_retried_on_demand() {
         let script = "read task; test $task = good || { test $task = slow && sleep 30; echo no route to host >&2; exit 3; }; \
                       echo put seen/$SINEW_TASK $SINEW_TOKEN > $SINEW_CHANGES; echo fine";
         let worked = done(&cluster, &["work", "mixed", "--parallel", "3", "--", "sh", "-c", script]);
-        assert!(worked.contains("1 tasks committed, 4 runs failed"), "{worked}");
+        assert!(worked.contains("1 task committed, 4 runs failed"), "{worked}");
         let status = refused(&cluster, &["status", "mixed"]);
         assert!(status.contains("exit code 3: no route to host") && status.contains("no result within 2s"), "{status}");
         assert!(status.contains("Retried   2 times after an error, 0 times after a lost worker"), "{status}");

@@ -93,6 +93,13 @@ pub enum End {
 }
 
 impl End {
+    /// The target could not be read. Another worker may succeed, unless the target cannot be a key: earlier releases
+    /// accepted such tasks.
+    #[must_use]
+    pub fn unread(task: &crate::Task) -> Self {
+        crate::input::check_target(task).map_or_else(|reason| Self::Failed(reason, true), |()| Self::Released)
+    }
+
     /// That of a run whose worker is shutting down. It counts as a try, since the task may have had its effect.
     #[must_use]
     pub fn interrupted() -> Self {

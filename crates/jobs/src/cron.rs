@@ -1,8 +1,8 @@
 //! Planned times in cron's words: five fields, in the time of one zone.
 //!
 //! Invariant: the next time follows from the one before alone. Where clocks go forward, a time that does not exist is
-//! the first moment after the gap. Where they go back, a time that comes twice counts once, except for plans that say
-//! `*` or a step for the hour: those mean every real hour.
+//! the first moment after the gap. Where they go back, a time that comes twice counts once, except for plans that
+//! run in all 24 hours: those mean every real hour.
 //!
 //! ```text
 //! minute hour day month weekday      30 6 * * mon-fri      */15 * * * *      @daily
@@ -27,14 +27,39 @@ const SHORT: [(&str, &str); 7] = [
     ("@annually", "0 0 1 1 *"),
 ];
 
+/// The five fields, in order.
+const UNITS: [Unit; 5] = [
+    Unit { name: "minute", least: 0, most: 59, period: 60, names: &[] },
+    Unit { name: "hour", least: 0, most: 23, period: 24, names: &[] },
+    Unit { name: "day", least: 1, most: 31, period: 31, names: &[] },
+    Unit { name: "month", least: 1, most: 12, period: 12, names: &MONTHS },
+    Unit { name: "weekday", least: 0, most: 7, period: 7, names: &DAYS },
+];
+
+/// What a field counts.
+struct Unit {
+    name: &'static str,
+    least: u32,
+    most: u32,
+    /// The number of distinct values. Sunday is both 0 and 7.
+    period: u32,
+    /// Names of the values, starting at `least`.
+    names: &'static [&'static str],
+}
+
+/// One item of a field's list. It wraps around if `from` is greater than `to`.
+struct Item {
+    from: u32,
+    to: u32,
+    step: usize,
+}
+
 /// One field: which numbers it allows, as bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Field {
     allowed: u64,
     /// It began with `*`.
     is_open: bool,
-    /// It has `*` or a step.
-    is_regular: bool,
 }
 
 impl Field {
@@ -55,7 +80,7 @@ pub struct Cron {
 }
 
 impl Cron {
-    /// Reads a plan and the name of its zone.
+    /// Reads a stored plan and the name of its zone. New plans go through [`normalize`] first.
     ///
     /// # Errors
     /// Says which field is wrong, or that there is no such zone, or that the time never comes.
@@ -72,15 +97,12 @@ impl Cron {
                 fields.len()
             ));
         };
-        let mut weekday = field("weekday", weekday, 0, 7, &DAYS, 0)?;
-        // Sunday is 0 and 7.
-        weekday.allowed |= weekday.allowed >> 7 & 1;
         let cron = Self {
-            minute: field("minute", minute, 0, 59, &[], 0)?,
-            hour: field("hour", hour, 0, 23, &[], 0)?,
-            day: field("day", day, 1, 31, &[], 0)?,
-            month: field("month", month, 1, 12, &MONTHS, 1)?,
-            weekday,
+            minute: UNITS[0].field(minute)?,
+            hour: UNITS[1].field(hour)?,
+            day: UNITS[2].field(day)?,
+            month: UNITS[3].field(month)?,
+            weekday: UNITS[4].field(weekday)?,
             zone,
         };
         match cron.next(0) {
@@ -130,14 +152,15 @@ impl Cron {
 
     /// The real times of a time on the clock: mostly one.
     fn add_times(&self, time: DateTime, times: &mut Vec<Timestamp>) {
+        let is_hourly = self.hour.allowed.count_ones() == 24;
         let at = |offset: Offset| offset.to_timestamp(time).ok();
         match self.zone.to_ambiguous_timestamp(time).offset() {
             AmbiguousOffset::Unambiguous { offset } => times.extend(at(offset)),
             AmbiguousOffset::Fold { before, after } => {
                 times.extend(at(before));
-                times.extend(at(after).filter(|_| self.hour.is_regular));
+                times.extend(at(after).filter(|_| is_hourly));
             }
-            AmbiguousOffset::Gap { .. } if self.hour.is_regular => {}
+            AmbiguousOffset::Gap { .. } if is_hourly => {}
             AmbiguousOffset::Gap { before, after } => {
                 let around = at(after).zip(at(before));
                 times.extend(around.and_then(|(early, late)| self.end_of_gap(early, late, before)));
@@ -180,37 +203,83 @@ pub fn stamp(time_ms: u64) -> String {
     utc(time_ms - time_ms % 60_000).replace(['-', ':'], "").replace("00Z", "Z")
 }
 
-fn field(name: &str, text: &str, least: u32, most: u32, names: &[&str], first: u32) -> Result<Field, String> {
-    let wrong =
-        |part: &str| format!("{part:?} is no {name}: write numbers from {least} to {most}, as in 1,15 or 1-5 or */10");
-    let number = |word: &str| {
-        let named = names.iter().position(|known| known.eq_ignore_ascii_case(word));
-        let number = named.map_or_else(|| word.parse().ok(), |at| u32::try_from(at).ok().map(|at| at + first));
-        number.filter(|number| (least..=most).contains(number))
-    };
-    let mut field = Field { allowed: 0, is_open: text.starts_with('*'), is_regular: text.contains(['*', '/']) };
-    for part in text.split(',') {
-        let (range, step) = match part.split_once('/') {
-            Some((range, step)) => (range, Some(step.parse::<usize>().ok().filter(|&step| step > 0))),
-            None => (part, None),
+/// Checks a new plan, and rewrites `?` and ranges that wrap around as `*` and lists. Every release reads the result, so
+/// a schedule fires no matter which member leads during an upgrade. Everything else stays as it was written.
+///
+/// # Errors
+/// Says which field is wrong. The number of fields is left to [`Cron::read`].
+pub fn normalize(text: &str) -> Result<String, String> {
+    let fields: Vec<&str> = text.split_whitespace().collect();
+    if fields.len() != UNITS.len() {
+        return Ok(text.to_owned());
+    }
+    let normalized = UNITS.iter().zip(&fields).map(|(unit, field)| unit.normalize(field));
+    let normalized = normalized.collect::<Result<Vec<_>, _>>()?;
+    Ok(if normalized == fields { text.to_owned() } else { normalized.join(" ") })
+}
+
+impl Unit {
+    fn field(&self, text: &str) -> Result<Field, String> {
+        let mut field = Field { allowed: 0, is_open: text.starts_with('*') };
+        for part in text.split(',') {
+            self.values(&self.item(part)?).for_each(|number| field.allowed |= 1 << number);
+        }
+        Ok(field)
+    }
+
+    fn normalize(&self, text: &str) -> Result<String, String> {
+        let Self { name, least, period, names, .. } = *self;
+        if text == "?" && matches!(name, "day" | "weekday") {
+            return Ok("*".to_owned());
+        }
+        let mut parts = Vec::new();
+        for part in text.split(',') {
+            let item = self.item(part)?;
+            if item.step > period as usize {
+                return Err(format!(
+                    "the step in {part:?} is too large: the {name} field starts over after {period} values; list the \
+                     times instead, in several schedules if necessary"
+                ));
+            }
+            if item.from <= item.to {
+                parts.push(part.to_owned());
+                continue;
+            }
+            let word =
+                |number: u32| names.get((number - least) as usize).map_or(number.to_string(), |&name| name.into());
+            parts.extend(self.values(&item).map(word));
+        }
+        Ok(parts.join(","))
+    }
+
+    fn item(&self, part: &str) -> Result<Item, String> {
+        let Self { name, least, most, names, .. } = *self;
+        let wrong =
+            || format!("{part:?} is no {name}: write numbers from {least} to {most}, as in 1,15 or 1-5 or */10");
+        let number = |word: &str| {
+            let named = (least..).zip(names).find(|(_, known)| known.eq_ignore_ascii_case(word));
+            let number = named.map_or_else(|| word.parse().ok(), |(number, _)| Some(number));
+            number.filter(|number| (least..=most).contains(number)).ok_or_else(wrong)
         };
-        let step = step.map_or(Some(1), |step| step).ok_or_else(|| wrong(part))?;
+        let (range, step) = match part.split_once('/') {
+            Some((range, step)) => (range, step.parse::<usize>().ok().filter(|&step| step > 0).ok_or_else(wrong)?),
+            None => (part, 1),
+        };
         let (from, to) = match range.split_once('-') {
             _ if range == "*" => (least, most),
-            Some((from, to)) => (number(from).ok_or_else(|| wrong(part))?, number(to).ok_or_else(|| wrong(part))?),
-            None => {
-                let from = number(range).ok_or_else(|| wrong(part))?;
-                (from, if part.contains('/') { most } else { from })
-            }
+            Some((from, to)) => (number(from)?, number(to)?),
+            None => (number(range)?, if part.contains('/') { most } else { number(range)? }),
         };
         // Sunday is 7, too, as in mon-sun.
         let to = if names == DAYS && to == 0 && from > 0 { most } else { to };
-        if from > to {
-            return Err(wrong(part));
-        }
-        (from..=to).step_by(step).for_each(|number| field.allowed |= 1 << number);
+        Ok(Item { from, to, step })
     }
-    Ok(field)
+
+    fn values(&self, &Item { from, to, step }: &Item) -> impl Iterator<Item = u32> + use<> {
+        let Self { least, period, .. } = *self;
+        let to = if from > to { to + period } else { to };
+        (from..=to).step_by(step).map(move |number| least + (number - least) % period)
+    }
 }
 
 #[cfg(test)]
@@ -264,6 +333,36 @@ mod tests {
     }
 
     #[test]
+    fn a_step_and_a_list_of_the_same_hours_agree_when_the_clocks_change() {
+        for plan in ["0 2,14 * * *", "0 2-14/12 * * *", "0 2/12 * * *"] {
+            check(plan, "Europe/Berlin", "2027-03-27T20:00:00Z", &["2027-03-28T01:00:00Z", "2027-03-28T12:00:00Z"]);
+            check(plan, "Europe/Berlin", "2026-10-24T20:00:00Z", &["2026-10-25T00:00:00Z", "2026-10-25T13:00:00Z"]);
+        }
+    }
+
+    #[test]
+    fn new_plans_are_stored_in_the_syntax_of_every_release() {
+        for (plan, stored) in [
+            ("0 12 ? * MON", "0 12 * * MON"),
+            ("0 22-2 1 * ?", "0 22,23,0,1,2 1 * *"),
+            ("50-10/10,30 0 30-1 nov-feb *", "50,0,10,30 0 30,31,1 nov,dec,jan,feb *"),
+            ("0 0 * * FRI-MON", "0 0 * * fri,sat,sun,mon"),
+            ("0 0 * * 7-1,sat-tue/2", "0 0 * * sun,mon,sat,mon"),
+            ("*/60  2-14/12 * * sat-sun", "*/60  2-14/12 * * sat-sun"),
+            ("@daily", "@daily"),
+        ] {
+            assert_eq!(normalize(plan).as_deref(), Ok(stored));
+        }
+        assert!(normalize("? * * * *").unwrap_err().contains("no minute"));
+    }
+
+    #[test]
+    fn a_step_beyond_its_field_is_rejected_unless_it_is_already_stored() {
+        assert!(normalize("*/90 * * * *").unwrap_err().contains("too large"));
+        check("*/90 * * * *", "UTC", "2026-12-24T00:00:00Z", &["2026-12-24T01:00:00Z"]);
+    }
+
+    #[test]
     fn wrong_plans_are_explained() {
         for (plan, zone, word) in [
             ("* * * *", "UTC", "4 fields"),
@@ -271,7 +370,7 @@ mod tests {
             ("* * 0 * *", "UTC", "no day"),
             ("* * * foo *", "UTC", "no month"),
             ("*/0 * * * *", "UTC", "no minute"),
-            ("5-1 * * * *", "UTC", "no minute"),
+            ("5- * * * *", "UTC", "no minute"),
             ("0 0 31 2 *", "UTC", "never comes"),
             ("* * * * *", "Europe/Nowhere", "no time zone"),
         ] {

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use base::limits::KEY_BYTES_MAX;
 use bytes::Bytes;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::job::TASKS_MAX;
 use crate::keys::SHARED_KEY_BYTES_MAX;
 use crate::record::Task;
 
@@ -31,7 +33,10 @@ pub fn read(bytes: &[u8], payload_max: usize) -> Result<Vec<Task>, Vec<String>> 
     // A spreadsheet adds empty cells, and no JSON ends with their separators.
     let lines =
         text.lines().flat_map(|line| line.split('\r')).map(|line| line.trim().trim_end_matches([',', ';', '\t']));
-    for (at, line) in lines.enumerate().filter(|(_, line)| !line.is_empty()) {
+    let lines = lines.enumerate().filter(|(_, line)| !line.is_empty());
+    // A parsed task takes much more memory than its line.
+    check_count(lines.clone().take(TASKS_MAX + 1).count()).map_err(|error| vec![error])?;
+    for (at, line) in lines {
         match task(line, payload_max) {
             Ok(task) => tasks.push(task),
             Err(error) => errors.push(format!("line {}: {error}", at + 1)),
@@ -85,11 +90,34 @@ fn task(line: &str, payload_max: usize) -> Result<Task, String> {
     Ok(task)
 }
 
+/// Whether a job may have this many tasks.
+///
+/// # Errors
+/// Names the limit.
+pub fn check_count(tasks: usize) -> Result<(), String> {
+    match tasks <= TASKS_MAX {
+        true => Ok(()),
+        false => Err(format!("a job has at most {TASKS_MAX} tasks: make several jobs")),
+    }
+}
+
+/// Whether the target of a task, if it has one, can be a key.
+///
+/// # Errors
+/// Names the limit.
+pub fn check_target(task: &Task) -> Result<(), String> {
+    match task.target.as_ref().map_or(0, String::len) {
+        0..=KEY_BYTES_MAX => Ok(()),
+        bytes => Err(format!("its target has {bytes} bytes, and a key has at most {KEY_BYTES_MAX}")),
+    }
+}
+
 /// Whether a job may have this task.
 ///
 /// # Errors
 /// Says what is wrong with it.
 pub fn check(task: &Task, payload_max: usize) -> Result<(), String> {
+    check_target(task)?;
     if task.payload.len() > payload_max {
         let bytes = task.payload.len();
         return Err(format!(

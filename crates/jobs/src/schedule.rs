@@ -99,13 +99,15 @@ pub struct Planned {
     running_changed: Revision,
 }
 
-/// Makes a schedule, or changes it. Planned times before that do not count.
+/// Creates or changes a schedule; planned times before that do not count. Saving it unchanged writes nothing.
 #[must_use]
 pub fn save(name: &str, schedule: &Schedule, tasks: &[u8]) -> Txn {
-    txn::always(vec![
-        txn::put(keys::schedule(name), with_body(schedule, tasks)),
-        txn::put(keys::schedule_last(name), encode(&Last::default())),
-    ])
+    let (key, value) = (keys::schedule(name), with_body(schedule, tasks));
+    Txn {
+        compares: vec![txn::has_value(key.clone(), value.clone())],
+        success: Vec::new(),
+        failure: vec![txn::put(key, value), txn::put(keys::schedule_last(name), encode(&Last::default()))],
+    }
 }
 
 /// Ends a schedule. Its jobs stay.

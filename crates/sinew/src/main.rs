@@ -64,6 +64,9 @@ fn main() -> ExitCode {
         Ok(Invocation::Top(arguments, globals)) => exit(globals.settings().and_then(|settings| {
             client_runtime()?.block_on(top::run(&arguments, &settings, &mut io::stdout().lock()))
         })),
+        Ok(Invocation::Client(verb, _)) if matches!(&*verb, ctl::Verb::Job(job) if job.needs_init()) => {
+            exit(client_runtime().and_then(|runtime| runtime.block_on(job::run_as_init())))
+        }
         Ok(Invocation::Client(verb, globals)) => exit(globals.settings().and_then(|settings| {
             let mut streams =
                 Streams { input: &mut io::stdin(), out: &mut io::stdout().lock(), err: &mut io::stderr() };

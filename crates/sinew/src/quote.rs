@@ -18,6 +18,18 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     out
 }
 
+/// `text` on one line that is safe to print: control characters and bidirectional overrides are escaped.
+pub(crate) fn printable(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            true => escape(&mut out, character),
+            false => out.push(character),
+        }
+    }
+    out
+}
+
 fn escape(out: &mut String, character: char) {
     match character {
         '"' => out.push_str("\\\""),

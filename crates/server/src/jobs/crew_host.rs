@@ -250,7 +250,7 @@ impl CrewHost {
     fn on_unread(&mut self, id: u64, run: &Run, status: &Status) {
         self.runs.remove(&(run.index, run.token));
         self.orphans.remove(&(run.index, run.token));
-        self.crews.finished(run.index, run.token, End::Released);
+        self.crews.finished(run.index, run.token, End::unread(&run.task));
         if status.code() != Code::PermissionDenied {
             return self.take(Event::Ready(id, 1));
         }

@@ -1,6 +1,6 @@
 //! `txn begin`: a transaction that is typed line by line. It reads at one snapshot, and writes when it commits.
 
-use std::io::{BufRead as _, BufReader};
+use std::io::Read;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
@@ -10,6 +10,7 @@ use node::consistency::Ack;
 use tonic::{Code, Status};
 
 use super::client::{Client, Kind, Trouble, describe};
+use super::lines::{Lines, check_count};
 use super::txn::{may_write, parse_operation};
 use super::{Failure, Settings, Streams};
 
@@ -79,13 +80,19 @@ pub(super) async fn run(
         txn.set_id(TxnId::new(id));
     }
     writeln!(streams.err, "the transaction reads revision {}; {HELP}", txn.snapshot())?;
-    let mut input = BufReader::new(&mut *streams.input);
+    let mut input = Lines::new(&mut *streams.input);
+    let mut writes = 0;
     loop {
-        let mut line = String::new();
-        if input.read_line(&mut line)? == 0 {
+        let Some(line) = input.read()? else {
             return Err(Failure::Request("the input ended without commit: nothing was written".to_owned()));
+        };
+        let line = line.trim_ascii();
+        if !is_typed && matches!(line, "commit" | "abort") {
+            check_end(&mut input, line)?;
         }
-        match line.trim() {
+        writes += usize::from(line.starts_with("put") || line.starts_with("del"));
+        check_count(writes)?;
+        match line {
             "" => {}
             "commit" => break,
             "abort" | "exit" | "quit" => {
@@ -130,6 +137,21 @@ pub(super) async fn run(
             streams,
         ),
     }
+}
+
+/// Rejects commands after the end of the transaction. It does not wait for the end of the input, because a program
+/// may keep its pipe open until it has read the outcome.
+fn check_end(input: &mut Lines<impl Read>, end: &str) -> Result<(), Failure> {
+    while input.has_buffered() || rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|bytes| bytes > 0) {
+        let Some(line) = input.read()? else { break };
+        if !matches!(line.trim_ascii(), "" | "exit" | "quit") {
+            return Err(Failure::Usage(format!(
+                "line {} comes after {end}: run txn begin once for each transaction; nothing was written",
+                input.number
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Runs `txn outcome`.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use base::limits::REQUEST_BYTES_CEILING;
 use bytes::Bytes;
 use clap::Args;
 use node::consistency::Consistency;
@@ -95,7 +96,13 @@ impl PutArgs {
             Some(value) => bytes_of(value),
             None => {
                 let mut value = Vec::new();
-                input.read_to_end(&mut value)?;
+                input.take(REQUEST_BYTES_CEILING as u64 + 1).read_to_end(&mut value)?;
+                if value.len() > REQUEST_BYTES_CEILING {
+                    return Err(Failure::Request(format!(
+                        "request is too large: the value exceeds {} MiB, the highest possible --max-request-bytes",
+                        REQUEST_BYTES_CEILING >> 20
+                    )));
+                }
                 if value.is_empty() {
                     return Err(usage("put command needs 1 argument and input from stdin or 2 arguments"));
                 }

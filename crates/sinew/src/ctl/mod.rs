@@ -13,6 +13,7 @@ pub(crate) mod identity;
 mod interactive;
 pub(crate) mod kv;
 mod lease;
+mod lines;
 pub(crate) mod lock;
 mod member;
 mod open_txns;

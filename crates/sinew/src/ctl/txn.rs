@@ -12,7 +12,7 @@
 //! ```
 
 use std::ffi::OsString;
-use std::io::{BufRead, BufReader};
+use std::io::Read;
 use std::os::unix::ffi::OsStringExt as _;
 
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -21,6 +21,7 @@ use api::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use clap::{Args, FromArgMatches, Parser, Subcommand};
 
 use super::kv::{DelArgs, GetArgs, PutArgs, parse_hex};
+use super::lines::{Lines, check_count};
 use super::open_txns::OpenVerb;
 use super::{Failure, Streams};
 use crate::flags::go_style;
@@ -48,16 +49,16 @@ pub(crate) struct TxnArgs {
 impl TxnArgs {
     /// Reads the request from the input.
     pub(super) fn request(&self, streams: &mut Streams<'_>) -> Result<TxnRequest, Failure> {
-        let mut input = BufReader::new(&mut *streams.input);
+        let mut input = Lines::new(&mut *streams.input);
         let mut ask = |text: &str| {
             if self.interactive { writeln!(streams.out, "{text}").and_then(|()| streams.out.flush()) } else { Ok(()) }
         };
         ask("compares:")?;
-        let compare = section(&mut input, parse_compare)?;
+        let compare = section(&mut input, self.interactive, parse_compare)?;
         ask("success requests (get, put, del):")?;
-        let success = section(&mut input, parse_operation)?;
+        let success = section(&mut input, self.interactive, parse_operation)?;
         ask("failure requests (get, put, del):")?;
-        let failure = section(&mut input, parse_operation)?;
+        let failure = section(&mut input, self.interactive, parse_operation)?;
         Ok(TxnRequest { compare, success, failure })
     }
 }
@@ -67,30 +68,56 @@ pub(super) fn read(streams: &mut Streams<'_>) -> Result<TxnRequest, Failure> {
     TxnArgs { interactive: false, verb: None }.request(streams)
 }
 
-/// Reads operations, one a line, as somebody writes them into a file. Empty lines do not matter.
-pub(crate) fn changes_of(text: &str) -> Result<TxnRequest, String> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let success = lines.map(parse_operation).collect::<Result<_, _>>()?;
+/// Reads the changes of a task, one per line. Empty lines are ignored.
+pub(crate) fn changes_of(input: impl Read) -> Result<TxnRequest, Failure> {
+    let (mut input, mut success) = (Lines::new(input), Vec::new());
+    while let Some(line) = input.read()? {
+        if !line.trim_ascii().is_empty() {
+            success.push(parse_change(line.trim_ascii()).map_err(Failure::Usage)?);
+            check_count(success.len())?;
+        }
+    }
     Ok(TxnRequest { success, ..Default::default() })
 }
 
-/// Reads lines up to an empty one. The input must not end before: half a transaction is not what was meant.
-fn section<T>(input: &mut impl BufRead, parse: fn(&str) -> Result<T, String>) -> Result<Vec<T>, Failure> {
-    let mut items = Vec::new();
-    loop {
-        let mut line = String::new();
-        input.read_line(&mut line)?;
-        if !line.ends_with('\n') {
-            return Err(Failure::Usage(
-                "the input ends in the middle of the transaction: each of the three sections ends with an empty line"
-                    .to_owned(),
-            ));
-        }
-        match line.trim() {
-            "" => return Ok(items),
-            line => items.push(parse(line).map_err(Failure::Usage)?),
-        }
+/// Scripts paste keys into these lines, so a key with a space must not turn into a range or a flag of `del`.
+fn parse_change(line: &str) -> Result<RequestOp, String> {
+    match &split_words(line)?[..] {
+        [_, dashes, key] if dashes == "--" && key.as_encoded_bytes().starts_with(b"-") => parse_operation(line),
+        [verb, _, _, ..] if verb == "del" => Err(format!("{line}: del takes one key; put a key with spaces in quotes")),
+        _ => parse_operation(line),
     }
+}
+
+/// Reads lines up to an empty one. The input must not end before: half a transaction is not what was meant.
+fn section<T>(
+    input: &mut Lines<impl Read>,
+    interactive: bool,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, Failure> {
+    // Parsing is much slower than reading, so the limits are checked first.
+    let mut lines = Vec::new();
+    let is_complete = loop {
+        let Some(line) = input.read()?.filter(|line| line.ends_with('\n')) else { break false };
+        // Like etcdctl, this trims all Unicode white space, although only ASCII white space separates words.
+        let line = line.trim();
+        if line.is_empty() {
+            break true;
+        }
+        if interactive {
+            parse(line).map_err(Failure::Usage)?;
+        }
+        lines.push(line.to_owned());
+        check_count(lines.len())?;
+    };
+    let items = lines.iter().map(|line| parse(line)).collect::<Result<_, _>>().map_err(Failure::Usage)?;
+    if !is_complete {
+        return Err(Failure::Usage(
+            "the input ends in the middle of the transaction: each of the three sections ends with an empty line"
+                .to_owned(),
+        ));
+    }
+    Ok(items)
 }
 
 /// Parses `target("key") op "value"`.
@@ -176,10 +203,10 @@ pub(super) fn parse_operation(line: &str) -> Result<RequestOp, String> {
     }
 }
 
-/// Splits into words: bare ones end at a space, `'...'` is taken as it is, `"..."` has escapes.
+/// Splits into words: bare ones end at ASCII white space, `'...'` is taken as it is, `"..."` has escapes.
 pub(super) fn split_words(line: &str) -> Result<Vec<OsString>, String> {
     let mut words = Vec::new();
-    let mut rest = line.trim_start();
+    let mut rest = line.trim_ascii_start();
     while !rest.is_empty() {
         let open = || format!("invalid txn request: {line} (a quote is not closed, or a backslash does not fit)");
         if rest.starts_with('"') {
@@ -191,11 +218,11 @@ pub(super) fn split_words(line: &str) -> Result<Vec<OsString>, String> {
             words.push(text.into());
             rest = after;
         } else {
-            let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
+            let end = rest.find(|character: char| character.is_ascii_whitespace()).unwrap_or(rest.len());
             words.push(rest[..end].into());
             rest = &rest[end..];
         }
-        rest = rest.trim_start();
+        rest = rest.trim_ascii_start();
     }
     Ok(words)
 }

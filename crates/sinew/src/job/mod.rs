@@ -6,13 +6,16 @@
 mod change;
 mod keep;
 mod link;
+mod process;
 mod result;
 mod rules;
 mod schedule;
 mod scheduled;
+mod signals;
 mod status;
 mod stream;
 mod submit;
+mod template;
 mod time;
 mod verify;
 mod wire;
@@ -21,6 +24,7 @@ mod worker;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::signals::run_as_init;
 use self::time::now_ms;
 use crate::ctl::{Failure, Settings, Streams};
 use crate::print::Format;
@@ -35,6 +39,13 @@ use crate::print::Format;
 pub(crate) struct JobArgs {
     #[command(subcommand)]
     verb: JobVerb,
+}
+
+impl JobArgs {
+    /// Whether this is a worker that has to start through [`run_as_init`].
+    pub(crate) fn needs_init(&self) -> bool {
+        matches!(self.verb, JobVerb::Work(_)) && signals::adopts_orphans()
+    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -12,6 +12,7 @@ use super::link::Link;
 use super::status::about;
 use crate::ctl::{Failure, Settings, Streams};
 use crate::print::Format;
+use crate::quote::printable;
 
 /// Results of one page: each may have a megabyte.
 const PAGE: usize = 200;
@@ -71,7 +72,7 @@ async fn lane(
                         "errors": past.errors, "losses": past.losses});
                     writeln!(streams.out, "{line}")?;
                 } else {
-                    writeln!(streams.out, "{about}\t{}", past.error)?;
+                    writeln!(streams.out, "{}\t{}", printable(&about), printable(&past.error))?;
                 }
                 continue;
             }

@@ -15,6 +15,8 @@ use crate::flags::go_duration;
 
 /// Bytes of a file of tasks.
 const FILE_BYTES_MAX: u64 = 1 << 30;
+/// Bytes of that file that are read at a time.
+const CHUNK_BYTES: u64 = 1 << 20;
 /// Keys read at a time.
 const PAGE: i64 = 10_000;
 
@@ -114,17 +116,29 @@ impl SourceArgs {
     /// The bytes of the file.
     pub(super) fn bytes(path: &Path, streams: &mut Streams<'_>) -> Result<Vec<u8>, Failure> {
         let cannot = |error: std::io::Error| Failure::Request(format!("cannot read {}: {error}", path.display()));
-        let mut bytes = Vec::new();
-        let read = if path == Path::new("-") {
-            Read::take(&mut *streams.input, FILE_BYTES_MAX + 1).read_to_end(&mut bytes)
+        let too_large = || Failure::Request(format!("{} is larger than 1 GiB: make several jobs", path.display()));
+        let mut file;
+        let input: &mut dyn Read = if path == Path::new("-") {
+            &mut *streams.input
         } else {
-            std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+            file = std::fs::File::open(path).map_err(cannot)?;
+            if file.metadata().map_err(cannot)?.len() > FILE_BYTES_MAX {
+                return Err(too_large());
+            }
+            &mut file
         };
-        read.map_err(cannot)?;
-        if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err(Failure::Request(format!("{} is larger than 1 GiB: make several jobs", path.display())));
+        // One growing buffer would need three times the limit before it is exceeded.
+        let mut chunks = Vec::new();
+        loop {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
+            if (&mut *input).take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(cannot)? == 0 {
+                return Ok(chunks.concat());
+            }
+            chunks.push(chunk);
+            if chunks.len() as u64 > FILE_BYTES_MAX / CHUNK_BYTES {
+                return Err(too_large());
+            }
         }
-        Ok(bytes)
     }
 }
 
@@ -138,6 +152,7 @@ pub(super) async fn of_keys(link: &Link, prefix: &str) -> Result<Vec<Task>, Fail
             let key = kv.key.escape_ascii();
             Failure::Request(format!("the key {key} is not UTF-8, so no task can name it; nothing was submitted"))
         })?;
+        jobs::input::check_count(tasks.len() + 1).map_err(Failure::Usage)?;
         tasks.push(Task { target: Some(target), ..Task::default() });
         Ok(())
     })

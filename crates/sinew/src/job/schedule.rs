@@ -11,6 +11,7 @@ use super::link::Link;
 use super::rules::{RulesArgs, SourceArgs, of_keys};
 use super::{now_ms, submit};
 use crate::ctl::{Failure, Settings, Streams};
+use crate::print::Format;
 
 /// Bytes of the tasks of a schedule, which are written again for each job.
 const TASKS_BYTES_MAX: usize = 256 * 1024;
@@ -83,20 +84,23 @@ pub(super) async fn run(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let link = Link::new(settings);
-    let Some(name) = &arguments.name else { return list(&link, None, streams).await };
+    let is_json = settings.style.format == Format::Json;
+    let Some(name) = &arguments.name else { return list(&link, None, is_json, streams).await };
     keys::check_name(name).map_err(Failure::Usage)?;
     if arguments.remove {
         let (_, result) = link.ask(&schedule::remove(name)).await?;
         return match result.succeeded {
+            true if is_json => Ok(writeln!(streams.out, "{}", serde_json::json!({"schedule": name, "removed": true}))?),
             true => Ok(writeln!(streams.out, "{name}: removed")?),
             false => Err(Failure::Request(format!("there is no schedule {name:?}"))),
         };
     }
-    let Some(plan) = &arguments.cron else { return list(&link, Some(name), streams).await };
+    let Some(plan) = &arguments.cron else { return list(&link, Some(name), is_json, streams).await };
     if name.len() + cron::stamp(0).len() >= keys::NAME_MAX {
         return Err(Failure::Usage(format!("{name:?} is too long: its jobs get the time behind their names")));
     }
-    Cron::read(plan, &arguments.zone).map_err(Failure::Usage)?;
+    let plan = cron::normalize(plan).map_err(Failure::Usage)?;
+    Cron::read(&plan, &arguments.zone).map_err(Failure::Usage)?;
     let overlap = arguments.overlap()?;
     let (tasks, text) = match &arguments.source.file {
         Some(file) => {
@@ -111,7 +115,7 @@ pub(super) async fn run(
         return Err(Failure::Usage(format!("a schedule has at most {kib} KiB of tasks: use --from-keys for more")));
     }
     let schedule = Schedule {
-        cron: plan.clone(),
+        cron: plan,
         zone: arguments.zone.clone(),
         missed: match arguments.missed {
             MissedArg::Last => Missed::Last,
@@ -136,7 +140,7 @@ pub(super) async fn run(
     }
     submit::check(&link, &schedule.rules, &List::of(&tasks)).await?;
     link.ask(&schedule::save(name, &schedule, text.as_bytes())).await?;
-    list(&link, Some(name), streams).await
+    list(&link, Some(name), is_json, streams).await
 }
 
 impl ScheduleArgs {
@@ -154,7 +158,7 @@ impl ScheduleArgs {
 }
 
 /// Shows schedules with their next times.
-async fn list(link: &Link, only: Option<&String>, streams: &mut Streams<'_>) -> Result<(), Failure> {
+async fn list(link: &Link, only: Option<&String>, is_json: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let mut kvs = Vec::new();
     let request = RangeRequest { limit: 100, ..txn::first_of(keys::schedules(), 0) };
     link.pages(request, |kv| {
@@ -170,24 +174,36 @@ async fn list(link: &Link, only: Option<&String>, streams: &mut Streams<'_>) -> 
     shown.sort_by(|one, other| one.name.cmp(&other.name));
     match (only, shown.is_empty()) {
         (Some(name), true) => return Err(Failure::Request(format!("there is no schedule {name:?}"))),
-        (None, true) => writeln!(streams.err, "there are no schedules")?,
+        (None, true) if !is_json => writeln!(streams.err, "there are no schedules")?,
         _ => {}
     }
-    shown.into_iter().try_for_each(|planned| show(planned, streams))
+    shown.into_iter().try_for_each(|planned| show(planned, is_json, streams))
 }
 
-fn show(planned: &Planned, streams: &mut Streams<'_>) -> Result<(), Failure> {
+fn show(planned: &Planned, is_json: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let Schedule { cron: plan, zone, .. } = &planned.schedule;
     let cron = Cron::read(plan, zone).map_err(Failure::Request)?;
+    // A new one counts from now on.
+    let since = if planned.last.time_ms == 0 { now_ms() } else { planned.last.time_ms };
+    let times = std::iter::successors(cron.next(since), |&time| cron.next(time)).take(SHOWN);
+    if is_json {
+        let line = serde_json::json!({
+            "schedule": planned.name,
+            "cron": plan,
+            "zone": zone,
+            "missed": planned.schedule.missed,
+            "overlap": planned.schedule.overlap,
+            "skipped": planned.last.skipped,
+            "running": planned.running,
+            "next": times.map(cron::utc).collect::<Vec<_>>(),
+        });
+        return Ok(writeln!(streams.out, "{line}")?);
+    }
     writeln!(streams.out, "{}: {plan} in {zone}; {} times left out so far", planned.name, planned.last.skipped)?;
     if let Some(job) = &planned.running {
         writeln!(streams.out, "  running  {job}")?;
     }
-    // A new one counts from now on.
-    let mut time = if planned.last.time_ms == 0 { now_ms() } else { planned.last.time_ms };
-    for _ in 0..SHOWN {
-        let Some(next) = cron.next(time) else { break };
-        time = next;
+    for time in times {
         writeln!(streams.out, "  {}  {}", cron::utc(time), cron.local(time))?;
     }
     Ok(())

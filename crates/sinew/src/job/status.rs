@@ -16,6 +16,7 @@ use super::{keep, now_ms};
 use crate::bench::grouped;
 use crate::ctl::{Failure, Settings, Streams};
 use crate::print::Format;
+use crate::quote::printable;
 
 /// Between two lines of `--watch`.
 const EVERY: Duration = Duration::from_secs(1);
@@ -153,7 +154,7 @@ async fn summary(link: &Link, known: &Known, counts: Counts) -> Result<String, F
         grouped(counts.total())
     );
     if let Some(reason) = &known.job.reason {
-        text += &format!("Cancelled because {reason}\n");
+        text += &format!("Cancelled because {}\n", printable(reason));
     }
     text += &repeated(counts);
     if failed == 0 && cancelled > 0 {
@@ -190,7 +191,7 @@ async fn reasons(link: &Link, known: &Known) -> Result<Vec<(String, (u64, String
     for (reason, (count, index)) in reasons {
         let task = link.get(known.place_of(index).task(index)).await?;
         let task = task.and_then(|kv| Task::decode(&kv, &Past::default()).ok()).unwrap_or_default();
-        shown.push((reason, (count, about(&task, index))));
+        shown.push((printable(&reason), (count, printable(&about(&task, index)))));
     }
     Ok(shown)
 }
@@ -234,7 +235,7 @@ pub(super) async fn list(settings: &Settings, streams: &mut Streams<'_>) -> Resu
         let since = spoken(Duration::from_millis(now_ms().saturating_sub(known.job.since_ms)));
         let (done, total, state) = (grouped(counts.committed), grouped(counts.total()), known.job.state);
         let shortfall = known.job.shortfall().filter(|_| state == JobState::Ended);
-        let shortfall = shortfall.map_or_else(String::new, |shortfall| format!(": {shortfall}"));
+        let shortfall = shortfall.map_or_else(String::new, |shortfall| format!(": {}", printable(&shortfall)));
         writeln!(streams.out, "{:<32} {done} of {total}, {state} since {since}{shortfall}", known.name)?;
     }
     if jobs.is_empty() && settings.style.format != Format::Json {

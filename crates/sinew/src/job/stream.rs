@@ -19,9 +19,9 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::link::Link;
+use super::signals::stop;
 use super::wire;
 use super::worker::{self, Assignment, Orders, Stop, Tally};
-use crate::ctl::lock::stop;
 use crate::ctl::{Failure, Streams};
 
 /// Between two tries to reach a member.

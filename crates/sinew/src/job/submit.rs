@@ -12,6 +12,7 @@ use super::link::Link;
 use super::rules::{RulesArgs, SourceArgs, of_keys};
 use super::{keep, now_ms};
 use crate::ctl::{Failure, Settings, Streams};
+use crate::print::Format;
 
 /// Arguments of `job submit`.
 #[derive(Debug, Args)]
@@ -51,10 +52,6 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
     if let (true, Some(prefix)) = (tasks.is_empty(), &arguments.source.from_keys) {
         return Err(Failure::Request(format!("no key begins with {prefix:?}, and nothing was submitted")));
     }
-    if tasks.len() > job::TASKS_MAX {
-        let (count, most) = (tasks.len(), job::TASKS_MAX);
-        return Err(Failure::Usage(format!("{count} tasks are more than a job may have ({most}): make several jobs")));
-    }
     let list = List::of(&tasks);
     // Wrong rules are refused without a server.
     arguments.rules.rules(0)?;
@@ -74,12 +71,17 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
     };
     let job = Job::new(lanes, rules, now_ms).with(&list);
     let known = create(&link, &name, &job).await?;
-    if known.job.state == JobState::Loading {
+    let is_loading = known.job.state == JobState::Loading;
+    if is_loading {
         load(&link, &known, &tasks).await?;
     } else {
         writeln!(streams.err, "{name} was submitted before, and is {}; nothing was added", known.job.state)?;
     }
-    writeln!(streams.out, "{name}: {} tasks", tasks.len())?;
+    if settings.style.format == Format::Json {
+        writeln!(streams.out, "{}", serde_json::json!({"job": name, "total": tasks.len(), "added": is_loading}))?;
+    } else {
+        writeln!(streams.out, "{name}: {} tasks", tasks.len())?;
+    }
     Ok(())
 }
 

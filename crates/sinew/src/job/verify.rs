@@ -13,6 +13,8 @@ use super::link::Link;
 use super::{keep, now_ms};
 use crate::bench::grouped;
 use crate::ctl::{Failure, Settings, Streams};
+use crate::print::Format;
+use crate::quote::printable;
 
 /// A run without a session is suspect if it began longer ago than this.
 const SUSPECT_MS: u64 = 60_000;
@@ -58,6 +60,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
         .await?;
     }
     let mut verdict = check.finish();
+    let mut notes = Vec::new();
     if arguments.update {
         let mut later = 0;
         for place in known.places() {
@@ -66,7 +69,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
             later += changed;
         }
         if later > 0 {
-            writeln!(streams.out, "{} targets were changed again after their task", grouped(later))?;
+            notes.push(format!("{} targets were changed again after their task", grouped(later)));
         }
     }
     let forgotten = forgotten(&link, &verdict.lost_runs).await?;
@@ -74,20 +77,36 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
         let (count, key) = (forgotten.len(), first.escape_ascii());
         verdict.problems.push(format!("{count} runs have no worker, and nobody takes them back; the first is {key}"));
     } else if let lost @ 1.. = verdict.lost_runs.len() {
-        writeln!(streams.out, "{lost} running tasks have lost their worker and are about to be taken back")?;
+        notes.push(format!("{lost} running tasks have lost their worker and are about to be taken back"));
     }
-    if verdict.problems.is_empty() {
-        let total = grouped(verdict.counts.total());
-        writeln!(streams.out, "{}: each of {total} tasks is accounted for exactly once", known.name)?;
-        return Ok(());
+    let (is_consistent, total) = (verdict.problems.is_empty(), verdict.counts.total());
+    if settings.style.format == Format::Json {
+        let report = serde_json::json!({
+            "job": known.name,
+            "revision": revision.0,
+            "total": total,
+            "consistent": is_consistent,
+            "problems": verdict.problems,
+            "more_problems": verdict.more,
+            "notes": notes,
+        });
+        writeln!(streams.out, "{report}")?;
+    } else {
+        for line in notes.iter().chain(&verdict.problems) {
+            writeln!(streams.out, "{}", printable(line))?;
+        }
+        if is_consistent {
+            writeln!(streams.out, "{}: each of {} tasks is accounted for exactly once", known.name, grouped(total))?;
+        } else if verdict.more > 0 {
+            writeln!(streams.out, "and {} more", verdict.more)?;
+        }
     }
-    for problem in &verdict.problems {
-        writeln!(streams.out, "{problem}")?;
+    match is_consistent {
+        true => Ok(()),
+        false => {
+            Err(Failure::Request(format!("the job {:?} is not consistent at revision {}", known.name, revision.0)))
+        }
     }
-    if verdict.more > 0 {
-        writeln!(streams.out, "and {} more", verdict.more)?;
-    }
-    Err(Failure::Request(format!("the job {:?} is not consistent at revision {}", known.name, revision.0)))
 }
 
 /// The keys of the old runs among these that stay as they are. When a session ended is stored nowhere, so it waits.

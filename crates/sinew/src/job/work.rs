@@ -16,9 +16,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::link::{Link, is_denied};
+use super::signals::stop;
+use super::template::{SAFE_FORM, Template};
 use super::worker::{self, Assignment, Orders, Stop, Tally};
 use super::{keep, now_ms, scheduled, stream};
-use crate::ctl::lock::stop;
 use crate::ctl::session::Session;
 use crate::ctl::{Failure, Settings, Streams};
 
@@ -32,7 +33,9 @@ const PARALLEL_MAX: u64 = crews::ROOM_MAX as u64;
 /// Arguments of `job work`.
 #[derive(Debug, Args)]
 #[command(after_help = "The command gets the task on standard input: its payload, or the value of its target.
-{target}, {task} and {payload} in its words are replaced. It finds in its environment:
+{target}, {task} and {payload} in its words are replaced. A task fails without running if the value
+is missing, or would be read as an option or as code. The command finds in its environment:
+  SINEW_TARGET   the target, if the task has one
   SINEW_TASK     the same in every run of a task: the idempotency key for other services
   SINEW_TOKEN    higher in every run: others refuse lower ones than they have seen
   SINEW_FENCE    the writes of every `sinew` it calls are done only while it holds the task
@@ -41,7 +44,8 @@ const PARALLEL_MAX: u64 = crews::ROOM_MAX as u64;
 Exit code 0 makes standard output the result; 65 fails for good; others are tried again.
 
 Examples:
-  sinew job work rollout -- ssh {target} ./upgrade
+  sinew job work rollout -- ./upgrade -- {target}
+  sinew job work greetings -- sh -c 'echo \"Hello, $1\"' sh {payload}
   sinew job work rollout --update -- sed s/1.0/2.0/
   sinew job work words --parallel 64 --lines -- ./count-words")]
 pub(crate) struct WorkArgs {
@@ -117,12 +121,15 @@ struct Work {
 pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let link = Link::new(settings);
     let orders = Orders {
-        command: arguments.command.clone(),
+        command: Template::new(arguments.command.clone()),
         updates: arguments.update,
         by_line: arguments.lines,
         result_bytes_max: usize::try_from(arguments.result_bytes).unwrap_or(usize::MAX),
     };
     orders.check()?;
+    if let Some(name) = orders.command.placeholder_in_code() {
+        writeln!(streams.err, "Warning: a task fails unless its {name} is a plain word; for other text, {SAFE_FORM}")?;
+    }
     let name = &arguments.jobs;
     if !scheduled::is_schedule(&link, name).await? {
         return work_for(&find(&link, name).await?, arguments, &link, &orders, streams).await;
@@ -349,8 +356,7 @@ impl Work {
                 {
                     self.given_up = Some(format!("{reason}: a worker must be allowed to read its target {target}"));
                 }
-                // Somebody else is to try.
-                return self.take(Event::Finished(key.0, key.1, End::Released));
+                return self.take(Event::Finished(key.0, key.1, End::unread(&run.task)));
             }
         };
         let (place, stop) = (running.place.clone(), Arc::clone(&running.stop));

@@ -1,23 +1,29 @@
 //! A worker: a thread that runs a command for one task after another.
 //!
-//! Invariant: when a task must stop, the whole process group of its command goes, and what it said does not count. A
-//! command gets its task on standard input; exit code 0 makes its standard output the result.
+//! Invariant: when a task must stop, its command is killed, its output does not count, and the worker is free at once.
+//! A command gets its task on standard input; exit code 0 makes its standard output the result.
 
 use std::ffi::OsString;
-use std::io::{BufRead as _, BufReader, Read, Write};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use jobs::{End, Place, Run, txn};
 use rustix::io::ioctl_fionread;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use rustix::process::Pid;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::unix::pipe;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
 
+use super::process::{Pipes, Process, kill_group, read_pending};
+use super::template::Template;
 use super::wire;
 use crate::ctl::Failure;
 use crate::ctl::txn::changes_of;
@@ -26,18 +32,14 @@ use crate::ctl::txn::changes_of;
 const IN_VAIN: i32 = 65;
 /// Bytes of standard error that are looked through for the reason of a failure.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
-/// Bytes that every pipe takes without a reader.
-const PIPE_BYTES_MIN: usize = 4096;
 /// How long a command of `--lines` gets to show that it writes something before its first task.
 const BANNER_WAIT: Duration = Duration::from_millis(50);
-/// What is replaced in the words of a command.
-const PLACEHOLDERS: [&str; 3] = ["{target}", "{task}", "{payload}"];
 
 /// How tasks are run.
 #[derive(Debug, Clone)]
 pub(super) struct Orders {
-    /// The program and its arguments; `{target}`, `{task}` and `{payload}` are replaced.
-    pub(super) command: Vec<OsString>,
+    /// The program and its arguments.
+    pub(super) command: Template,
     /// The result is the new value of the target.
     pub(super) updates: bool,
     /// The command stays, and gets a task a line.
@@ -48,11 +50,10 @@ pub(super) struct Orders {
 impl Orders {
     /// Whether the command can run: every task would fail otherwise.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        let is_used = |name: &&str| self.command.iter().any(|word| word.to_string_lossy().contains(name));
-        if let Some(name) = PLACEHOLDERS.into_iter().find(is_used).filter(|_| self.by_line) {
+        if let Some(name) = self.command.placeholder().filter(|_| self.by_line) {
             return Err(Failure::Usage(format!("with --lines one command runs many tasks, so it cannot have {name}")));
         }
-        let name = Path::new(&self.command[0]);
+        let name = Path::new(&self.command.words()[0]);
         // What stands in the task is known only then.
         if name.as_os_str().as_encoded_bytes().contains(&b'{') {
             return Ok(());
@@ -86,7 +87,10 @@ pub(super) struct Assignment {
 
 /// Ends a command from another thread.
 #[derive(Debug, Default)]
-pub(super) struct Stop(Mutex<Stopping>);
+pub(super) struct Stop {
+    state: Mutex<Stopping>,
+    requested: Notify,
+}
 
 /// What workers did.
 #[derive(Debug, Default)]
@@ -99,7 +103,8 @@ pub(super) struct Tally {
 impl std::fmt::Display for Tally {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { committed, failed, lost } = self;
-        write!(out, "{committed} tasks committed, {failed} runs failed, {lost} lost or refused")
+        let (tasks, runs) = (if *committed == 1 { "task" } else { "tasks" }, if *failed == 1 { "run" } else { "runs" });
+        write!(out, "{committed} {tasks} committed, {failed} {runs} failed, {lost} lost or refused")
     }
 }
 
@@ -111,7 +116,7 @@ struct Stopping {
 
 impl Stop {
     fn lock(&self) -> std::sync::MutexGuard<'_, Stopping> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Kills the command. `end` is reported instead of what it says.
@@ -119,22 +124,24 @@ impl Stop {
         let mut stopping = self.lock();
         stopping.reason.get_or_insert(end);
         if let Some(group) = stopping.running {
-            // It may have ended by itself.
-            let _ = kill_process_group(group, Signal::KILL);
+            // The worker thread may not get to it if the program is about to exit.
+            kill_group(group);
         }
+        self.requested.notify_one();
     }
 
-    fn begins(&self, child: &Child) {
+    /// Runs `work` for this process. Returns `None` if the run is stopped first; the caller then kills the process.
+    async fn guard<T>(&self, process: Pid, work: impl Future<Output = T>) -> Option<T> {
+        self.lock().running = Some(process);
+        let result = tokio::select! {
+            biased;
+            () = self.requested.notified() => None,
+            result = work => Some(result),
+        };
+        // The ID may soon belong to another process.
         let mut stopping = self.lock();
-        stopping.running = Some(Pid::from_child(child));
-        if stopping.reason.is_some() {
-            let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
-        }
-    }
-
-    /// After this nothing is killed: the number may soon belong to another process.
-    fn ends(&self) {
-        self.lock().running = None;
+        stopping.running = None;
+        result.filter(|_| stopping.reason.is_none())
     }
 
     fn reason(&self) -> Option<End> {
@@ -152,7 +159,8 @@ pub(super) fn start(
     let tasks = Arc::new(Mutex::new(tasks));
     for number in 0..count {
         let (orders, tasks, report) = (orders.clone(), Arc::clone(&tasks), report.clone());
-        let run = move || work(&orders, &tasks, report);
+        let runtime = Handle::current();
+        let run = move || work(&orders, &tasks, &runtime, report);
         let started = std::thread::Builder::new().name(format!("worker-{number}")).spawn(run);
         started.map_err(|error| Failure::Request(format!("cannot start a worker: {error}")))?;
     }
@@ -160,7 +168,12 @@ pub(super) fn start(
 }
 
 /// Takes tasks until there are no more; `report` hears how each ended.
-fn work(orders: &Orders, tasks: &Mutex<mpsc::Receiver<Assignment>>, report: impl Fn(u32, base::Revision, End)) {
+fn work(
+    orders: &Orders,
+    tasks: &Mutex<mpsc::Receiver<Assignment>>,
+    runtime: &Handle,
+    report: impl Fn(u32, base::Revision, End),
+) {
     let mut partner = None;
     loop {
         let next = tasks.lock().unwrap_or_else(PoisonError::into_inner).recv();
@@ -172,16 +185,11 @@ fn work(orders: &Orders, tasks: &Mutex<mpsc::Receiver<Assignment>>, report: impl
             _ if orders.updates && task.target.is_none() => {
                 Ok(End::Failed("it has no target, so there is nothing to update".to_owned(), true))
             }
-            true => converse(orders, &task, &mut partner),
-            false => execute(orders, &task),
+            true => runtime.block_on(converse(orders, &task, &mut partner)),
+            false => runtime.block_on(execute(orders, &task)),
         };
         let end = task.stop.reason().unwrap_or_else(|| end.unwrap_or_else(|reason| End::Failed(reason, false)));
         report(task.run.index, task.run.token, end);
-    }
-    if let Some(Partner { mut child, input, .. }) = partner {
-        drop(input);
-        // Its tasks are done; how it ends does not matter.
-        let _ = child.wait();
     }
 }
 
@@ -191,38 +199,71 @@ fn input(task: &Assignment) -> Bytes {
 }
 
 /// Runs the command once.
-fn execute(orders: &Orders, task: &Assignment) -> Result<End, String> {
+async fn execute(orders: &Orders, task: &Assignment) -> Result<End, String> {
+    let mut command = match prepared(orders, task) {
+        Ok(command) => command,
+        Err(reason) => return Ok(End::Failed(reason, true)),
+    };
     let changes = tempfile_for_changes(task)?;
-    let mut command = prepared(orders, Some(task));
     command.env("SINEW_CHANGES", &changes.0).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|error| format!("cannot run {}: {error}", shown(orders)))?;
-    task.stop.begins(&child);
-    let (to, from, errors) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    let input = input(task);
-    let (output, said) = std::thread::scope(|scope| {
-        scope.spawn(move || {
-            // A command need not read its task.
-            if let Some(mut to) = to {
-                let _ = to.write_all(&input);
-            }
-        });
-        let said = scope.spawn(move || tail(errors));
-        let mut output = Vec::new();
-        let limit = orders.result_bytes_max as u64 + 1;
-        let read = from.map_or(Ok(0), |from| from.take(limit).read_to_end(&mut output));
-        (read.map(|_| output), said.join().unwrap_or_default())
-    });
-    let status = finish(&mut child, &task.stop)?;
-    let output = output.map_err(|error| format!("cannot read what the command says: {error}"))?;
-    match status.code() {
-        // It may have ended because nobody read on.
-        _ if output.len() > orders.result_bytes_max => Ok(too_large(orders)),
-        Some(0) => {
-            let text = std::fs::read_to_string(&changes.0).map_err(|error| format!("$SINEW_CHANGES: {error}"))?;
-            done(orders, task, output, &text)
-        }
-        _ => Ok(End::Failed(explained(status, &said), status.code() == Some(IN_VAIN))),
+    let (mut process, pipes) = spawn(orders, command)?;
+    let captured =
+        task.stop.guard(process.id, capture(&mut process, pipes, &input(task), orders.result_bytes_max)).await;
+    if !matches!(captured, Some(Ok(Captured::Exited { .. }))) {
+        process.kill();
     }
+    match captured.transpose().map_err(|error| format!("cannot read the output of the command: {error}"))? {
+        None => Ok(End::Released),
+        Some(Captured::TooLarge) => Ok(too_large(orders)),
+        Some(Captured::Exited { status, output, .. }) if status.success() => {
+            let file = std::fs::File::open(&changes.0).map_err(Failure::from);
+            let changes = file.and_then(changes_of).map_err(|failure| match failure {
+                Failure::Usage(reason) | Failure::Request(reason) => reason,
+                Failure::Silent | Failure::Exit(_) => "cannot be read".to_owned(),
+            });
+            let changes = changes.and_then(wire::changes).map_err(|error| format!("$SINEW_CHANGES: {error}"))?;
+            Ok(done(orders, task, output, changes))
+        }
+        Some(Captured::Exited { status, errors, .. }) => {
+            Ok(End::Failed(explained(status, &errors), status.code() == Some(IN_VAIN)))
+        }
+    }
+}
+
+/// What a command produced.
+enum Captured {
+    Exited { status: ExitStatus, output: Vec<u8>, errors: Vec<u8> },
+    TooLarge,
+}
+
+/// Feeds a command and collects its output until it exits, even if its descendants keep the pipes open.
+async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: usize) -> io::Result<Captured> {
+    let Pipes { mut input, output: mut stdout, errors } = pipes;
+    let mut stderr = errors.expect("standard error is piped");
+    let mut feed = std::pin::pin!(async move {
+        // A command need not read its task.
+        let _ = input.write_all(task).await;
+    });
+    let (mut output, mut errors, mut chunk) = (Vec::new(), Vec::new(), [0; 4096]);
+    let (mut stdin_open, mut stdout_open, mut stderr_open) = (true, true, true);
+    let status = loop {
+        tokio::select! {
+            status = process.exited() => break status?,
+            () = &mut feed, if stdin_open => stdin_open = false,
+            count = stdout.read_buf(&mut output), if stdout_open => stdout_open = count? > 0,
+            count = stderr.read(&mut chunk), if stderr_open => {
+                let count = count?;
+                stderr_open = count > 0;
+                forward_errors(&chunk[..count], &mut errors);
+            }
+        }
+        if output.len() > bytes_max {
+            return Ok(Captured::TooLarge);
+        }
+    };
+    output.extend(read_pending(&stdout)?);
+    forward_errors(&read_pending(&stderr)?, &mut errors);
+    Ok(if output.len() > bytes_max { Captured::TooLarge } else { Captured::Exited { status, output, errors } })
 }
 
 fn too_large(orders: &Orders) -> End {
@@ -231,20 +272,20 @@ fn too_large(orders: &Orders) -> End {
 }
 
 /// The result and what changes with it.
-fn done(orders: &Orders, task: &Assignment, mut output: Vec<u8>, text: &str) -> Result<End, String> {
-    let mut changes = changes_of(text).and_then(wire::changes).map_err(|error| format!("$SINEW_CHANGES: {error}"))?;
-    if let (true, Some(name), Some((_, revision))) = (orders.updates, &task.run.task.target, &task.target) {
-        if output.last() == Some(&b'\n') {
+fn done(orders: &Orders, task: &Assignment, mut output: Vec<u8>, mut changes: jobs::Changes) -> End {
+    if let (true, Some(name), Some((value, revision))) = (orders.updates, &task.run.task.target, &task.target) {
+        // Tools such as `echo` and `jq` add a newline that the value did not have.
+        if output.ends_with(b"\n") && !value.ends_with(b"\n") {
             output.pop();
         }
         let key = Bytes::from(name.clone());
         changes.conditions.push(txn::is_changed_at(key.clone(), *revision));
         changes.ops.push(txn::put(key, std::mem::take(&mut output).into()));
     }
-    Ok(match changes.check() {
+    match changes.check() {
         Ok(()) => End::Done(output.into(), changes),
         Err(error) => End::Failed(error, true),
-    })
+    }
 }
 
 /// A file for the changes that a task makes; it goes with this value.
@@ -264,20 +305,14 @@ fn tempfile_for_changes(task: &Assignment) -> Result<ChangesFile, String> {
     made.map(|_| ChangesFile(path.clone())).map_err(|error| format!("cannot make {}: {error}", path.display()))
 }
 
-/// The end of what a command writes to standard error, which is passed on.
-fn tail(errors: Option<impl Read>) -> Vec<u8> {
-    let mut kept = Vec::new();
-    let mut buffer = [0; 4096];
-    let Some(mut errors) = errors else { return kept };
-    while let Ok(count @ 1..) = errors.read(&mut buffer) {
-        // If nobody reads ours, the reason is still reported.
-        let _ = std::io::stderr().write_all(&buffer[..count]);
-        kept.extend_from_slice(&buffer[..count]);
-        if kept.len() > 2 * ERROR_BYTES_MAX {
-            kept.drain(..kept.len() - ERROR_BYTES_MAX);
-        }
+/// Passes on what a command writes to standard error, and keeps the end of it.
+fn forward_errors(bytes: &[u8], kept: &mut Vec<u8>) {
+    // If nobody reads ours, the reason is still reported.
+    let _ = io::stderr().write_all(bytes);
+    kept.extend_from_slice(bytes);
+    if kept.len() > 2 * ERROR_BYTES_MAX {
+        kept.drain(..kept.len() - ERROR_BYTES_MAX);
     }
-    kept
 }
 
 /// The exit code or signal, and the last line of what the command said.
@@ -294,69 +329,52 @@ fn explained(status: ExitStatus, said: &[u8]) -> String {
     }
 }
 
-/// Waits for the end of a command that may be killed until then.
-fn finish(child: &mut Child, stop: &Stop) -> Result<ExitStatus, String> {
-    let process = Pid::from_child(child);
-    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-    // Without taking the status away: until then the number stays with this process.
-    while let Err(rustix::io::Errno::INTR) = waitid(WaitId::Pid(process), options) {}
-    stop.ends();
-    child.wait().map_err(|error| format!("cannot wait for the command: {error}"))
-}
-
 fn shown(orders: &Orders) -> String {
-    orders.command[0].to_string_lossy().into_owned()
+    orders.command.words()[0].to_string_lossy().into_owned()
 }
 
-/// The command, with what it is to know of its task.
-fn prepared(orders: &Orders, task: Option<&Assignment>) -> Command {
-    let words = orders.command.iter().map(|word| match task {
-        Some(task) => replaced(word, task),
-        None => word.clone(),
-    });
-    let words: Vec<_> = words.collect();
+fn command_of(words: &[OsString]) -> Command {
     let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-    if let Some(task) = task {
-        let Assignment { run, place, .. } = task;
-        let fence = [&run.key(place)[..], format!("={}", run.token.0).as_bytes()].concat();
-        command
-            .env("SINEW_TASK", format!("{}/{:08x}", place.job(), run.index))
-            .env("SINEW_TOKEN", run.token.0.to_string())
-            .env("SINEW_TRY", (run.holder.past.tries() + 1).to_string())
-            .env("SINEW_FENCE", OsString::from_vec(fence));
-        if let Some(target) = &run.task.target {
-            command.env("SINEW_TARGET", target);
-        }
-    }
+    command.args(&words[1..]);
     command
 }
 
-fn replaced(word: &OsString, Assignment { run, place, .. }: &Assignment) -> OsString {
-    let mut bytes = word.as_bytes().to_vec();
-    let task = format!("{}/{:08x}", place.job(), run.index);
-    let target = run.task.target.as_deref().unwrap_or_default();
-    let values = [target.as_bytes(), task.as_bytes(), &run.task.payload];
-    let mut at = 0;
-    while at < bytes.len() {
-        match PLACEHOLDERS.iter().zip(values).find(|(name, _)| bytes[at..].starts_with(name.as_bytes())) {
-            Some((name, value)) => {
-                bytes.splice(at..at + name.len(), value.iter().copied());
-                at += value.len();
-            }
-            None => at += 1,
-        }
-    }
-    // An argument cannot have one.
-    bytes.retain(|&byte| byte != 0);
-    OsString::from_vec(bytes)
+fn spawn(orders: &Orders, command: Command) -> Result<(Process, Pipes), String> {
+    Process::spawn(command).map_err(|error| format!("cannot run {}: {error}", shown(orders)))
+}
+
+/// The command for a task, or why the task cannot run.
+fn prepared(orders: &Orders, Assignment { run, place, .. }: &Assignment) -> Result<Command, String> {
+    let id = format!("{}/{:08x}", place.job(), run.index);
+    let fence = [&run.key(place)[..], format!("={}", run.token.0).as_bytes()].concat();
+    let mut command = command_of(&orders.command.expand(&id, &run.task)?);
+    command
+        .env("SINEW_TASK", id)
+        .env("SINEW_TOKEN", run.token.0.to_string())
+        .env("SINEW_TRY", (run.holder.past.tries() + 1).to_string())
+        .env("SINEW_FENCE", OsString::from_vec(fence));
+    match &run.task.target {
+        Some(target) => command.env("SINEW_TARGET", target),
+        // This worker may itself be the command of a task that has one.
+        None => command.env_remove("SINEW_TARGET"),
+    };
+    Ok(command)
 }
 
 /// A command that stays and gets a task a line.
 struct Partner {
-    child: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
+    process: Process,
+    input: pipe::Sender,
+    output: BufReader<pipe::Receiver>,
+}
+
+/// How a [`Partner`] responded to a line.
+enum Response {
+    Line(Vec<u8>),
+    /// It wrote output that belongs to no task.
+    Stray,
+    TooLarge,
+    Exited(ExitStatus),
 }
 
 impl Partner {
@@ -365,33 +383,43 @@ impl Partner {
         !self.output.buffer().is_empty() || ioctl_fionread(self.output.get_ref()).is_ok_and(|bytes| bytes > 0)
     }
 
-    /// Writes a line, and returns the answer: with its line break, unless it is broken off or too long.
-    fn exchange(&mut self, line: &[u8], bytes_max: usize) -> Vec<u8> {
-        let Self { child, input, output } = self;
-        let mut answer = Vec::new();
-        let mut hear = || {
-            Read::take(&mut *output, bytes_max as u64 + 1).read_until(b'\n', &mut answer).is_ok()
-                && answer.ends_with(b"\n")
-        };
-        if line.len() <= PIPE_BYTES_MIN {
-            if input.write_all(line).is_ok() {
-                hear();
-            }
-            return answer;
+    /// Writes a line and reads one. Both happen at once: a command may respond while it still reads.
+    async fn exchange(&mut self, line: &[u8], bytes_max: usize) -> io::Result<Response> {
+        if self.has_stray_output() {
+            return Ok(Response::Stray);
         }
-        // A command that answers while it reads stops reading when nobody hears it.
-        std::thread::scope(|scope| {
-            scope.spawn(|| input.write_all(line));
-            if !hear() {
-                let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
+        let Self { process, input, output } = self;
+        let mut response = Vec::new();
+        let mut limited = output.take(bytes_max as u64 + 1);
+        let read = async {
+            limited.read_until(b'\n', &mut response).await?;
+            if response.ends_with(b"\n") { Ok(()) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
+        };
+        // Why the exchange failed shows in the response and in the exit status.
+        let exited = tokio::select! {
+            biased;
+            _ = async { tokio::try_join!(input.write_all(line), read) } => None,
+            status = process.exited() => Some(status?),
+        };
+        if exited.is_some() {
+            response.extend(read_pending(output.get_ref())?);
+        }
+        let is_line = response.pop_if(|last| *last == b'\n').is_some();
+        Ok(match exited {
+            _ if response.len() > bytes_max => Response::TooLarge,
+            _ if is_line && (response.contains(&b'\n') || self.has_stray_output()) => Response::Stray,
+            _ if is_line => Response::Line(response),
+            Some(status) => Response::Exited(status),
+            None => {
+                self.process.kill();
+                Response::Exited(self.process.exited().await?)
             }
-        });
-        answer
+        })
     }
 }
 
 /// Says a line and hears one.
-fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -> Result<End, String> {
+async fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -> Result<End, String> {
     let mut line = input(task).to_vec();
     if line.contains(&b'\n') {
         return Ok(End::Failed("the task has several lines, and --lines takes one".to_owned(), true));
@@ -400,35 +428,24 @@ fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -
     let mut with = match partner.take() {
         Some(partner) => partner,
         None => {
-            let mut child =
-                prepared(orders, None).spawn().map_err(|error| format!("cannot run {}: {error}", shown(orders)))?;
-            let (input, output) = (child.stdin.take(), child.stdout.take());
-            let (input, output) = input.zip(output).ok_or("the command has no standard input and output")?;
+            let (process, Pipes { input, output, .. }) = spawn(orders, command_of(orders.command.words()))?;
             std::thread::sleep(BANNER_WAIT);
-            Partner { child, input, output: BufReader::new(output) }
+            Partner { process, input, output: BufReader::new(output) }
         }
     };
-    task.stop.begins(&with.child);
-    let spoke_first = with.has_stray_output();
-    let mut answer = if spoke_first { Vec::new() } else { with.exchange(&line, orders.result_bytes_max) };
-    let is_line = answer.pop_if(|last| *last == b'\n').is_some();
-    let is_stray = spoke_first || is_line && with.has_stray_output();
-    if is_line && !is_stray {
-        task.stop.ends();
-        if task.stop.reason().is_none() {
-            *partner = Some(with);
-            return done(orders, task, answer, "");
+    let response = task.stop.guard(with.process.id, with.exchange(&line, orders.result_bytes_max)).await;
+    match response {
+        Some(Ok(Response::Line(_))) => *partner = Some(with),
+        // The next task gets a new process.
+        _ => with.process.kill(),
+    }
+    match response.transpose().map_err(|error| format!("cannot read the output of the command: {error}"))? {
+        None => Ok(End::Released),
+        Some(Response::Line(line)) => Ok(done(orders, task, line, jobs::Changes::default())),
+        Some(Response::TooLarge) => Ok(too_large(orders)),
+        Some(Response::Stray) => {
+            Err("the command wrote more than one line for a task: send all other output to standard error".to_owned())
         }
+        Some(Response::Exited(status)) => Err(format!("the command did not answer with a line ({status})")),
     }
-    // Killed, dead, or not a line: the next task gets another one.
-    let _ = kill_process_group(Pid::from_child(&with.child), Signal::KILL);
-    let status = finish(&mut with.child, &task.stop)?;
-    if is_stray {
-        let reason = "the command wrote more than one line for a task: send all other output to standard error";
-        return Ok(End::Failed(reason.to_owned(), false));
-    }
-    if answer.len() > orders.result_bytes_max {
-        return Ok(too_large(orders));
-    }
-    Ok(End::Failed(format!("the command did not answer with a line ({status})"), false))
 }

@@ -1,0 +1,211 @@
+//! The command of a worker, with the placeholders `{target}`, `{task}` and `{payload}`.
+//!
+//! Invariant: a value is inserted unchanged, or the task fails without running. It fails if the value is missing, or
+//! if the command would read it as an option or as code. Values are not quoted, because the correct quoting depends on
+//! the language and on the text around the placeholder.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+
+use jobs::Task;
+
+const PLACEHOLDERS: [&str; 3] = ["{target}", "{task}", "{payload}"];
+/// Shells take a script after `-c`, and pass the words after the script to it as parameters.
+const SHELLS: [&str; 10] = ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish"];
+/// Other programs that take code, and the letters of the options that introduce it.
+const INTERPRETERS: [(&str, &str); 10] = [
+    ("su", "c"),
+    ("runuser", "c"),
+    ("flock", "c"),
+    ("script", "c"),
+    ("python", "c"),
+    ("psql", "c"),
+    ("perl", "eE"),
+    ("ruby", "e"),
+    ("node", "ep"),
+    ("php", "r"),
+];
+/// Characters other than letters and digits that may be inserted into code.
+const PLAIN_PUNCTUATION: &str = "_-./:@+,";
+/// How to pass arbitrary text to a script.
+pub(super) const SAFE_FORM: &str =
+    "read it from standard input, or pass it as an argument: sh -c 'echo \"$1\"' sh {payload}";
+
+/// How the command reads one of its words.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// An option if it starts with `-`.
+    Argument,
+    /// Never an option.
+    Operand,
+    /// Source code for a shell or an interpreter.
+    Code,
+}
+
+/// A program and its arguments.
+#[derive(Debug, Clone)]
+pub(super) struct Template {
+    words: Vec<OsString>,
+    roles: Vec<Role>,
+}
+
+impl Template {
+    pub(super) fn new(words: Vec<OsString>) -> Self {
+        let texts: Vec<_> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+        Self { roles: roles(&texts), words }
+    }
+
+    /// The words as they were given.
+    pub(super) fn words(&self) -> &[OsString] {
+        &self.words
+    }
+
+    /// The first placeholder that is used.
+    pub(super) fn placeholder(&self) -> Option<&'static str> {
+        self.words.iter().find_map(|word| placeholder_in(&word.to_string_lossy()))
+    }
+
+    /// The first placeholder that inserts a user's text into code.
+    pub(super) fn placeholder_in_code(&self) -> Option<&'static str> {
+        let mut code = self.words.iter().zip(&self.roles).filter(|(_, role)| **role == Role::Code);
+        code.find_map(|(word, _)| placeholder_in(&word.to_string_lossy().replace("{task}", "")))
+    }
+
+    /// The words for the task with this ID, or why it cannot run.
+    pub(super) fn expand(&self, id: &str, task: &Task) -> Result<Vec<OsString>, String> {
+        let target = task.target.as_deref().map(str::as_bytes);
+        // A missing payload is stored as an empty one. Only a task with a target can lack it.
+        let payload = Some(&task.payload[..]).filter(|payload| !payload.is_empty() || target.is_none());
+        let values = [target, Some(id.as_bytes()), payload];
+        self.words.iter().zip(&self.roles).map(|(word, &role)| expand(word.as_bytes(), role, values)).collect()
+    }
+}
+
+fn placeholder_in(word: &str) -> Option<&'static str> {
+    PLACEHOLDERS.into_iter().find(|name| word.contains(name))
+}
+
+fn expand(mut rest: &[u8], role: Role, values: [Option<&[u8]>; 3]) -> Result<OsString, String> {
+    let mut word = Vec::new();
+    while let [first, after @ ..] = rest {
+        let Some((name, value)) = PLACEHOLDERS.iter().zip(values).find(|(name, _)| rest.starts_with(name.as_bytes()))
+        else {
+            word.push(*first);
+            rest = after;
+            continue;
+        };
+        let noun = name.trim_matches(['{', '}']);
+        let value = value.ok_or_else(|| format!("the command uses {name}, but the task has no {noun}"))?;
+        if value.contains(&0) {
+            return Err(format!("{name} contains a zero byte, which an argument cannot hold"));
+        }
+        if role == Role::Code && !is_plain(value) {
+            return Err(format!("{name} is not a plain word and could run as code; {SAFE_FORM}"));
+        }
+        if role == Role::Argument && word.is_empty() && value.starts_with(b"-") {
+            return Err(format!("{name} starts with '-' and would be read as an option; write -- before {name}"));
+        }
+        word.extend_from_slice(value);
+        rest = &rest[name.len()..];
+    }
+    Ok(OsString::from_vec(word))
+}
+
+/// Whether a shell reads this as one literal word that is not an option, inside or outside quotes.
+fn is_plain(value: &[u8]) -> bool {
+    let is_literal = |character: char| character.is_alphanumeric() || PLAIN_PUNCTUATION.contains(character);
+    str::from_utf8(value).is_ok_and(|text| !text.is_empty() && !text.starts_with('-') && text.chars().all(is_literal))
+}
+
+/// Any word may name a program, because commands are often wrapped in `env`, `sudo`, `timeout` or `docker exec`.
+fn roles(words: &[String]) -> Vec<Role> {
+    let mut roles = vec![Role::Argument; words.len()];
+    let mut code = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        let next = at + 1;
+        let name = word.rsplit('/').next().unwrap_or_default();
+        let name = name.trim_end_matches(|character: char| character.is_ascii_digit() || character == '.');
+        if word == "--" {
+            // Any other word after it may be a wrapped program, which has its own options.
+            let count = words[next..].iter().take_while(|word| placeholder_in(word).is_some()).count();
+            roles[next..next + count].fill(Role::Operand);
+        } else if name == "ssh" {
+            // It joins its arguments into a script for the remote shell.
+            code.extend(next..words.len());
+        } else if SHELLS.contains(&name) {
+            if let Some(script) = find_code(&words[next..], "c") {
+                code.push(next + script);
+                roles[next + script..].fill(Role::Operand);
+            }
+        } else if let Some((_, letters)) = INTERPRETERS.iter().find(|(program, _)| *program == name) {
+            code.extend(find_code(&words[next..], letters).map(|script| next + script));
+        }
+    }
+    code.into_iter().for_each(|at| roles[at] = Role::Code);
+    roles
+}
+
+/// The position of the code that an option with one of these letters introduces.
+fn find_code(arguments: &[String], letters: &str) -> Option<usize> {
+    let introduces_code = |word: &String| match word.strip_prefix("--") {
+        Some(long) => long.starts_with("command") || long.starts_with("eval"),
+        None => word.strip_prefix('-').is_some_and(|short| {
+            short.chars().take_while(char::is_ascii_alphabetic).any(|letter| letters.contains(letter))
+        }),
+    };
+    let option = arguments.iter().position(introduces_code)?;
+    // The code may be attached to the option, or follow further options such as `-o pipefail`.
+    (option..arguments.len()).find(|&at| {
+        let is_setting = at > option && arguments[at - 1].starts_with(['-', '+']) && arguments[at - 1].ends_with('o');
+        placeholder_in(&arguments[at]).is_some() || !(arguments[at].starts_with(['-', '+']) || is_setting)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Expands a command whose words are separated by `|`.
+    fn expanded(command: &str, target: Option<&str>, payload: &str) -> Result<String, String> {
+        let task = Task { target: target.map(str::to_owned), payload: payload.to_owned().into(), ..Task::default() };
+        let words = Template::new(command.split('|').map(OsString::from).collect()).expand("j/1", &task)?;
+        Ok(words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join("|"))
+    }
+
+    #[test]
+    fn only_plain_words_are_inserted_into_code() {
+        for command in [
+            "sh|-c|echo \"{payload}\"",
+            "sh|-c|--|{payload}",
+            "timeout|5|/bin/bash|-euo|pipefail|-c|echo {payload}",
+            "bash|-co|pipefail|echo {payload}",
+            "sh|-c|exec \"$@\"|sh|sh|-c|{payload}",
+            "python3.12|-cprint('{payload}')",
+            "su|ann|--command=echo {payload}",
+            "ssh|host|echo|{payload}",
+        ] {
+            for payload in ["price $(touch made)", "a b", "a'", "`a`", "a\nb", "*", "-n", ""] {
+                assert!(expanded(command, None, payload).unwrap_err().contains(SAFE_FORM), "{command} {payload}");
+            }
+            assert_eq!(expanded(command, None, "/m/é-1.txt"), Ok(command.replace("{payload}", "/m/é-1.txt")));
+        }
+    }
+
+    #[test]
+    fn arguments_take_any_text_but_do_not_become_options() {
+        let text = "-a $(b) {task}";
+        for command in ["sh|-c|echo \"$1\"|sh|{payload}", "rm|--|{payload}", "rm|./{payload}", "a|--name={payload}"] {
+            assert_eq!(expanded(command, None, text), Ok(command.replace("{payload}", text)));
+        }
+        for command in ["ls|{payload}", "ls|{payload}.txt", "env|--|ls|{payload}"] {
+            assert!(expanded(command, None, text).unwrap_err().contains("as an option"), "{command}");
+        }
+    }
+
+    #[test]
+    fn missing_values_and_zero_bytes_are_errors() {
+        assert!(expanded("ls|cache/{target}", None, "old").unwrap_err().contains("has no target"));
+        assert!(expanded("ls|cache/{payload}", Some("old"), "").unwrap_err().contains("has no payload"));
+        assert!(expanded("ls|{payload}", None, "a\0b").unwrap_err().contains("zero byte"));
+    }
+}

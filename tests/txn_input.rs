@@ -1,0 +1,57 @@
+//! What `txn`, `txn begin` and `put` read from standard input.
+
+use std::process::Command;
+
+use crate::cluster::{Cluster, binary, is_reference, run_to_end};
+use crate::jobs::file;
+use crate::run;
+
+fn check(cluster: &Cluster, line: &str, input: impl AsRef<[u8]>, code: i32, expected: &str) {
+    let mut command = Command::new(if is_reference() { env!("CARGO_BIN_EXE_sinew").into() } else { binary() });
+    command.args(line.split(' ')).env("SINEW_ENDPOINTS", cluster.endpoints().join(","));
+    command.stdin(file(input).reopen().expect("a temporary file"));
+    let ended = run_to_end(command);
+    assert_eq!(ended.status.code(), Some(code), "{line}: {}", ended.output);
+    assert!(ended.output.contains(expected), "{line}: {}", ended.output);
+}
+
+#[test]
+fn only_ascii_white_space_separates_words() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        client.put("rooms/west", "1").await.expect("a put");
+        for space in ['\u{3000}', '\u{a0}', '\u{0b}'] {
+            let key = format!("rooms/east{space}wing");
+            client.put(&key, "1").await.expect("a put");
+            check(&cluster, "txn", format!("\ndel {key}\n\n\n"), 0, "SUCCESS");
+            assert_eq!(client.get(&key).await.expect("a read").count, 0);
+            assert_eq!(client.get("rooms/west").await.expect("a read").count, 1);
+        }
+    });
+}
+
+#[test]
+fn a_byte_order_mark_is_skipped_and_lines_after_commit_are_rejected() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        check(&cluster, "txn begin", "put a 1\ncommit\n\nput b 2\ncommit\n", 2, "line 4 comes after commit");
+        check(&cluster, "txn", "\u{feff}create(\"a\") = \"0\"\r\n\r\n\r\n\r\n", 0, "SUCCESS");
+        check(&cluster, "txn begin", "\u{feff}put a 1\ncommit\n\nexit\n", 0, "committed");
+        check(&cluster, "txn begin", b"\xff\xfep\0", 2, "line 1 is not UTF-8");
+    });
+}
+
+#[test]
+fn input_beyond_the_limits_is_rejected_by_name() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let huge = vec![b'x'; 41 << 20];
+        check(&cluster, "txn", &huge, 2, "40 MiB");
+        check(&cluster, "txn begin", &huge, 2, "40 MiB");
+        check(&cluster, "put a", &huge, 1, "10 MiB");
+        check(&cluster, "txn", "\n".to_owned() + &"get a\n".repeat(100_001), 2, "100000 operations");
+        // The lines are not tasks, so this passes only if they are counted before they are parsed.
+        check(&cluster, "job submit a -f -", "x\n".repeat(10_000_001), 2, "at most 10000000 tasks");
+    });
+}
