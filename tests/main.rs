@@ -56,6 +56,7 @@ mod recovery;
 mod refused_certificates;
 mod regressions;
 mod restarts;
+mod restored_layout;
 mod routing;
 mod saved_partitions;
 mod scale;

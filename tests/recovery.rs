@@ -100,7 +100,8 @@ fn survivor_keeps_everything(members: usize, protocol: &str, was_restarted: bool
             assert!(!before.exists());
             let done = recover(&[], &data_dir);
             assert_eq!(done.status.code(), Some(0), "{}", done.output);
-            assert!(done.output.contains(&format!("at revision {}", last + BUMP)), "{}", done.output);
+            let start = done.output.split_once("at revision ").and_then(|(_, rest)| rest.split_once(':'));
+            assert_next(start.and_then(|(start, _)| start.parse().ok()).expect("the new revision"), last + BUMP);
             cluster.restart(left);
             check(&cluster, left, 300, last).await;
         }

@@ -32,6 +32,8 @@ impl Level {
     pub const PARTITIONS: Self = Self(2);
     /// From here on the copies of a lease are sealed before a user without the root role revokes it.
     pub const SEALED_LEASES: Self = Self(3);
+    /// From here on the clock of several partitions reserves revisions by a command, and no longer by log index.
+    pub const RESERVED_REVISIONS: Self = Self(3);
     /// The highest that this program understands.
     pub const LATEST: Self = Self(3);
 }

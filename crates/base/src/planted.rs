@@ -12,7 +12,7 @@ macro_rules! defects {
     ($($(#[$doc:meta])* $name:ident = $id:literal),+ $(,)?) => {
         /// What can be broken. The letters: C the shared kernel, P Multi-Paxos, Z Zab, H Paxos-Raft, S storage,
         /// W watches, K leases and locks, L consistency levels, U upgrades, T the clock of several partitions, X
-        /// transactions over them, M the multi-version store.
+        /// transactions over them, M the multi-version store, B backups.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -202,6 +202,10 @@ defects! {
     QuiescedForEver = "T15",
     /// A follower that a third node wakes does not tell its quiesced leader.
     AwakeUnreported = "T16",
+    /// The clock goes on using its windows beyond the first reservation that it has proposed.
+    WindowPastReservation = "T17",
+    /// A snapshot of several partitions contains values that were written after its revision.
+    SavedAfterRevision = "B1",
     /// A request asks for its revision first, and waits for its locks then.
     RevisionBeforeLocks = "X1",
     /// A range that is read locks its first key alone.

@@ -107,3 +107,8 @@ fn t11_commit_index_for_the_end_of_a_log_is_found() {
 fn t12_clock_and_partitions_asked_at_once_is_found() {
     must_find(Defect::ReadInParallel, &["R4:"]);
 }
+
+#[test]
+fn t17_windows_beyond_the_first_reservation_are_found() {
+    must_show(Defect::WindowPastReservation, &["R1:"]);
+}

@@ -85,6 +85,7 @@ impl Command {
             | Self::Transaction(_)
             | Self::Alarm(_)
             | Self::Member(_)
+            | Self::ReserveRevisions(_)
             | Self::Level(_)
             | Self::Rule(_)
             | Self::Auth(_) => 0,

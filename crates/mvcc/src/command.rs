@@ -38,6 +38,8 @@ pub enum Command {
     Member(MemberChange),
     /// Raises the cluster to a level that all members understand. Does not move the revision.
     Level(Level),
+    /// Lets the clock give out revisions up to this one. Never in a cluster with one partition.
+    ReserveRevisions(Revision),
     /// Changes users, roles, or whether they count.
     Auth(AuthChange),
     /// Does something for a user, if he may.
@@ -240,6 +242,7 @@ impl Command {
             | Self::Alarm(_)
             | Self::Member(_)
             | Self::Level(_)
+            | Self::ReserveRevisions(_)
             | Self::Rule(_)
             | Self::Auth(_) => false,
             Self::Transaction(entry) => matches!(**entry, txn::Entry::Prepare(_)),
@@ -254,6 +257,7 @@ impl Command {
             Self::Alarm(_)
             | Self::Member(_)
             | Self::Auth(_)
+            | Self::ReserveRevisions(_)
             | Self::LeaseGrant(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)

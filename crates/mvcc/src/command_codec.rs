@@ -42,6 +42,7 @@ const TRANSACTION: u8 = 17;
 const RULE: u8 = 18;
 /// In front of a command: how many rules its sender knew.
 const ROUTED: u8 = 19;
+const RESERVE_REVISIONS: u8 = 20;
 
 const SPREAD_NOTE: u8 = 1;
 const SPREAD_COPY: u8 = 2;
@@ -67,6 +68,13 @@ pub fn weigh(entry: &Bytes) -> usize {
 #[must_use]
 pub fn changes_users(entry: &Bytes) -> bool {
     kind(entry) == Some(AUTH)
+}
+
+/// The revision up to which a log entry reserves revisions for the clock, if it does. Other commands are not decoded.
+#[must_use]
+pub fn reserves(entry: &Bytes) -> Option<Revision> {
+    let revision = entry.strip_prefix(&[VERSION, RESERVE_REVISIONS])?;
+    Reader::new(entry.slice_ref(revision)).varint_signed("reserved revision").ok().map(Revision)
 }
 
 /// The kind of a command; of one at a revision or by a user, what is to be done.
@@ -201,6 +209,10 @@ impl Command {
                 out.push(LEVEL);
                 put_varint(out, u64::from(level.0));
             }
+            Self::ReserveRevisions(until) => {
+                out.push(RESERVE_REVISIONS);
+                put_varint_signed(out, until.0);
+            }
             Self::Rule(step) => {
                 out.push(RULE);
                 step.write(out);
@@ -282,6 +294,7 @@ impl Command {
             ALARM => Self::Alarm(read_alarm(reader)?),
             MEMBER => Self::Member(read_member_change(reader)?),
             LEVEL => Self::Level(read_level(reader)?),
+            RESERVE_REVISIONS => Self::ReserveRevisions(Revision(reader.varint_signed("reserved revision")?)),
             RULE => Self::Rule(RuleStep::read(reader)?),
             AUTH => Self::Auth(AuthChange::read(reader)?),
             _ => return Err(reader.error("command kind")),
@@ -295,7 +308,7 @@ impl Command {
             Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),
-            Self::Compact(_) | Self::LeaseRevoke(_) | Self::Level(_) => 16,
+            Self::Compact(_) | Self::LeaseRevoke(_) | Self::Level(_) | Self::ReserveRevisions(_) => 16,
             Self::LeaseGrant(_) | Self::Alarm(_) | Self::LeaseSpread(LeaseSpread::Seal(_) | LeaseSpread::Revoke(_)) => {
                 24
             }

@@ -8,7 +8,7 @@
 //! l | lease                            a lease (see `lease`)
 //! n | member                           a member (see `member`)
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster levels,
-//!                                      rules, reserve, auth
+//!                                      rules, reserve, auth, clock, origin
 //! p | name                             a role: what may be done with which keys (see `auth`)
 //! r | rev | sub                        what happened at a revision, no values: work list of watches and of the sweep
 //! s | key                              how many keys there are from this one on (see `key_counts`)
@@ -69,6 +69,10 @@ pub(crate) const LEVEL: &[u8] = b"mlevel";
 pub(crate) const RULES: &[u8] = b"mrules";
 /// How much of the space kept for small writes is used.
 pub(crate) const RESERVE: &[u8] = b"mreserve";
+/// Up to which revision the clock of several partitions may count (see `clock`).
+pub(crate) const CLOCK: &[u8] = b"mclock";
+/// Only in snapshot files: what a restore has to know about the cluster that was saved.
+pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.
 pub(crate) const LEASES_GRANTED: &[u8] = b"mlease";
 /// Up to which number a partition has seen leases end.

@@ -32,6 +32,7 @@ pub mod across;
 pub mod alarm;
 pub mod auth;
 mod budget;
+mod clock;
 pub mod command;
 mod command_codec;
 pub mod compact;
@@ -73,12 +74,13 @@ mod writer;
 pub use self::txn::read_txn;
 pub use alarm::{Alarm, AlarmKind, alarms};
 pub use auth::{Auth, AuthChange, ByUser, Identity, Need, Permission, Right, Secret, User};
+pub use clock::reserved_revisions;
 pub use command::{
     AlarmChange, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseExpire,
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseSpread, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, Txn,
 };
-pub use command_codec::{changes_users, stamp, weigh};
+pub use command_codec::{changes_users, reserves, stamp, weigh};
 pub use compact::{Sweep, sweep};
 pub use engine::{Batch, Engine, MemEngine, Scan, View};
 pub use hash::{StateHash, hash};
@@ -98,7 +100,7 @@ pub use outcome::{
 };
 pub use range::{RangeResponse, ReadError, range, range_whole, range_within};
 pub use reject::{Class, Reject};
-pub use restore::{is_about, restored, state_in};
+pub use restore::{is_about, is_origin, restored, state_in, with_origin};
 pub use rules::{AddedRule, AddedRules, RuleFate, RuleStep};
 pub use sample::{Sampled, sample};
 pub use saved::Saved;

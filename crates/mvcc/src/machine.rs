@@ -350,6 +350,7 @@ impl Apply<'_> {
             Command::Alarm(change) => OutcomeResult::Alarm(self.alarm(*change)),
             Command::Member(change) => self.member(change)?,
             Command::Level(level) => self.raise_level(*level)?,
+            Command::ReserveRevisions(until) => crate::clock::reserve(&mut self.staged, *until)?,
             Command::Auth(change) => self.change_auth(change)?,
             Command::Rule(step) => self.step_rule(step),
             Command::ByUser(_) | Command::Stamped(_) => panic!("a command within another one holds a third"),

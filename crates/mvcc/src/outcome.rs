@@ -88,7 +88,7 @@ pub enum OutcomeResult {
     Alarm(bool),
     /// To a change of what is written down about a member.
     Member,
-    /// To a cluster level.
+    /// To a cluster level, or to a reservation of revisions.
     Level,
     /// To a change of users or roles.
     Auth,

@@ -8,9 +8,11 @@ use base::planted::{Defect, planted};
 use base::{Fault, Revision};
 use bytes::Bytes;
 
+use crate::engine::{Batch, View};
 use crate::keys;
 use crate::rows;
 use crate::span::Span;
+use crate::staged::Staged;
 use crate::state::State;
 
 /// The value of a row in the new cluster; nothing if the row stays behind: the old cluster's position in its log, its
@@ -30,13 +32,25 @@ pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>,
 
 /// Whether a row means nothing in a new cluster, see [`restored`].
 pub(crate) fn stays_behind(row_key: &[u8]) -> bool {
-    let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES].contains(&row_key);
+    let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::CLOCK, keys::ORIGIN].contains(&row_key);
     is_left || keys::belongs_to_members(row_key)
 }
 
 /// The state among a snapshot's rows, if this row is it.
 pub fn state_in(row_key: &Bytes, row: &Bytes) -> Result<Option<State>, Fault> {
     if row_key == keys::STATE { State::read(row.clone()).map(Some) } else { Ok(None) }
+}
+
+/// The rows of a snapshot file: those of `store`, and one that describes the cluster. Its content is the caller's.
+#[must_use]
+pub fn with_origin(store: Box<dyn View>, origin: Bytes) -> Box<dyn View> {
+    Box::new(Staged::with(store, Batch { rows: vec![(Bytes::from_static(keys::ORIGIN), Some(origin))] }))
+}
+
+/// Whether this is the row that [`with_origin`] adds.
+#[must_use]
+pub fn is_origin(row_key: &[u8]) -> bool {
+    row_key == keys::ORIGIN
 }
 
 /// Whether a row of a snapshot is needed to read the keys of `span` and their history: all rows about them, and those
@@ -65,6 +79,7 @@ mod tests {
         for gone in [&b"mmark"[..], b"n\0\0\0\0\0\0\0\x01", b"a\0\0\0\0\0\0\0\x01\x01", b"mtoken", b"mrules"] {
             assert_eq!(restored(&Bytes::copy_from_slice(gone), row.clone(), 1), Ok(None), "{gone:?}");
         }
+        assert!(stays_behind(b"mclock") && stays_behind(b"morigin"));
         for kept in [&b"ckey"[..], b"l\0\0\0\0\0\0\0\x01", b"mlease", b"mauth", b"uroot"] {
             assert_eq!(restored(&Bytes::copy_from_slice(kept), row.clone(), 1), Ok(Some(row.clone())), "{kept:?}");
         }

@@ -67,6 +67,12 @@ pub enum RuleStep {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct AddedRules(Vec<AddedRule>);
 
+impl FromIterator<AddedRule> for AddedRules {
+    fn from_iter<I: IntoIterator<Item = AddedRule>>(rules: I) -> Self {
+        Self(rules.into_iter().collect())
+    }
+}
+
 impl AddedRules {
     /// Those in `view`.
     ///

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::OnceLock;
 
+use base::planted::{Defect, planted};
 use base::{Fault, LeaseId};
 use bytes::Bytes;
 
@@ -99,7 +100,8 @@ impl Saved {
 
     /// The version that a changed key had at the revision.
     fn version(&self, key: &Bytes, store: usize) -> Result<Option<Bytes>, Fault> {
-        scan::point(&*self.partitions.stores()[store], key, Some(self.revision()))
+        let at = Some(self.revision()).filter(|_| !planted(Defect::SavedAfterRevision));
+        scan::point(&*self.partitions.stores()[store], key, at)
     }
 
     fn buckets(&self) -> Result<&Rows, Fault> {

@@ -14,6 +14,7 @@ use crate::key_counts::Cutter;
 use crate::keys;
 use crate::lease::{Lease, alone, decoded};
 use crate::restore::stays_behind;
+use crate::rules::AddedRules;
 use crate::space::Space;
 use crate::state::State;
 
@@ -45,6 +46,14 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
         let parts = partitions.into_iter().map(|group| Ok((Space::of(group)?, Part::default())));
         let parts = parts.collect::<Result<_, Fault>>()?;
         Ok(Self { place, parts, holders: BTreeMap::new(), last: None, rows: Vec::new(), bytes: 0 })
+    }
+
+    /// Gives every group the rules that were added to the old cluster. `place` must follow them.
+    pub fn keep_rules(&mut self, rules: &AddedRules) {
+        if rules.count() > 0 {
+            let spaces: Vec<_> = self.parts.keys().copied().chain([Space::FIRST]).collect();
+            spaces.into_iter().for_each(|space| self.write(space, keys::RULES, rules.encode()));
+        }
     }
 
     /// Takes the next row of the old store. Rows come in the order of their keys.

@@ -53,6 +53,7 @@ impl Command {
             | Self::Transaction(_)
             | Self::Alarm(_)
             | Self::Member(_)
+            | Self::ReserveRevisions(_)
             | Self::Rule(_)
             | Self::Level(_) => Ok(()),
         }

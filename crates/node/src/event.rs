@@ -154,6 +154,14 @@ pub enum Event {
         /// The steps.
         steps: Vec<TxnStep>,
     },
+    /// The revisions that are reserved for the clock in the group's state machine. The host sends this like
+    /// [`Event::LeasesLoaded`].
+    ClockLoaded {
+        /// The group.
+        group: GroupId,
+        /// See [`mvcc::reserved_revisions`].
+        reserved: Option<base::Revision>,
+    },
     /// The cluster level that the group's state machine has reached. The host sends this at start, after the
     /// installation of a snapshot, and when an [`crate::Effect::Apply`] has raised it.
     LevelReached {

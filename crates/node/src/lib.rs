@@ -18,11 +18,13 @@
 //! | `reconfigure`, `level` | changes of members; the level that all of them understand |
 //! | `snapshot`, `log_retention` | replicas that are far behind |
 //!
-//! Four parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
+//! Five parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
 //! [`watch::Hub`], which serves watches, [`recipe`], the queue behind locks and elections, [`routing`], which finds
-//! the partitions of a request, and [`consistency`], which decides whether a read may use the local state.
+//! the partitions of a request, [`consistency`], which decides whether a read may use the local state, and [`backup`],
+//! which carries partitions and revisions over to a restored cluster.
 
 mod awake;
+pub mod backup;
 mod budget;
 pub mod clock;
 pub mod consistency;

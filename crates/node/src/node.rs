@@ -167,6 +167,7 @@ impl Node {
             Event::LeasesChanged { group, changes } => self.on_leases_changed(now, group, changes),
             Event::TransactionsLoaded { group, kept } => self.on_transactions_loaded(now, group, kept),
             Event::TransactionsChanged { group, steps } => self.on_transactions_changed(now, group, &steps),
+            Event::ClockLoaded { group, reserved } => self.on_clock_loaded(group, reserved),
             Event::LevelReached { group, level } => self.on_level_reached(group, level),
             Event::Loaded { group, to, entries } => {
                 if let Some(group) = self.touch(group) {

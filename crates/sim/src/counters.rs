@@ -110,6 +110,10 @@ counters! {
     Reads = "linearizable reads",
     /// Reads of several partitions at one revision.
     ReadsAcross = "reads over partitions",
+    /// Snapshots that were saved, restored, started and compared.
+    Backups = "backups restored",
+    /// Those of them that were saved while a transaction over several partitions was open.
+    BackupsInTransactions = "backups with an open transaction",
     /// Reads of one partition of several.
     ReadsOfOne = "reads of one partition",
     /// Writes of several partitions together.

@@ -16,6 +16,7 @@
 //! Invariant: a run is a function of its configuration, byte for byte. The crate prints nothing.
 
 mod availability;
+mod backup;
 mod clock;
 mod commit;
 mod compare;

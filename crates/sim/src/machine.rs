@@ -411,6 +411,7 @@ impl Machine {
             let leases = mvcc::leases(&*self.view(group))?;
             node.handle(now, Event::LeasesLoaded { group, leases });
             node.handle(now, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*self.view(group))? });
+            node.handle(now, Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*self.view(group))? });
             let level = mvcc::level(&*self.view(group))?;
             node.handle(now, Event::LevelReached { group, level });
         }

@@ -71,6 +71,7 @@ impl Hunt {
             Defect::EndForgotten,
             Defect::RemovedTooSoon,
             Defect::OneConfirmsAll,
+            Defect::SavedAfterRevision,
         ];
         let (partitions, spread) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
@@ -226,6 +227,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::AgeIgnored, By::Raft, On::Network, 40),
         hunt(D::SessionIgnored, By::Raft, On::Network, 40),
         sharp(D::OneConfirmsAll, By::Raft, Aim::SilentPartition, 200),
+        hunt(D::SavedAfterRevision, By::Raft, On::Network, 40),
         hunt(D::SilentMembersAgree, By::Raft, On::Crash, 40),
         hunt(D::ClockBeforeEpochStart, By::Raft, On::Members, 40),
         hunt(D::ClockWithoutProof, By::Raft, On::Network, 120),

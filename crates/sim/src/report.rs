@@ -34,6 +34,8 @@ pub enum FailureKind {
     History,
     /// A count differs from the number of pairs in the same range.
     Count,
+    /// A cluster that is restored from a snapshot does not start, or differs from the one that was saved.
+    Backup,
     /// A task of a job did not count exactly once.
     Jobs,
     /// An assertion of the code under test.

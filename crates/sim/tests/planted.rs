@@ -98,6 +98,11 @@ fn reads_that_are_older_than_their_level_allows_are_found_by_the_histories() {
 }
 
 #[test]
+fn a_snapshot_with_later_writes_is_found_when_it_is_restored() {
+    hunted(Defect::SavedAfterRevision, &[FailureKind::Backup]);
+}
+
+#[test]
 fn a_level_that_members_do_not_understand_is_found_when_they_reach_it() {
     found(Defect::SilentMembersAgree, Profile::Crash, &[FailureKind::Agreement]);
 }

@@ -3,6 +3,7 @@
 
 use base::Revision;
 use clap::Args;
+use node::backup::Layout;
 use placement::{PartitionCount, PartitionMap, Partitioning, Rule};
 use txn::CommitProtocol;
 
@@ -24,6 +25,14 @@ pub(crate) struct PartitionFlags {
 }
 
 impl PartitionFlags {
+    /// The layout of a snapshot, with what the flags say instead.
+    ///
+    /// # Errors
+    /// Rules that cannot stand together.
+    pub(crate) fn layout(&self, saved: &Layout) -> Result<Layout, String> {
+        saved.overridden(self.partitions, &self.partition_rule).map_err(|error| format!("--partition-rule: {error}"))
+    }
+
     /// What the flags say; nothing if there are none.
     ///
     /// # Errors

@@ -8,8 +8,16 @@ use base::planted::Defect;
 use super::world::Budget;
 use super::{Config, Sight};
 
-const NOTHING: Budget =
-    Budget { clock_elections: 0, partition_elections: 0, writes: 0, reads: 0, repeats: 0, duplicates: 0, crashes: 0 };
+const NOTHING: Budget = Budget {
+    clock_elections: 0,
+    partition_elections: 0,
+    writes: 0,
+    reads: 0,
+    repeats: 0,
+    duplicates: 0,
+    crashes: 0,
+    upgrades: 0,
+};
 
 const BASE: Config = Config {
     name: "",
@@ -25,7 +33,7 @@ const BASE: Config = Config {
 /// Small searches that end. Together they have every pair of an election of either kind, a read, and two writes.
 #[must_use]
 pub fn small() -> Vec<Config> {
-    use Sight::{LateAnswer, NewClock, OldClock, Read, ReadOvertaken, Void, Written, WrittenLater};
+    use Sight::{Inherited, LateAnswer, NewClock, OldClock, Read, ReadOvertaken, Void, Written, WrittenLater};
     let all = [
         Config {
             name: "clock",
@@ -67,6 +75,20 @@ pub fn small() -> Vec<Config> {
             name: "crash",
             budget: Budget { partition_elections: 1, writes: 1, crashes: 1, ..NOTHING },
             goals: &[Written, WrittenLater],
+            ..BASE
+        },
+        Config {
+            name: "reservations",
+            window: 1,
+            questions_confirm: true,
+            budget: Budget { clock_elections: 1, writes: 2, upgrades: 1, ..NOTHING },
+            goals: &[Written, NewClock, OldClock, Inherited],
+            ..BASE
+        },
+        Config {
+            name: "reservations-crash",
+            budget: Budget { clock_elections: 1, writes: 1, crashes: 1, upgrades: 1, ..NOTHING },
+            goals: &[Written, NewClock, Inherited],
             ..BASE
         },
     ];
@@ -166,9 +188,33 @@ pub fn story(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n2 hears from n2: Settled",
             ],
         ),
+        // The first leader reserves one revision and gives out two. Its successor starts after the reservation.
+        Defect::WindowPastReservation => (
+            Budget { clock_elections: 1, writes: 2, repeats: 1, upgrades: 1, ..NOTHING },
+            &[
+                "n1 may reserve revisions",
+                "a client writes to g1 at n2",
+                "a client writes to g1 at n2",
+                "n2 asks for revisions",
+                "n1 hears from n2: Ask",
+                "a quorum has confirmed that n1 leads g0",
+                "g0 decides",
+                "n2 leads g0",
+                "g0 decides",
+                "n2 applies",
+                "n2 applies",
+                "n2 gives up its questions",
+                "n2 asks for revisions",
+                "n2 hears from n2: Ask",
+                "a quorum has confirmed that n2 leads g0",
+                "g0 decides",
+                "n2 applies",
+            ],
+        ),
         _ => return None,
     };
-    Some((Config { name: defect.id(), window: 8, budget, ..BASE }, steps))
+    let window = if defect == Defect::WindowPastReservation { 1 } else { 8 };
+    Some((Config { name: defect.id(), window, budget, ..BASE }, steps))
 }
 
 impl FromStr for Config {
@@ -194,6 +240,7 @@ impl FromStr for Config {
                 "reads" => budget.reads = number,
                 "repeats" => budget.repeats = number,
                 "duplicates" => budget.duplicates = number,
+                "upgrades" => budget.upgrades = number,
                 "crashes" => budget.crashes = number,
                 _ => return Err(wrong()),
             }

@@ -5,7 +5,7 @@
 
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
-use node::clock::{Action, Allocator, CLOCK_GROUP, Clock, End, Leadership, Message, To};
+use node::clock::{Action, Allocator, CLOCK_GROUP, Clock, End, Extension, Leadership, Message, To};
 
 use super::Config;
 use super::ledger::Ledger;
@@ -18,8 +18,8 @@ const NUMBERS: u64 = 100;
 /// What is in the logs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Command {
-    /// Nothing: it makes room for the clock.
-    Extension,
+    /// It lets the clock count further.
+    Extension(Extension),
     /// The write with this number, at this revision.
     Write(u8, Revision),
 }
@@ -30,6 +30,8 @@ struct Node {
     clock: Clock<u8, u8>,
     /// Of each group: entries applied, and the highest origin among them.
     applied: Vec<(usize, Ballot)>,
+    /// It knows that the cluster has reached the level of reservations.
+    may_reserve: bool,
     next_read: u64,
     /// Confirmations that a quorum has given, on their way back. Those of a replaced leader never come.
     confirmed: Vec<(GroupId, ReadId)>,
@@ -56,6 +58,7 @@ pub(super) struct Budget {
     pub(super) repeats: u8,
     pub(super) duplicates: u8,
     pub(super) crashes: u8,
+    pub(super) upgrades: u8,
 }
 
 /// Everything there is.
@@ -92,6 +95,8 @@ pub(super) enum Step {
     Repeat(usize),
     /// A node loses what it has in memory.
     Crash(usize),
+    /// A leader of the clock learns that the cluster has reached the level of reservations.
+    Upgrade(usize),
     /// A quorum has confirmed a leader.
     Confirm(usize, usize),
     /// A message arrives at a node. The flag: and once more later.
@@ -113,6 +118,8 @@ sights! {
     NewClock,
     /// A replaced leader of the clock gave revisions out after the next one had.
     OldClock,
+    /// A later leader of the clock gave revisions out after it had applied a reservation of its predecessor.
+    Inherited,
     /// An answer came to a question that had been given up.
     LateAnswer,
 }
@@ -149,10 +156,16 @@ impl State {
     fn led_by_first_and_last(config: &Config) -> Self {
         let ids: Vec<NodeId> = (1..=config.nodes).map(NodeId).collect();
         let led = |group: u64| Group::led_by(if group == 0 { ids[0] } else { *ids.last().expect("a node") });
-        let groups: Vec<Group<Command>> = (0..=config.partitions).map(led).collect();
+        let mut groups: Vec<Group<Command>> = (0..=config.partitions).map(led).collect();
+        if config.budget.upgrades > 0 {
+            // One more window, so that the first reservation can end below the windows of its leader.
+            groups[0].append(ids[0], Command::Extension(Extension::Window));
+            groups[0].decided = groups[0].leaders[0].log.clone();
+        }
         let node = |id: &NodeId| Node {
             clock: new_clock(config, id.0 * NUMBERS),
             applied: vec![(0, Ballot::ZERO); groups.len()],
+            may_reserve: false,
             next_read: 0,
             confirmed: Vec::new(),
         };
@@ -162,7 +175,7 @@ impl State {
         for node in 0..state.nodes.len() {
             for group in 0..state.groups.len() {
                 state.lead(node, group, false);
-                state.apply(node, group);
+                (0..state.groups[group].decided.len()).for_each(|_| state.apply(node, group));
             }
         }
         state
@@ -205,6 +218,8 @@ impl State {
             steps.extend(node.clock.wants_revisions().then_some(Step::Ask(at)));
             steps.extend(may(self.left.repeats, Step::Repeat(at)).filter(|_| !node.clock.is_idle()));
             steps.extend(may(self.left.crashes, Step::Crash(at)));
+            let may_upgrade = !node.may_reserve && self.groups[0].led_on_by(id).is_some();
+            steps.extend(may(self.left.upgrades, Step::Upgrade(at)).filter(|_| may_upgrade));
             steps.extend((0..node.confirmed.len()).map(|nth| Step::Confirm(at, nth)));
         }
         for (nth, packet) in self.net.iter().enumerate() {
@@ -270,12 +285,19 @@ impl State {
                 state.left.crashes -= 1;
                 state.groups.iter_mut().for_each(|group| group.hear(id_of(node)));
                 let first_number = id_of(node).0 * NUMBERS + NUMBERS / 2;
+                let reserved = state.reservations(node).map(|(_, until)| until).max();
                 let Node { clock, confirmed, applied, .. } = &mut state.nodes[node];
                 *clock = new_clock(config, first_number);
+                clock.loaded(reserved);
                 confirmed.clear();
                 for (group, (index, origin)) in applied.iter().enumerate().skip(1) {
                     clock.applied(group_id(group), Index(*index as u64), *origin);
                 }
+                node
+            }
+            Step::Upgrade(node) => {
+                state.left.upgrades -= 1;
+                state.nodes[node].may_reserve = true;
                 node
             }
             Step::Confirm(node, nth) => {
@@ -330,6 +352,7 @@ impl State {
             Step::Ask(node) => format!("{} asks for revisions", id_of(*node)),
             Step::Repeat(node) => format!("{} gives up its questions", id_of(*node)),
             Step::Crash(node) => format!("{} starts anew", id_of(*node)),
+            Step::Upgrade(node) => format!("{} may reserve revisions", id_of(*node)),
             Step::Confirm(node, nth) => {
                 format!("a quorum has confirmed that {} leads {}", id_of(*node), self.nodes[*node].confirmed[*nth].0)
             }
@@ -358,12 +381,19 @@ impl State {
         if group > 0 {
             clock.applied(group_id(group), index, top.max(entry.origin));
         } else if has_effect(&entry, top) {
-            clock.decided(index, entry.origin);
+            clock.decided(index, entry.origin, reserved_by(&entry));
         }
         let leader = self.groups[group].led_on_by(id_of(at));
         if entry.what == What::EpochStart && leader.is_some_and(|leader| leader.ballot == entry.origin) {
             self.lead(at, group, true);
         }
+    }
+
+    /// The reservations that have effect in what a node has applied, with the ballots that proposed them.
+    fn reservations(&self, at: usize) -> impl Iterator<Item = (Ballot, Revision)> {
+        let applied = &self.groups[0].decided[..self.nodes[at].applied[0].0];
+        let effective = applied.iter().enumerate().filter(|(nth, entry)| has_effect(entry, top(&applied[..*nth])));
+        effective.filter_map(|(_, entry)| Some((entry.origin, reserved_by(entry)?)))
     }
 
     fn decide(&mut self, group: usize) -> Result<(), String> {
@@ -408,9 +438,10 @@ impl State {
             }
         }
         self.confirm(at);
-        if self.nodes[at].clock.wants_extension() && self.groups[0].led_on_by(id_of(at)).is_some() {
-            let index = self.groups[0].append(id_of(at), Command::Extension);
-            self.nodes[at].clock.extending(index);
+        let extension = self.nodes[at].clock.wants_extension(self.nodes[at].may_reserve);
+        if let Some(extension) = extension.filter(|_| self.groups[0].led_on_by(id_of(at)).is_some()) {
+            let index = self.groups[0].append(id_of(at), Command::Extension(extension));
+            self.nodes[at].clock.extending(index, extension);
             // A defect makes room at once.
             return self.carry_out(at, Vec::new());
         }
@@ -441,6 +472,9 @@ impl State {
                 let last = self.groups[0].ballot();
                 if leader == Some(last) && last.round > 1 {
                     self.see(Sight::NewClock);
+                }
+                if self.reservations(at).any(|(origin, _)| Some(origin) < leader) {
+                    self.see(Sight::Inherited);
                 }
                 if leader < Some(last) && self.ledger.has_given_above(before) {
                     self.see(Sight::OldClock);
@@ -473,6 +507,10 @@ impl State {
 
 fn new_clock(config: &Config, first_number: u64) -> Clock<u8, u8> {
     Clock::new(Allocator::new(Revision(0), config.window), (1..=config.partitions).map(GroupId), first_number)
+}
+
+const fn reserved_by(entry: &Entry<Command>) -> Option<Revision> {
+    if let What::Command(Command::Extension(Extension::Reserve(until))) = entry.what { Some(until) } else { None }
 }
 
 fn top(log: &[Entry<Command>]) -> Ballot {

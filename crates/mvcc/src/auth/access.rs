@@ -59,6 +59,7 @@ impl Command {
             | Self::Transaction(_)
             | Self::Alarm(_)
             | Self::Member(_)
+            | Self::ReserveRevisions(_)
             | Self::Level(_)
             | Self::Rule(_)
             | Self::Auth(_) => needs.push(Need::Root),
@@ -81,6 +82,7 @@ impl Command {
             | Self::Transaction(_)
             | Self::Alarm(_)
             | Self::Member(_)
+            | Self::ReserveRevisions(_)
             | Self::Rule(_)
             | Self::Level(_) => false,
             Self::ByUser(_) => true,

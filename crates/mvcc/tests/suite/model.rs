@@ -224,6 +224,7 @@ impl Model {
                 return Ok(OutcomeResult::Level);
             }
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),
+            Command::ReserveRevisions(_) => unreachable!("the clock has tests of its own"),
             Command::Stamped(_) | Command::LeaseSpread(_) | Command::Transaction(_) | Command::Rule(_) => {
                 unreachable!("groups above 0 have tests of their own")
             }
@@ -545,6 +546,7 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::Alarm(_)
         | Command::Member(_)
         | Command::Level(_)
+        | Command::ReserveRevisions(_)
         | Command::Rule(_)
         | Command::Auth(_)
         | Command::ByUser(_)

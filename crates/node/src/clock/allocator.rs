@@ -3,8 +3,16 @@
 //! Invariant: no revision is given twice, and one that is given is above all whose writes were complete when it was
 //! asked for.
 //!
-//! How far the clock may count follows from the log of group 0, and is written down nowhere else: each index stands for
-//! a *window* of revisions.
+//! How far the clock may count follows from the log of group 0. A leader *reserves* revisions with an entry that names
+//! the last of them. It starts after the last reservation of its predecessors, and counts through its own decided ones.
+//!
+//! ```text
+//!   log of group 0     5=a:epoch start   6=a:reserve 100   7=a:a lease   8=b:epoch start   9=b:reserve 200
+//!   revisions                            [ 1 to 100 ]                                      [ 101 to 200 ]
+//! ```
+//!
+//! Below [`base::Level::RESERVED_REVISIONS`] some members do not know that entry. Until the first reservation each
+//! index therefore stands for a *window* of revisions, whatever its entry does.
 //!
 //! ```text
 //!   log of group 0     5=a:epoch start   6=a   7=b:epoch start   8=b        (index=leader)
@@ -15,6 +23,9 @@
 //! A leader counts from the window of its epoch start on, through those of its own decided entries. An entry of an
 //! older leader has no effect behind a newer epoch start, so no window ever belongs to two. When it needs more, it
 //! appends an entry that does nothing. What a leader leaves of its last window is never used: revisions may have gaps.
+//!
+//! The first reservation may end below the windows of its leader. The next leader starts after it if it was decided,
+//! and after the windows if not. So from the moment it is proposed, its leader stays within both.
 
 use base::planted::{Defect, planted};
 use base::{Ballot, Index, NodeId, Revision};
@@ -23,10 +34,19 @@ use kernel::ReadId;
 use super::confirmation::Confirmations;
 use super::{Leadership, Message};
 
-/// Revisions in one window.
+/// Revisions in one window, and how many are reserved ahead.
 pub const WINDOW: u64 = 1 << 16;
 /// The most revisions that are given to one question.
 pub const ASK_MAX: u64 = WINDOW;
+
+/// An entry of group 0 that lets the clock count further.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Extension {
+    /// An entry without effect, for the window of its index.
+    Window,
+    /// A reservation of the revisions up to this one.
+    Reserve(Revision),
+}
 
 /// A question for revisions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -44,6 +64,10 @@ struct Windows {
     origin: Ballot,
     first: Index,
     last: Index,
+    /// The last revision that earlier leaders have reserved.
+    inherited: Option<Revision>,
+    /// The last revision that these entries reserve.
+    reserved: Option<Revision>,
 }
 
 /// Gives out revisions.
@@ -54,6 +78,10 @@ pub struct Allocator {
     /// Revisions in a window.
     window: u64,
     windows: Option<Windows>,
+    /// The last revision that any leader has reserved.
+    reserved: Option<Revision>,
+    /// The last revision that this leadership has proposed to reserve.
+    proposed: Option<Revision>,
     leads: Option<Leadership>,
     /// The last revision given out in this leadership, or the one before its first window.
     given: Option<i64>,
@@ -72,6 +100,8 @@ impl Allocator {
             start,
             window,
             windows: None,
+            reserved: None,
+            proposed: None,
             leads: None,
             given: None,
             questions: Confirmations::default(),
@@ -80,13 +110,19 @@ impl Allocator {
         }
     }
 
-    /// An entry of group 0 is decided, and has effect.
-    pub fn decided(&mut self, index: Index, origin: Ballot) {
+    /// The state of group 0 has this reservation, from entries that [`Allocator::decided`] will not hear of.
+    pub fn loaded(&mut self, reserved: Option<Revision>) {
+        self.reserved = self.reserved.max(reserved);
+    }
+
+    /// An entry of group 0 is decided, and has effect. It may reserve revisions.
+    pub fn decided(&mut self, index: Index, origin: Ballot, reserved: Option<Revision>) {
         let own = planted(Defect::WindowOfAnother) && self.leads.is_some() && self.given.is_some();
-        match &mut self.windows {
-            Some(windows) if windows.origin == origin || own => windows.last = windows.last.max(index),
-            _ => self.windows = Some(Windows { origin, first: index, last: index }),
-        }
+        let first = Windows { origin, first: index, last: index, inherited: self.reserved, reserved: None };
+        let windows = self.windows.filter(|windows| windows.origin == origin || own).unwrap_or(first);
+        self.windows =
+            Some(Windows { last: windows.last.max(index), reserved: windows.reserved.max(reserved), ..windows });
+        self.reserved = self.reserved.max(reserved);
         self.extension = self.extension.filter(|extension| *extension > index);
     }
 
@@ -94,6 +130,7 @@ impl Allocator {
     pub fn lead(&mut self, leads: Option<Leadership>) {
         if self.leads.map(|leads| leads.ballot) != leads.map(|leads| leads.ballot) {
             self.given = None;
+            self.proposed = None;
             self.questions = Confirmations::default();
             self.confirmed.clear();
             self.extension = None;
@@ -107,16 +144,21 @@ impl Allocator {
         if planted(Defect::ClockBeforeEpochStart) && !leads.is_active {
             // It takes what it knows to be decided for all there is.
             let next = self.windows.map_or(Index(1), |windows| windows.last.next());
-            return Some(Windows { origin: leads.ballot, first: next, last: next });
+            return Some(Windows { origin: leads.ballot, first: next, last: next, inherited: None, reserved: None });
         }
         let is_own = |windows: &Windows| windows.origin == leads.ballot || planted(Defect::WindowOfAnother);
         self.windows.filter(|windows| leads.is_active && is_own(windows))
     }
 
-    /// The last revision of the window of `index`.
-    fn end_of(&self, index: Index) -> i64 {
-        let end = index.0.saturating_mul(self.window);
-        self.start.0.saturating_add(i64::try_from(end).unwrap_or(i64::MAX))
+    /// The last revision that is used up, and the last one that this leader may give out.
+    fn range(&self, windows: Windows) -> (i64, i64) {
+        let end_of = |index| end_of_window(self.start, self.window, index);
+        let before = windows.inherited.unwrap_or_else(|| end_of(windows.first.prev()));
+        let end = windows.reserved.or(windows.inherited).unwrap_or_else(|| {
+            let proposed = self.proposed.filter(|_| !planted(Defect::WindowPastReservation));
+            proposed.into_iter().fold(end_of(windows.last), Revision::min)
+        });
+        (self.given.unwrap_or(before.0), end.0)
     }
 
     /// Takes a question. `confirms`: that it was sent is a confirmation of this leader by itself.
@@ -149,8 +191,7 @@ impl Allocator {
     /// The answers that can be given now.
     pub(super) fn answers(&mut self) -> Vec<(NodeId, Message)> {
         let Some(windows) = self.own_windows() else { return Vec::new() };
-        let (before, end) = (self.end_of(windows.first.prev()), self.end_of(windows.last));
-        let mut given = self.given.unwrap_or(before);
+        let (mut given, end) = self.range(windows);
         let mut answers = Vec::new();
         self.confirmed.retain(|Question { from, number, count }| {
             let count = i64::try_from(*count).unwrap_or(i64::MAX);
@@ -165,24 +206,39 @@ impl Allocator {
         answers
     }
 
-    /// Whether another entry is to be appended to group 0, to make room. Half a window is kept in reserve.
-    pub(super) fn wants_extension(&self) -> bool {
-        let Some(windows) = self.own_windows().filter(|_| self.extension.is_none()) else { return false };
+    /// The entry that is to be appended to group 0, if any: half a window is kept in stock. `may_reserve`: all members
+    /// understand reservations.
+    pub(super) fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
+        let windows = self.own_windows().filter(|_| self.extension.is_none())?;
         let waiting: u64 = self.confirmed.iter().map(|question| question.count).sum();
-        let given = self.given.unwrap_or_else(|| self.end_of(windows.first.prev()));
-        let left = u64::try_from(self.end_of(windows.last) - given).unwrap_or(0);
-        left < waiting.max(self.window / 2)
+        let (given, end) = self.range(windows);
+        let is_short = u64::try_from(end - given).unwrap_or(0) < waiting.max(self.window / 2);
+        let reserve = Extension::Reserve(Revision(given.saturating_add_unsigned(waiting.max(self.window))));
+        match self.reserved {
+            Some(_) => is_short.then_some(reserve),
+            // At once: until then, every entry of the log adds a window to the gap at the next election.
+            None if may_reserve => Some(reserve),
+            None => is_short.then_some(Extension::Window),
+        }
     }
 
-    /// The entry that makes room is in the log of this leader.
-    pub fn extending(&mut self, index: Index) {
+    /// That entry is in the log of this leader.
+    pub fn extending(&mut self, index: Index, extension: Extension) {
+        if let Extension::Reserve(until) = extension {
+            self.proposed = Some(until);
+        }
         if planted(Defect::WindowNotDurable)
             && let Some(windows) = &mut self.windows
         {
-            windows.last = windows.last.max(index);
+            (windows.last, windows.reserved) = (windows.last.max(index), self.proposed);
         }
         self.extension = Some(index);
     }
+}
+
+/// The last revision of the window of `index`, for a clock that counts from behind `start`.
+pub(crate) fn end_of_window(start: Revision, window: u64, index: Index) -> Revision {
+    Revision(start.0.saturating_add_unsigned(index.0.saturating_mul(window)))
 }
 
 #[cfg(test)]
@@ -195,7 +251,7 @@ mod tests {
     fn leading(start: i64, window: u64, ballot: Ballot, index: u64) -> Allocator {
         let mut clock = Allocator::new(Revision(start), window);
         clock.lead(Some(Leadership { ballot, is_active: false }));
-        clock.decided(Index(index), ballot);
+        clock.decided(Index(index), ballot, None);
         clock.lead(Some(Leadership { ballot, is_active: true }));
         clock
     }
@@ -219,27 +275,48 @@ mod tests {
     #[test]
     fn a_window_has_an_end_and_the_next_entry_goes_on() {
         let mut clock = leading(1, 4, A, 1);
-        assert!(!clock.wants_extension());
+        assert_eq!(clock.wants_extension(false), None);
         assert_eq!(ask(&mut clock, 3), Some(1));
-        assert!(clock.wants_extension(), "less than half a window is left");
-        clock.extending(Index(2));
-        assert!(!clock.wants_extension());
+        assert_eq!(clock.wants_extension(false), Some(Extension::Window), "less than half a window is left");
+        clock.extending(Index(2), Extension::Window);
+        assert_eq!(clock.wants_extension(false), None);
         assert_eq!(ask(&mut clock, 2), None, "one is left");
-        clock.decided(Index(2), A);
+        clock.decided(Index(2), A, None);
         assert_eq!(clock.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(4) })]);
     }
 
     #[test]
     fn the_next_leader_counts_above_everything_the_last_one_could_give() {
         let mut old = leading(1, 4, A, 1);
-        old.decided(Index(2), A);
+        old.decided(Index(2), A, None);
         assert_eq!(ask(&mut old, 4), Some(1));
         assert_eq!(ask(&mut old, 4), Some(5));
         let mut new = leading(1, 4, B, 3);
         assert_eq!(ask(&mut new, 1), Some(9));
         // The old one hears of the new one's entries before it hears that it was replaced.
-        old.decided(Index(3), B);
+        old.decided(Index(3), B, None);
         assert_eq!(ask(&mut old, 0), None);
+    }
+
+    #[test]
+    fn after_a_reservation_the_gap_at_an_election_does_not_grow_with_the_log() {
+        let mut old = leading(1, 4, A, 1);
+        (2..1000).for_each(|index| old.decided(Index(index), A, None));
+        assert_eq!(old.wants_extension(true), Some(Extension::Reserve(Revision(5))));
+        old.extending(Index(1000), Extension::Reserve(Revision(5)));
+        assert_eq!([ask(&mut old, 4), ask(&mut old, 1)], [Some(1), None], "its windows end with the reservation");
+
+        // The next leader knows the reservation from its state, and has not heard of the level yet.
+        let mut new = Allocator::new(Revision(1), 4);
+        new.loaded(Some(Revision(5)));
+        new.decided(Index(2000), B, None);
+        new.lead(Some(Leadership { ballot: B, is_active: true }));
+        assert_eq!([ask(&mut new, 0), ask(&mut new, 6)], [Some(5), None]);
+        assert_eq!(new.wants_extension(false), Some(Extension::Reserve(Revision(11))));
+        new.extending(Index(2001), Extension::Reserve(Revision(11)));
+        assert_eq!(new.answers(), [], "the reservation is not decided");
+        new.decided(Index(2001), B, Some(Revision(11)));
+        assert_eq!(new.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(5) })]);
     }
 
     #[test]
@@ -248,7 +325,7 @@ mod tests {
         assert_eq!(ask(&mut clock, 1), None);
         clock.lead(Some(Leadership { ballot: A, is_active: false }));
         assert_eq!(ask(&mut clock, 1), None);
-        clock.decided(Index(1), A);
+        clock.decided(Index(1), A, None);
         clock.lead(Some(Leadership { ballot: A, is_active: true }));
         assert_eq!(clock.answers().len(), 1, "the question has waited");
         assert_eq!(ask(&mut clock, ASK_MAX + 1), None, "nobody needs so many");

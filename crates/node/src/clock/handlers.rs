@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use base::{Ballot, GroupId, Index, Instant, NodeId, Revision};
+use base::{Ballot, GroupId, Index, Instant, Level, NodeId, Revision};
 use bytes::Bytes;
-use kernel::{Committed, Mark, ReadId, Refusal, Role};
+use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
 use mvcc::across::Part;
 use mvcc::{Command, LeaseCheckpoint};
 
 use super::auth::AuthIndex;
-use super::{Action, Allocator, CLOCK_GROUP, Clock, End, Leadership, Message, To, WINDOW};
+use super::{Action, Allocator, CLOCK_GROUP, Clock, End, Extension, Leadership, Message, To, WINDOW};
 use crate::effect::{Effect, ReplyTo, Response};
 use crate::group::{Queued, refused};
 use crate::lease::Spread;
@@ -128,9 +128,10 @@ impl ClockDriver {
     pub(crate) fn decided(&mut self, group: GroupId, committed: &[Committed], mark: &Mark) {
         if group == CLOCK_GROUP {
             let effective = committed.iter().filter(|committed| committed.effective);
-            effective
-                .flat_map(|committed| committed.entries.iter())
-                .for_each(|e| self.clock.decided(e.index, e.origin));
+            for entry in effective.flat_map(|committed| committed.entries.iter()) {
+                let reserved = mvcc::reserves(&entry.payload).filter(|_| entry.kind == EntryKind::Command);
+                self.clock.decided(entry.index, entry.origin, reserved);
+            }
             return;
         }
         let handed = self.handed.entry(group).or_default();
@@ -222,6 +223,12 @@ impl Node {
         self.transactions = Some(Box::new(Transactions::new(self.config.id, partitions, numbers, Instant::default())));
         self.spread = Spread::new(self.groups.keys().copied().filter(|group| *group != CLOCK_GROUP));
         self
+    }
+
+    pub(crate) fn on_clock_loaded(&mut self, group: GroupId, reserved: Option<Revision>) {
+        if let Some(clock) = self.clock.as_mut().filter(|_| group == CLOCK_GROUP) {
+            clock.clock.loaded(reserved);
+        }
     }
 
     /// Whether it is known who has the clock, and this node can talk to it.
@@ -503,15 +510,16 @@ impl Node {
 
     /// Makes room for more revisions.
     fn extend_clock(&mut self, now: Instant, clock: &mut ClockDriver) {
-        if clock.clock.wants_extension()
-            && let Some(group) = self.groups.get_mut(&CLOCK_GROUP)
-        {
+        let Some(group) = self.groups.get_mut(&CLOCK_GROUP) else { return };
+        let Some(extension) = clock.clock.wants_extension(group.level >= Level::RESERVED_REVISIONS) else { return };
+        let command = match extension {
             // A command without effect: all releases know it.
-            let nothing = Command::LeaseCheckpoint(LeaseCheckpoint::default()).encode();
-            if let Some(index) = group.propose(now, nothing) {
-                clock.clock.extending(index);
-                self.dirty.insert(CLOCK_GROUP);
-            }
+            Extension::Window => Command::LeaseCheckpoint(LeaseCheckpoint::default()),
+            Extension::Reserve(until) => Command::ReserveRevisions(until),
+        };
+        if let Some(index) = group.propose(now, command.encode()) {
+            clock.clock.extending(index, extension);
+            self.dirty.insert(CLOCK_GROUP);
         }
     }
 }

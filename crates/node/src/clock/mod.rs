@@ -38,7 +38,8 @@ use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
-pub use allocator::{ASK_MAX, Allocator, WINDOW};
+pub(crate) use allocator::end_of_window;
+pub use allocator::{ASK_MAX, Allocator, Extension, WINDOW};
 pub use auth::{authorized_at, split_authorized};
 pub use frontier::Frontier;
 pub use message::Message;
@@ -127,9 +128,14 @@ impl<W, R> Clock<W, R> {
         self.partitions.get_mut(&group).map_or_else(Vec::new, |partition| partition.lead(leads))
     }
 
-    /// An entry of group 0 is decided, and has effect.
-    pub fn decided(&mut self, index: Index, origin: Ballot) {
-        self.allocator.decided(index, origin);
+    /// The state of group 0 has this reservation, at a start or from a snapshot.
+    pub fn loaded(&mut self, reserved: Option<Revision>) {
+        self.allocator.loaded(reserved);
+    }
+
+    /// An entry of group 0 is decided, and has effect. It may reserve revisions.
+    pub fn decided(&mut self, index: Index, origin: Ballot, reserved: Option<Revision>) {
+        self.allocator.decided(index, origin, reserved);
     }
 
     /// A partition's state machine has applied everything up to `index`; `origin` is the highest up to there.
@@ -297,15 +303,16 @@ impl<W, R> Clock<W, R> {
         }
     }
 
-    /// Whether an entry without effect is to be appended to group 0, for [`Clock::extending`].
+    /// The entry that is to be appended to group 0, if any, for [`Clock::extending`]. `may_reserve`: the cluster has
+    /// reached [`base::Level::RESERVED_REVISIONS`].
     #[must_use]
-    pub fn wants_extension(&self) -> bool {
-        self.allocator.wants_extension()
+    pub fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
+        self.allocator.wants_extension(may_reserve)
     }
 
     /// That entry is in the log of this leader.
-    pub fn extending(&mut self, index: Index) {
-        self.allocator.extending(index);
+    pub fn extending(&mut self, index: Index, extension: Extension) {
+        self.allocator.extending(index, extension);
     }
 
     /// Everything that the events before made possible.

@@ -43,6 +43,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         | Command::Alarm(_)
         | Command::Member(_)
         | Command::Level(_)
+        | Command::ReserveRevisions(_)
         | Command::Rule(_)
         | Command::Auth(_) => return Route::Group(CLOCK_GROUP),
     };

@@ -38,6 +38,7 @@ pub(crate) fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAcces
         | Command::Alarm(_)
         | Command::Member(_)
         | Command::Level(_)
+        | Command::ReserveRevisions(_)
         | Command::Rule(_)
         | Command::Auth(_) => {}
     }

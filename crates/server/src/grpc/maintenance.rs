@@ -6,7 +6,9 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::AlarmType;
 use base::{NodeId, Revision, limits};
-use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult, Saved, View};
+use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
+use node::backup::Backup;
+use node::clock::WINDOW;
 use storage::{SnapshotFrames, SnapshotReader};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendTimeoutError;
@@ -183,10 +185,11 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
         let runtime = tokio::runtime::Handle::current();
         tokio::task::spawn_blocking(move || {
-            let rows: Box<dyn View> = match parts.map(|(cluster, partitions)| Saved::new(cluster, partitions)) {
-                None => context.stores.cluster(),
-                Some(Ok(saved)) => Box::new(saved),
-                Some(Err(fault)) => return drop(sender.blocking_send(Err(errors::fault(&fault)))),
+            let (cluster, partitions) = parts.unzip();
+            let cluster = cluster.unwrap_or_else(|| context.stores.cluster());
+            let rows = match Backup::new(cluster, partitions, context.stores.partitioning(), WINDOW) {
+                Ok(backup) => backup.rows,
+                Err(fault) => return drop(sender.blocking_send(Err(errors::fault(&fault)))),
             };
             // Omit the token secret: it would let any holder of the file sign in as any user.
             let mut reader = SnapshotReader::new(rows).without(mvcc::auth::is_secret);

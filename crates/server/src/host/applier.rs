@@ -145,6 +145,7 @@ impl Applier {
         self.dependencies.applied.push_and_wake([
             Event::LeasesLoaded { group, leases },
             Event::TransactionsLoaded { group, kept },
+            Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? },
             Event::LevelReached { group, level },
             Event::SnapshotInstalled { id },
         ]);

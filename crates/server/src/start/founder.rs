@@ -5,11 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
-use base::{Ballot, ClusterId, Fault, GroupId, Index, Lsn, NodeId, ReplicaId};
+use base::{Ballot, ClusterId, Fault, GroupId, Index, Lsn, NodeId, ReplicaId, Revision};
 use bytes::Bytes;
 use kernel::{Mark, Membership, Position, Protocol, Record};
-use mvcc::{Engine as _, Splitter};
-use placement::{PartitionId, Partitioning};
+use mvcc::Engine as _;
+use node::backup::{Layout, Origin};
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
 use storage::{DataDir, EngineBuilder, EngineOptions, FirstMembers, Identity, LsmEngine, Wal, log_place};
@@ -29,8 +29,7 @@ pub(super) struct Founder {
     pub(super) node: NodeId,
     pub(super) name: String,
     pub(super) protocol: Protocol,
-    /// With several partitions their clock starts at the revision of the new cluster.
-    pub(super) partitioning: Partitioning,
+    pub(super) layout: Layout,
     pub(super) membership: Membership,
     pub(super) first: FirstMembers,
     /// Where the log goes if not into the directory.
@@ -38,21 +37,23 @@ pub(super) struct Founder {
 }
 
 impl Founder {
-    /// Makes the directory `making` from the rows that `rows` gives; returns the result of `rows`. The revision grows
-    /// by `bump`.
+    /// Makes the directory `making` from the rows that `rows` gives; returns the result of `rows`. The new cluster
+    /// begins at [`Origin::start`].
     pub(super) fn write_data_dir<T>(
         self,
         making: &Path,
+        origin: &Origin,
         bump: i64,
         rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let groups = groups(&self.partitioning.map);
+        let start = origin.start(bump);
+        let groups = groups(self.layout.map());
         let identity = Identity {
             cluster: self.cluster,
             node: self.node,
             name: self.name,
             incarnation: random(),
-            partitioning: self.partitioning.agreement(),
+            partitioning: self.layout.partitioning(start).agreement(),
             replicas: groups.iter().map(|group| (*group, self.protocol, ReplicaId(self.node.0))).collect(),
         };
         let mut data = DataDir::open_or_create(making, &identity, SyncMode::Durable)?;
@@ -61,9 +62,9 @@ impl Founder {
         let mark = Mark { position, max_origin: position.stamp, membership: self.membership.into() };
 
         let engine = LsmEngine::open(data.engine(), EngineOptions::default())?;
-        let found = match self.partitioning.map.has_several() {
-            false => fill_one(&engine, &mark, bump, rows)?,
-            true => fill_several(&engine, &mark, &self.partitioning, rows)?,
+        let found = match self.layout.map().has_several() {
+            false => fill_one(&engine, &mark, start.0.saturating_sub(origin.revision.0), rows)?,
+            true => fill_several(&engine, &mark, &self.layout, start, rows)?,
         };
 
         // This comes late, because the cleanup after a failure removes only `making`, not a log outside it.
@@ -97,11 +98,11 @@ fn fill_one<T>(
 fn fill_several<T>(
     engine: &LsmEngine,
     mark: &Mark,
-    Partitioning { map, start }: &Partitioning,
+    layout: &Layout,
+    start: Revision,
     rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
 ) -> Result<T, Fault> {
-    let partitions = map.count().partitions().map(PartitionId::group);
-    let mut splitter = Splitter::new(partitions, |key| map.partition_of(key).group())?;
+    let mut splitter = layout.splitter(start)?;
     let found = rows(&mut |key, value| {
         splitter.take(key, value)?;
         if let Some(batch) = splitter.batch(BATCH_BYTES) {
@@ -112,7 +113,7 @@ fn fill_several<T>(
     })?;
     let mut row = Vec::new();
     kernel::wire::encode_mark(mark, &mut row);
-    engine.write(splitter.finish(*start, &row.into()))?;
+    engine.write(splitter.finish(start, &row.into()))?;
     engine.flush_all()?;
     Ok(found)
 }

@@ -38,13 +38,14 @@ use crate::shared::mailbox::{AnswerBatch, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::stores::Stores;
 
-/// The events that load the stores' leases, transactions and levels into the node, before any other event.
+/// The events that load the stores' leases, transactions, clock and levels into the node, before any other event.
 fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {
     let mut events = Vec::new();
     for (group, store) in stores.each() {
         let view = store.view();
         events.push(Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? });
         events.push(Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? });
+        events.push(Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
         events.push(Event::LevelReached { group, level: mvcc::level(&*view)? });
     }
     Ok(events)

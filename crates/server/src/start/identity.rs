@@ -76,7 +76,9 @@ pub(super) fn understood(agreement: Option<&str>) -> Result<Partitioning, String
 
 /// Refuses flags about partitions that were given, and say something else than the cluster has.
 fn refuse_other_partitions(config: &Config, has: &Partitioning) -> Result<(), StartError> {
-    match config.partitioning.as_ref().filter(|told| told.map != has.map) {
+    // `--partitions` alone says nothing about rules, which a restored cluster may have from its snapshot.
+    let names_count_only = |told: &Partitioning| told.map.count() == has.map.count() && told.map.rules().count() == 0;
+    match config.partitioning.as_ref().filter(|told| told.map != has.map && !names_count_only(told)) {
         None => Ok(()),
         Some(told) => Err(StartError::Config(format!(
             "--partitions and --partition-rule say {}, but the cluster was made with {}: leave both out; rules that were \

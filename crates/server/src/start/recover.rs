@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use base::{ClusterId, Fault, GroupId, NodeId, ReplicaId, Revision, limits};
 use kernel::{Membership, Remains};
-use mvcc::{Engine as _, GroupEngine, Machine, MemberRecord, Saved, Space, View};
+use mvcc::{Engine as _, GroupEngine, Machine, MemberRecord, Space};
+use node::backup::Backup;
+use node::clock::WINDOW;
 use placement::Partitioning;
 use storage::disk::{SyncMode, UnchangedDisk};
 use storage::wal::WalOptions;
@@ -73,20 +75,21 @@ pub fn recover(data_dir: &Path, bump: i64, dry_run: bool) -> Result<Recovered, F
     }
     let staging = recovery_swap::staging_dir(data_dir)?;
     let recovered = Survivor::open(data_dir, &staging).and_then(|survivor| {
-        let state = survivor.replay()?;
+        let backup = survivor.replay()?;
+        let state = mvcc::state(&*backup.rows)?;
         let mut recovered = Recovered {
             member: survivor.identity.node,
             name: survivor.identity.name.clone(),
             keys: state.keys,
             revision: state.revision,
-            continues_at: Revision(state.revision.0.saturating_add(bump.max(1))),
+            continues_at: backup.origin.start(bump),
             before: None,
             log_was_in: std::fs::read_link(data_dir.join("wal")).ok(),
         };
         if !dry_run {
             let made = staging.join("new");
-            survivor.write_data_dir(&made, bump, recovered.continues_at)?;
-            drop(survivor);
+            survivor.write_data_dir(&made, &backup, bump)?;
+            drop((backup, survivor));
             recovered.before = Some(recovery_swap::swap_in(data_dir, &made)?);
         }
         Ok(recovered)
@@ -188,7 +191,7 @@ impl Survivor {
 
     /// Applies everything in the log that the copy of the engine does not have yet. Returns the state of all partitions
     /// together.
-    fn replay(&self) -> Result<mvcc::State, Fault> {
+    fn replay(&self) -> Result<Backup, Fault> {
         let mut has_data = false;
         for (group, remains) in &self.remains {
             has_data |= self.replay_group(Space::of(*group)?, remains)?;
@@ -199,7 +202,7 @@ impl Survivor {
                  them either, begin again with an empty data directory",
             )));
         }
-        mvcc::state(&*self.rows()?)
+        self.backup()
     }
 
     /// Replays one group's log; returns whether the group has any state.
@@ -225,17 +228,17 @@ impl Survivor {
     }
 
     /// The rows of all partitions, as a single store.
-    fn rows(&self) -> Result<Box<dyn View>, Fault> {
+    fn backup(&self) -> Result<Backup, Fault> {
         if !self.partitioning.map.has_several() {
-            return Ok(self.engine.stream_view(Space::FIRST));
+            return Backup::new(self.engine.stream_view(Space::FIRST), None, &self.partitioning, WINDOW);
         }
         let (cluster, partitions) = Stores::new(Arc::clone(&self.engine), self.partitioning.clone())?.salvaged()?;
-        Ok(Box::new(Saved::new(cluster, partitions)?))
+        Backup::new(cluster, Some(partitions), &self.partitioning, WINDOW)
     }
 
     /// Makes the data directory of the new cluster. The cluster gets another identity, so that members of the old one
     /// that come back are refused; the member keeps its own, and its address.
-    fn write_data_dir(&self, made: &Path, bump: i64, start: Revision) -> Result<(), Fault> {
+    fn write_data_dir(&self, made: &Path, backup: &Backup, bump: i64) -> Result<(), Fault> {
         let node = self.identity.node;
         let known = mvcc::members(&*self.engine.view())?;
         let named = self.first.iter().flat_map(|first| &first.members);
@@ -248,7 +251,7 @@ impl Survivor {
             node,
             name: self.identity.name.clone(),
             protocol: replica(&self.identity, GROUP)?.protocol,
-            partitioning: Partitioning { start, ..self.partitioning.clone() },
+            layout: backup.origin.layout.clone(),
             membership: Membership::initial(&[kernel::Member { replica: ReplicaId(node.0), node }]),
             first: FirstMembers {
                 token: Some(token.unwrap_or_else(|| INITIAL_CLUSTER_TOKEN.to_owned())),
@@ -256,9 +259,8 @@ impl Survivor {
             },
             wal_dir: None,
         };
-        let rows = self.rows()?;
-        founder.write_data_dir(made, bump, |take| {
-            for row in rows.scan(Bound::Unbounded, Bound::Unbounded) {
+        founder.write_data_dir(made, &backup.origin, bump, |take| {
+            for row in backup.rows.scan(Bound::Unbounded, Bound::Unbounded) {
                 let (key, value) = row?;
                 take(key, value)?;
             }

@@ -7,9 +7,10 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use base::{Fault, NodeId, Revision};
+use base::{Fault, NodeId};
 use bytes::Bytes;
 use kernel::Protocol;
+use node::backup::{Layout, Origin};
 use storage::disk::sync_name;
 use storage::{FirstMembers, SnapshotFile};
 
@@ -20,7 +21,7 @@ use crate::start::founder::Founder;
 use crate::start::open_data::initial_membership;
 
 /// What a snapshot holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Summary {
     /// CRC-32C over all rows.
     pub hash: u32,
@@ -30,6 +31,10 @@ pub struct Summary {
     pub keys: u64,
     /// Bytes of the file.
     pub bytes: u64,
+    /// The cluster that was saved. Files of releases up to `b16d0fc` do not describe it.
+    pub origin: Option<Origin>,
+    /// It holds no history, as is true of every snapshot of several partitions.
+    pub is_compacted: bool,
 }
 
 fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
@@ -43,9 +48,11 @@ pub(super) fn read(file: &Path, mut each: impl FnMut(Bytes, Bytes) -> Result<(),
     let mut snapshot = SnapshotFile::open(BufReader::new(input), &file.display().to_string())?;
     let (mut hash, mut keys, mut state) = (0, 0, None);
     let mut verifier = mvcc::Verifier::default();
+    let mut origin = None;
     while let Some(rows) = snapshot.next_rows()? {
         for (key, value) in rows {
             state = mvcc::state_in(&key, &value)?.or(state);
+            origin = Origin::in_row(&key, &value)?.or(origin);
             keys += u64::from(matches!(key.first(), Some(&(mvcc::CURRENT_ROWS | mvcc::HISTORY_ROWS))));
             hash = mvcc::hash::append(hash, &key, &value);
             let value = verifier.take(&key, value).map_err(|fault| unusable(file, fault))?;
@@ -54,7 +61,10 @@ pub(super) fn read(file: &Path, mut each: impl FnMut(Bytes, Bytes) -> Result<(),
     }
     let state = state.ok_or_else(|| Fault::Refused(format!("{} holds no state of a store", file.display())))?;
     verifier.finish().map_err(|fault| unusable(file, fault))?;
-    Ok(Summary { hash, revision: state.revision.0, keys, bytes })
+    // An older release restores the row as data, and saves it again with its own snapshots.
+    let origin = origin.filter(|origin| origin.revision == state.revision);
+    let is_compacted = state.compacted == state.revision;
+    Ok(Summary { hash, revision: state.revision.0, keys, bytes, origin, is_compacted })
 }
 
 /// Names the file in a fault of its rows.
@@ -79,12 +89,13 @@ const MAKING: &str = ".restoring";
 /// The parts of a data directory. `IDENTITY` is moved last, since nothing is a data directory without it.
 const PARTS: [&str; 5] = ["wal", "engine", "snapshot", "MEMBERS", "IDENTITY"];
 
-/// Makes the data directory of one member of a new cluster. The revision grows by `bump`.
+/// Makes the data directory of one member of a new cluster with this `layout`, from a snapshot of `origin`. The
+/// new cluster begins at [`Origin::start`].
 ///
 /// # Errors
 /// The directory has something in it, the flags make no sense, or the snapshot cannot be used; nothing is left behind
 /// then.
-pub fn restore(config: &Config, file: &Path, bump: i64) -> Result<(NodeId, Revision), StartError> {
+pub fn restore(config: &Config, file: &Path, origin: &Origin, layout: Layout, bump: i64) -> Result<NodeId, StartError> {
     let target = &config.data_dir;
     let member_list = MemberList::founding(config).map_err(StartError::Config)?;
     let making = if target.exists() {
@@ -96,20 +107,18 @@ pub fn restore(config: &Config, file: &Path, bump: i64) -> Result<(NodeId, Revis
         PathBuf::from(making)
     };
     remove(&making)?;
-    let revision = match fill(config, &member_list, file, bump, &making) {
-        Ok(revision) => revision,
-        Err(error) => {
-            remove(&making)?;
-            return Err(error);
-        }
-    };
+    let founder = founder(config, &member_list, layout);
+    if let Err(fault) = founder.write_data_dir(&making, origin, bump, |each| read(file, each)) {
+        remove(&making)?;
+        return Err(fault.into());
+    }
     if target.exists() {
         move_up(&making, target)?;
     } else {
         std::fs::rename(&making, target).map_err(|error| io("rename", &making, &error))?;
         sync_name(target)?;
     }
-    Ok((member_list.me().id, revision))
+    Ok(member_list.me().id)
 }
 
 /// Makes sure that an existing directory contains no data, and removes what an interrupted restore has left there. If
@@ -158,35 +167,17 @@ fn remove(left: &Path) -> Result<(), Fault> {
     removed.map_err(|error| io("remove", left, &error))
 }
 
-fn fill(
-    config: &Config,
-    member_list: &MemberList,
-    file: &Path,
-    bump: i64,
-    making: &Path,
-) -> Result<Revision, StartError> {
+fn founder(config: &Config, member_list: &MemberList, layout: Layout) -> Founder {
     let me = member_list.me();
-    let mut partitioning = config.partitioning.clone().unwrap_or_default();
-    if partitioning.map.has_several() {
-        // An extra pass: the identity needs the clock's first revision, which is stored near the end of the file.
-        partitioning.start = raised(&summary(file)?, bump);
-    }
     let token = Some(config.initial_cluster_token.clone());
-    let founder = Founder {
+    Founder {
         cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),
         protocol: config.consensus.unwrap_or(Protocol::Raft),
-        partitioning,
+        layout,
         membership: initial_membership(member_list),
         first: FirstMembers { token, members: member_list.records() },
         wal_dir: config.wal_dir.clone(),
-    };
-    let found = founder.write_data_dir(making, bump, |each| read(file, each))?;
-    Ok(raised(&found, bump))
-}
-
-/// The revision of a cluster that is made from a snapshot.
-fn raised(found: &Summary, bump: i64) -> Revision {
-    Revision(found.revision.saturating_add(bump.max(1)))
+    }
 }

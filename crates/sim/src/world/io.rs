@@ -172,6 +172,7 @@ impl World<'_> {
         let leases = mvcc::leases(&*store.view())?;
         self.tell(machine, Event::LeasesLoaded { group, leases });
         self.tell(machine, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*store.view())? });
+        self.tell(machine, Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? });
         let level = mvcc::level(&*store.view())?;
         self.tell(machine, Event::LevelReached { group, level });
         self.tell(machine, Event::SnapshotInstalled { id });

@@ -3,6 +3,7 @@
 //! Invariant: a run is a function of its configuration. The world draws only from seeded streams, iterates only over
 //! ordered collections, and never reads a real clock.
 
+mod backups;
 pub(crate) mod clients;
 mod describe;
 mod expiry;
@@ -128,6 +129,7 @@ pub(crate) struct World<'a> {
     pub(crate) trace: Trace,
     pub(crate) timeline: Timeline,
     pub(crate) monitor: Monitor,
+    backups: backups::Backups,
     pub(crate) failure: Option<Failure>,
     next_ticket: u64,
     /// By machine: what waits for the end of a pause or a stall.
@@ -181,6 +183,7 @@ impl<'a> World<'a> {
             trace: Trace::new(config.trace),
             timeline: Timeline::default(),
             monitor: Monitor::default(),
+            backups: backups::Backups::default(),
             failure: None,
             next_ticket: 1,
             waiting: (0..size).map(|_| Vec::new()).collect(),
@@ -288,6 +291,7 @@ impl<'a> World<'a> {
             Happening::Heal => self.heal(),
             Happening::Look => {
                 self.look();
+                self.maybe_back_up_alone();
                 self.schedule.after(LOOK_US, Happening::Look);
             }
         }

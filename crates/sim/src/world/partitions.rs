@@ -89,6 +89,7 @@ impl World<'_> {
             self.tell(machine, Event::Request(ticket, Request::ReadAcross { groups }));
             return None;
         };
+        self.maybe_back_up_at(machine, &groups, revision);
         self.counters.count(if groups.len() > 1 { Counter::ReadsAcross } else { Counter::ReadsOfOne });
         Some(self.read(&joined, read))
     }

@@ -2,7 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use base::Revision;
 use clap::{Args, Subcommand};
+use node::backup::Origin;
+use placement::Partitioning;
 
 use super::backup::{self, Part};
 use super::series::{self, SeriesArgs};
@@ -13,6 +16,11 @@ use crate::{private, serve};
 
 /// What a restored cluster's revision is ahead of the snapshot's, if nothing else is said: etcd's advice.
 const BUMP_REVISION: i64 = 1_000_000_000;
+
+const OLDER_FILE: &str =
+    "Warning: this snapshot is from an older release, and does not record partitions. If its cluster
+had several, restore it with --partitions and --partition-rule, and with a --bump-revision
+that reaches above the highest revision that any client has seen.";
 
 const SAVE_HELP: &str = "Of several --endpoints, a member that has everything is taken, and not the leader if
 there is another; if one fails, the next is asked. A member that is behind or has no leader
@@ -39,7 +47,8 @@ the same --initial-cluster, then started as usual:
   sinew snapshot restore backup.snap --name one --data-dir /var/lib/sinew \\
     --initial-cluster one=http://10.0.0.1:2380 --initial-advertise-peer-urls http://10.0.0.1:2380
 A restored cluster is a new one, at a higher revision: what clients remember of the old
-one is compacted there.")]
+one is compacted there. It has the partitions and rules of the old one, unless --partitions
+or --partition-rule say otherwise.")]
 pub(crate) struct SnapshotArgs {
     #[command(subcommand)]
     verb: SnapshotVerb,
@@ -117,20 +126,37 @@ pub(super) async fn run(
             let summary = server::summary(file).map_err(fault)?;
             streams.show(&Answer::SnapshotStatus(summary), settings)
         }
-        SnapshotVerb::Restore(arguments) => {
-            private::by_default();
-            if arguments.skip_hash_check {
-                writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
-            }
-            let partitioning = arguments.partitions.partitioning().map_err(Failure::Usage)?;
-            let config = server::Config { partitioning, ..serve::config_of(&words(arguments))? };
-            let restored = server::restore(&config, &arguments.file, arguments.bump_revision);
-            let (member, revision) = restored.map_err(|error| Failure::Request(error.to_string()))?;
-            let place = config.data_dir.display();
-            writeln!(streams.out, "Restored member {:x} at revision {} in {place}", member.0, revision.0)?;
-            Ok(())
-        }
+        SnapshotVerb::Restore(arguments) => restore(arguments, streams),
     }
+}
+
+fn restore(arguments: &RestoreArgs, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    private::by_default();
+    if arguments.skip_hash_check {
+        writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
+    }
+    let config = serve::config_of(&words(arguments))?;
+    let summary = server::summary(&arguments.file).map_err(|fault| Failure::Request(fault.to_string()))?;
+    let may_have_had_partitions = summary.origin.is_none() && summary.is_compacted;
+    let origin = summary.origin.unwrap_or_else(|| Origin::single(Revision(summary.revision)));
+    let layout = arguments.partitions.layout(&origin.layout).map_err(Failure::Usage)?;
+    let made = Partitioning { map: layout.map().clone(), start: origin.start(arguments.bump_revision) };
+    let member = server::restore(&config, &arguments.file, &origin, layout, arguments.bump_revision);
+    let member = member.map_err(|error| Failure::Request(error.to_string()))?;
+    writeln!(
+        streams.out,
+        "Restored member {:x} at revision {} in {}",
+        member.0,
+        made.start,
+        config.data_dir.display()
+    )?;
+    if made.map.has_several() || origin.layout.map().has_several() || may_have_had_partitions {
+        writeln!(streams.err, "The new cluster has {}", made.in_words())?;
+    }
+    if may_have_had_partitions {
+        writeln!(streams.err, "{OLDER_FILE}")?;
+    }
+    Ok(())
 }
 
 /// The flags of `sinew serve` that say who the member is.

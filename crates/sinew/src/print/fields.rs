@@ -96,6 +96,10 @@ pub(super) fn render(answer: &Answer) -> Vec<u8> {
             page.field("Revision", summary.revision);
             page.field("Keys", summary.keys);
             page.field("Size", summary.bytes);
+            if let Some(map) = super::snapshot_map(summary) {
+                page.field("Partitions", map.count());
+                map.rules().for_each(|rule| page.field("Rule", super::json::string(&rule.to_string())));
+            }
         }
         Answer::Status(list) => list.iter().for_each(|status| page.status(status)),
     }

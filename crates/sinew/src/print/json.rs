@@ -96,6 +96,10 @@ pub(super) fn render(answer: &Answer, hex: bool) -> String {
             object.raw("revision", Some(summary.revision.to_string()));
             object.raw("totalKey", Some(summary.keys.to_string()));
             object.raw("totalSize", Some(summary.bytes.to_string()));
+            if let Some(map) = super::snapshot_map(summary) {
+                object.raw("partitions", Some(map.count().to_string()));
+                object.raw("rules", list(map.rules().map(|rule| string(&rule.to_string()))));
+            }
             object.finish()
         }
         Answer::Status(statuses) => list(statuses.iter().map(|one| {

@@ -245,8 +245,19 @@ fn status_row(status: &Status) -> Vec<String> {
 
 /// The cells of `snapshot status`, for the formats that show rows.
 fn snapshot_row(summary: &server::Summary) -> Vec<String> {
-    let server::Summary { hash, revision, keys, bytes: size } = *summary;
-    vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), bytes(size)]
+    let server::Summary { hash, revision, keys, bytes: size, .. } = *summary;
+    let mut cells = vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), bytes(size)];
+    // With one partition the cells are those of etcdctl.
+    if let Some(map) = snapshot_map(summary).filter(|map| map.has_several()) {
+        let rules: Vec<_> = map.rules().map(|rule| rule.to_string().escape_debug().to_string()).collect();
+        cells.extend([map.count().to_string(), if rules.is_empty() { "-".to_owned() } else { rules.join(" ") }]);
+    }
+    cells
+}
+
+/// The partitions and rules that a snapshot records.
+fn snapshot_map(summary: &server::Summary) -> Option<&placement::PartitionMap> {
+    summary.origin.as_ref().map(|origin| origin.layout.map())
 }
 
 /// A size for people: `20 kB`, `1.5 MB` (powers of 1000).

@@ -40,7 +40,9 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
             &list.iter().map(status_row).collect::<Vec<_>>(),
         )),
         Answer::SnapshotStatus(summary) => {
-            Some(grid(&["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"], &[snapshot_row(summary)]))
+            let (titles, row) =
+                (["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "PARTITIONS", "RULES"], snapshot_row(summary));
+            Some(grid(&titles[..row.len()], &[row]))
         }
         Answer::History(history) => {
             let titles = ["REVISION", "VERSION", "DELETED AT", "LEASE", "VALUE"];

@@ -28,6 +28,9 @@ use super::writer::{Active, Counters, Staging, frame_bytes_max};
 use super::{Wal, WalOptions};
 use crate::disk::{BLOCK_BYTES, Disk};
 
+/// The number of the spare file in which the first segment is prepared.
+const DRAFT: u64 = 0;
+
 /// The end of the log was cut: a write that a crash interrupted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TornTail {
@@ -158,6 +161,8 @@ pub(super) fn open(
         }
         create_first(&*disk, identity, options.bytes_of(1))?;
         numbers.push(1);
+        // The draft of an interrupted creation was listed as a spare, and is gone now.
+        spares.retain(|number| *number != DRAFT);
     }
     let mut segments = Vec::new();
     for number in &numbers {
@@ -173,7 +178,7 @@ pub(super) fn open(
 
 /// The first segment of a new log, under its name only once it is complete.
 fn create_first(disk: &dyn Disk, identity: WalIdentity, segment_bytes: u64) -> Result<(), Fault> {
-    let draft = spare_name(0);
+    let draft = spare_name(DRAFT);
     if disk.exists(&draft)? {
         disk.remove(&draft)?;
     }

@@ -6,6 +6,7 @@ mod engine_full;
 mod engine_groups;
 mod engine_model;
 mod engine_stress;
+mod first_start;
 mod layout;
 mod snapshot;
 mod wal_basic;

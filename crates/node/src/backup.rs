@@ -1,0 +1,242 @@
+//! What a snapshot file records about its cluster besides the data, and what a restore or a recovery makes of it.
+//!
+//! Invariant: a new cluster places its keys as the old one did unless it is told otherwise, and starts above every
+//! revision that the old clock could have given out when the state was read.
+
+use base::codec::{put_bytes, put_varint, put_varint_signed};
+use base::{DecodeError, Fault, GroupId, Reader, Revision};
+use bytes::Bytes;
+use mvcc::{AddedRule, AddedRules, Joined, RuleFate, Saved, Splitter, View};
+use placement::{BadRules, PartitionCount, PartitionId, PartitionMap, Partitioning, Rule};
+
+use crate::clock::end_of_window;
+use crate::routing::Routing;
+
+/// How a cluster places its keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Layout {
+    /// What the cluster was founded with. It is kept apart: the members' flags name it, and jobs are placed by it.
+    founded: PartitionMap,
+    /// The same with the rules that were added at run time.
+    map: PartitionMap,
+}
+
+impl Layout {
+    /// The layout of a cluster that is founded with this map, and gets these rules later.
+    ///
+    /// # Errors
+    /// The rules cannot stand together.
+    pub fn new(founded: PartitionMap, added: impl IntoIterator<Item = Rule>) -> Result<Self, BadRules> {
+        Ok(Self { map: founded.with_added(added)?, founded })
+    }
+
+    /// The partitions and all rules.
+    #[must_use]
+    pub const fn map(&self) -> &PartitionMap {
+        &self.map
+    }
+
+    /// This layout with another number of partitions, if one is given, and with other rules, if any are given.
+    ///
+    /// # Errors
+    /// The given rules cannot stand together, or there is only one partition for them.
+    pub fn overridden(&self, count: Option<PartitionCount>, rules: &[Rule]) -> Result<Self, BadRules> {
+        let count = count.unwrap_or_else(|| self.map.count());
+        if count == PartitionCount::ONE || !rules.is_empty() {
+            return Self::new(PartitionMap::new(count, rules.to_vec())?, []);
+        }
+        Self::new(PartitionMap::new(count, self.founded.rules().cloned().collect())?, self.added().cloned())
+    }
+
+    /// What the members of a new cluster with this layout agree on, if it begins at revision `start`.
+    #[must_use]
+    pub fn partitioning(&self, start: Revision) -> Partitioning {
+        Partitioning { map: self.founded.clone(), start }
+    }
+
+    /// Spreads the rows of a snapshot over the several partitions of a new cluster that begins at revision `start`.
+    ///
+    /// # Errors
+    /// Those of [`Splitter::new`].
+    pub fn splitter(&self, start: Revision) -> Result<Splitter<impl Fn(&[u8]) -> GroupId>, Fault> {
+        let partitions = self.map.count().partitions().map(PartitionId::group);
+        let mut splitter = Splitter::new(partitions, |key| self.map.partition_of(key).group())?;
+        let in_force = |rule: &Rule| AddedRule {
+            prefix: Bytes::copy_from_slice(rule.prefix()),
+            text: rule.to_string().into(),
+            fate: RuleFate::InForce(start),
+        };
+        splitter.keep_rules(&self.added().map(in_force).collect());
+        Ok(splitter)
+    }
+
+    fn added(&self) -> impl Iterator<Item = &Rule> {
+        self.map.rules().filter(|rule| self.founded.rules().all(|founded| founded != *rule))
+    }
+}
+
+/// The cluster that a snapshot was taken from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Origin {
+    /// The revision of the data.
+    pub revision: Revision,
+    /// The highest revision that the cluster could give out without another entry in the log of group 0.
+    pub horizon: Revision,
+    /// How it placed its keys.
+    pub layout: Layout,
+}
+
+impl Origin {
+    /// Describes a cluster with several partitions by its store of group 0, for data at `revision`.
+    fn of(cluster: &dyn View, founded: &Partitioning, window: u64, revision: Revision) -> Result<Self, Fault> {
+        let map = Routing::new(&founded.map, &AddedRules::load(cluster)?)?.map().clone();
+        let mark = mvcc::mark(cluster)?.map(kernel::wire::decode_mark).transpose();
+        let index = mark.map_err(|error| damaged("mmark", &error))?.unwrap_or_default().position.index;
+        let clock = mvcc::reserved_revisions(cluster)?.unwrap_or_else(|| end_of_window(founded.start, window, index));
+        Ok(Self { revision, horizon: clock.max(revision), layout: Layout { founded: founded.map.clone(), map } })
+    }
+
+    /// A cluster with one partition, at `revision`. This is also assumed of a snapshot without a description.
+    #[must_use]
+    pub fn single(revision: Revision) -> Self {
+        Self { revision, horizon: revision, layout: Layout::default() }
+    }
+
+    /// The revision at which a new cluster begins, with a margin of `bump` for what the old one did later.
+    #[must_use]
+    pub fn start(&self, bump: i64) -> Revision {
+        Revision(self.horizon.0.saturating_add(bump.max(1)))
+    }
+
+    /// The description among the rows of a snapshot file, if this row is it.
+    ///
+    /// # Errors
+    /// Damage.
+    pub fn in_row(row_key: &[u8], row: &Bytes) -> Result<Option<Self>, Fault> {
+        let decode = || Self::decode(row.clone()).map_err(|error| damaged("morigin", &error));
+        mvcc::is_origin(row_key).then(decode).transpose()
+    }
+
+    fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        put_varint_signed(&mut out, self.revision.0);
+        put_varint_signed(&mut out, self.horizon.0);
+        put_bytes(&mut out, self.layout.map.count().to_string().as_bytes());
+        put_varint(&mut out, self.layout.founded.rules().count() as u64);
+        for rule in self.layout.founded.rules().chain(self.layout.added()) {
+            put_bytes(&mut out, rule.to_string().as_bytes());
+        }
+        out.into()
+    }
+
+    fn decode(row: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(row);
+        let revision = Revision(reader.varint_signed("revision")?);
+        let horizon = Revision(reader.varint_signed("horizon")?).max(revision);
+        let count = read_text(&mut reader, "number of partitions")?;
+        let founded = (0..reader.varint("number of rules")?).map(|_| read_text(&mut reader, "rule"));
+        let founded = founded.collect::<Result<_, _>>()?;
+        let mut added = Vec::new();
+        while reader.remaining() > 0 {
+            added.push(read_text(&mut reader, "added rule")?);
+        }
+        let layout = PartitionMap::new(count, founded).and_then(|founded| Layout::new(founded, added));
+        Ok(Self { revision, horizon, layout: layout.map_err(|_| reader.error("rules that fit together"))? })
+    }
+}
+
+/// The contents of a snapshot file.
+pub struct Backup {
+    /// The cluster.
+    pub origin: Origin,
+    /// Its state as the rows of one store, with a row for `origin`.
+    pub rows: Box<dyn View>,
+}
+
+impl Backup {
+    /// Saves a cluster by its store of group 0 and, if it has several, its partitions. `window` is that of its clock.
+    ///
+    /// # Errors
+    /// Damage.
+    pub fn new(
+        cluster: Box<dyn View>,
+        partitions: Option<Joined>,
+        founded: &Partitioning,
+        window: u64,
+    ) -> Result<Self, Fault> {
+        let (origin, store): (_, Box<dyn View>) = match partitions {
+            None => (Origin::single(mvcc::state(&*cluster)?.revision), cluster),
+            Some(partitions) => {
+                let origin = Origin::of(&*cluster, founded, window, mvcc::state(&partitions)?.revision)?;
+                (origin, Box::new(Saved::new(cluster, partitions)?))
+            }
+        };
+        Ok(Self { rows: mvcc::with_origin(store, origin.encode()), origin })
+    }
+}
+
+fn read_text<T: std::str::FromStr>(reader: &mut Reader, what: &'static str) -> Result<T, DecodeError> {
+    let bytes = reader.bytes(what)?;
+    std::str::from_utf8(&bytes).ok().and_then(|text| text.parse().ok()).ok_or_else(|| reader.error(what))
+}
+
+fn damaged(row: &str, error: &DecodeError) -> Fault {
+    Fault::Corrupt { place: format!("row {row}"), detail: error.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Index;
+    use kernel::Mark;
+    use mvcc::{Command, Engine as _, Machine, MemEngine};
+
+    use super::*;
+
+    fn layout(founded: &str, added: &[&str]) -> Layout {
+        let founded = founded.parse::<Partitioning>().unwrap().map;
+        Layout::new(founded, added.iter().map(|rule| rule.parse().unwrap())).unwrap()
+    }
+
+    #[test]
+    fn an_origin_has_these_bytes_and_damage_is_refused() {
+        let origin = Origin { revision: Revision(3), horizon: Revision(300), layout: layout("16 1 a/=2", &["=keys"]) };
+        let row = origin.encode();
+        assert_eq!(row.as_ref(), b"\x06\xd8\x04\x0216\x01\x04a/=2\x05=keys");
+        assert_eq!(Origin::in_row(b"morigin", &row), Ok(Some(origin)));
+        assert_eq!(Origin::in_row(b"mstate", &row), Ok(None));
+        for bad in [&row[..8], b"\x06\x06\x013\x00", b"\x06\x06\x011\x01\x05=keys", b"\x06\x06\x012\x01\x01\xff"] {
+            assert!(Origin::in_row(b"morigin", &Bytes::copy_from_slice(bad)).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn flags_override_only_what_they_name() {
+        let saved = layout("16 1 a/=2", &["b/=keys"]);
+        let check = |count: Option<&str>, rules: &[&str]| {
+            let rules: Vec<_> = rules.iter().map(|rule| rule.parse().unwrap()).collect();
+            saved.overridden(count.map(|count| count.parse().unwrap()), &rules).ok()
+        };
+        assert_eq!(check(None, &[]), Some(saved.clone()));
+        assert_eq!(check(Some("4"), &[]), Some(layout("4 1 a/=2", &["b/=keys"])));
+        assert_eq!(check(None, &["c/=keys"]), Some(layout("16 1 c/=keys", &[])));
+        assert_eq!(check(Some("1"), &[]), Some(Layout::default()));
+        assert_eq!(check(Some("1"), &["c/=keys"]), None);
+    }
+
+    #[test]
+    fn the_horizon_follows_the_log_until_the_first_reservation() {
+        let (engine, founded) = (MemEngine::new(), "2 100".parse().unwrap());
+        let mut machine = Machine::open(&engine).unwrap();
+        let mut horizon_after = |commands: &[Command]| {
+            let (mut mark, mut row) = (Mark::default(), Vec::new());
+            mark.position.index = Index(50);
+            kernel::wire::encode_mark(&mark, &mut row);
+            let mut apply = machine.begin(engine.view()).unwrap();
+            commands.iter().for_each(|command| drop(apply.execute(command, false).unwrap()));
+            engine.write(apply.finish(row.into()).0).unwrap();
+            Origin::of(&*engine.view(), &founded, 10, Revision(105)).unwrap().horizon
+        };
+        assert_eq!(horizon_after(&[]), Revision(600));
+        assert_eq!(horizon_after(&[Command::ReserveRevisions(Revision(120))]), Revision(120));
+    }
+}

@@ -1,0 +1,213 @@
+//! Writes a snapshot file, restores it into one and into several partitions, starts each cluster, and compares it with
+//! what a read showed when the snapshot was saved.
+//!
+//! Invariant: the file, the restored rows and the start come from the code that the server uses. Only the engine is in
+//! memory, and the log of the new cluster is not written.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{Ballot, Fault, GroupId, Index, Instant, Level, Lsn, NodeId, ReplicaId, Revision, Synced};
+use bytes::Bytes;
+use kernel::{Mark, Position, Protocol, Recovered};
+use mvcc::{AddedRules, Batch, Command, Engine as _, Joined, Machine, MemEngine, Put, RangeRequest, RangeResult, View};
+use node::backup::{Backup, Layout, Origin};
+use node::routing::Routing;
+use node::{Effect, Event, GroupStart, Node, NodeConfig, Request, Ticket};
+use placement::{PartitionCount, PartitionId, PartitionMap};
+use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
+
+use crate::machine::{FIRST, encode_mark, membership, store};
+
+const STEP: Duration = Duration::from_millis(100);
+/// A restored member must accept a write within so many steps.
+const STEPS_MAX: u32 = 100;
+/// The margin above the horizon: the least, so that the horizon itself is tested.
+const BUMP: i64 = 1;
+
+type Rows = Vec<(Bytes, Bytes)>;
+
+/// Checks a snapshot of a cluster with this `map`, whose keys are those of `expected`.
+pub(crate) fn check(backup: Backup, map: &PartitionMap, expected: &dyn View) -> Result<(), Fault> {
+    let rows = through_file(backup.rows)?;
+    let origin = rows.iter().find_map(|(key, row)| Origin::in_row(key, row).transpose()).transpose()?;
+    let origin = origin.filter(|origin| origin.layout.map() == map).ok_or_else(|| wrong("it lacks the partitions"))?;
+    let (revision, keys) = (mvcc::state(expected)?.revision, all_keys(expected)?);
+    let start = origin.start(BUMP);
+    // Several partitions are restored as they were. One is spread with a rule that was added at run time.
+    let spread = || {
+        let founded = PartitionMap::new(PartitionCount::new(2).expect("a power of two"), Vec::new());
+        Layout::new(founded.expect("no rules"), ["=keys".parse().expect("a rule")]).expect("one rule")
+    };
+    for layout in [Layout::default(), if map.has_several() { origin.layout.clone() } else { spread() }] {
+        let count = layout.map().count();
+        let restored = Restored::new(&rows, &origin, layout)?;
+        let found = all_keys(&restored.partitions_at(start)?)?;
+        if found != keys {
+            let differs = keys.kvs.iter().zip(&found.kvs).find(|(saved, restored)| saved != restored);
+            let counts = (keys.count, found.count);
+            return Err(wrong(&format!("{count} partitions differ from {revision}: {counts:?} keys, {differs:?}")));
+        }
+        restored.check_places_and_leases(&found)?;
+        let written = restored.start_and_write(start)?;
+        if written <= revision.max(origin.horizon) {
+            return Err(wrong(&format!("{count} partitions give out revision {written} again")));
+        }
+    }
+    Ok(())
+}
+
+/// The rows after they were written to a file and read from it.
+fn through_file(rows: Box<dyn View>) -> Result<Rows, Fault> {
+    let (mut reader, mut frames, mut file) = (SnapshotReader::new(rows), SnapshotFrames::default(), Vec::new());
+    while let Some(chunk) = reader.next_chunk()? {
+        file.extend_from_slice(&frames.frame(&chunk));
+    }
+    let (mut file, mut rows) = (SnapshotFile::open(&file[..], "the snapshot")?, Rows::new());
+    while let Some(more) = file.next_rows()? {
+        rows.extend(more);
+    }
+    Ok(rows)
+}
+
+/// The only member of a restored cluster.
+struct Restored {
+    engine: Arc<MemEngine>,
+    layout: Layout,
+    mark: Mark,
+}
+
+impl Restored {
+    fn new(rows: &Rows, origin: &Origin, layout: Layout) -> Result<Self, Fault> {
+        let position = Position { index: Index(1), stamp: Ballot::new(1, NodeId(0)) };
+        let mark = Mark { position, max_origin: position.stamp, membership: membership(1) };
+        let (engine, start) = (Arc::new(MemEngine::new()), origin.start(BUMP));
+        if layout.map().has_several() {
+            let mut splitter = layout.splitter(start)?;
+            rows.iter().try_for_each(|(key, row)| splitter.take(key.clone(), row.clone()))?;
+            engine.write(splitter.finish(start, &encode_mark(&mark)))?;
+        } else {
+            let bump = start.0 - origin.revision.0;
+            let restore = |(key, row): &(Bytes, Bytes)| Ok((key.clone(), mvcc::restored(key, row.clone(), bump)?));
+            engine.write(Batch { rows: rows.iter().map(restore).collect::<Result<_, Fault>>()? })?;
+        }
+        Ok(Self { engine, layout, mark })
+    }
+
+    fn partitions(&self) -> impl Iterator<Item = GroupId> {
+        self.layout.map().count().partitions().map(PartitionId::group)
+    }
+
+    fn view(&self, group: GroupId) -> Box<dyn View> {
+        store(&self.engine, group).view()
+    }
+
+    fn partitions_at(&self, revision: Revision) -> Result<Joined, Fault> {
+        let stores = self.partitions().map(|group| self.view(group)).collect();
+        Joined::new(stores, revision).map_err(|error| wrong(&error.to_string()))
+    }
+
+    /// Every key is where the restored rules look for it, and is attached there to its lease, which exists.
+    fn check_places_and_leases(&self, keys: &RangeResult) -> Result<(), Fault> {
+        let cluster = self.view(FIRST);
+        let routing = Routing::new(&self.layout.partitioning(Revision(1)).map, &AddedRules::load(&*cluster)?)?;
+        for pair in &keys.kvs {
+            let partition = self.view(routing.map().partition_of(&pair.key).group());
+            let read = mvcc::range(&*partition, &RangeRequest { key: pair.key.clone(), ..RangeRequest::default() });
+            if !read.is_ok_and(|read| read.result.count == 1) {
+                return Err(wrong(&format!("{:?} is not in its partition", pair.key)));
+            }
+            let attached = mvcc::attached(&*partition, pair.lease, usize::MAX)?.unwrap_or_default();
+            if pair.lease.0 != 0 && (mvcc::lease(&*cluster, pair.lease)?.is_none() || !attached.contains(&pair.key)) {
+                return Err(wrong(&format!("{:?} has lost its lease", pair.key)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the state machines and runs a node on them until it has applied a put. Returns the revision of that put.
+    fn start_and_write(&self, start: Revision) -> Result<Revision, Fault> {
+        let open = |group| Ok((group, Machine::open(&store(&self.engine, group))?));
+        let mut machines = self.partitions().chain([FIRST]).map(open).collect::<Result<BTreeMap<_, _>, Fault>>()?;
+        let mut now = Instant::default();
+        let mut node = self.node(machines.keys().copied(), start, now)?;
+        let put = Put { key: Bytes::from_static(b"restored"), ..Put::default() };
+        let group = self.layout.map().partition_of(&put.key).group();
+        let payload = Command::Put(put).encode_routed(machines[&FIRST].rules().count());
+        let mut events = vec![Event::Request(Ticket(1), Request::Propose { group, payload })];
+        for _ in 0..STEPS_MAX {
+            now = now + STEP;
+            events.drain(..).chain([Event::Tick]).for_each(|event| node.handle(now, event));
+            for effect in node.finish_turn(now) {
+                if let Effect::Persist(lsn, _) = effect {
+                    events.push(Event::Persisted(Synced::attest(lsn)));
+                } else if let Effect::Apply { group, commands, mark } = effect {
+                    let mut apply = machines.get_mut(&group).expect("a group of the node").begin(self.view(group))?;
+                    for command in commands {
+                        if let Some(outcome) = apply.command(&command.payload, command.reply.is_some())? {
+                            return Ok(outcome.revision);
+                        }
+                    }
+                    store(&self.engine, group).write(apply.finish(encode_mark(&mark)).0)?;
+                    events.push(Event::Applied { group, index: mark.position.index });
+                }
+            }
+        }
+        Err(wrong("the member accepts no write"))
+    }
+
+    fn node(&self, groups: impl Iterator<Item = GroupId>, start: Revision, now: Instant) -> Result<Node, Fault> {
+        let (id, Position { index, stamp }) = (NodeId(1), self.mark.position);
+        let group = |group: GroupId| GroupStart {
+            config: kernel::Config {
+                group,
+                node: id,
+                replica: ReplicaId(id.0),
+                protocol: Protocol::Raft,
+                heartbeat_interval: STEP,
+                election_timeout: 10 * STEP,
+                seed: group.0,
+                leader_priority: 0,
+                weigh: kernel::Weigh(mvcc::weigh),
+            },
+            recovered: Recovered {
+                promised: stamp,
+                commit: index,
+                base: self.mark.position,
+                last: index,
+                mark: self.mark.clone(),
+                ..Recovered::default()
+            },
+        };
+        let config = NodeConfig {
+            id,
+            seed: 0,
+            request_timeout: STEPS_MAX * STEP,
+            apply_backlog_max: 1000,
+            log_retained_bytes: u64::MAX,
+            level: Level::LATEST,
+        };
+        let starts: Vec<_> = groups.map(group).collect();
+        let groups: Vec<_> = starts.iter().map(|start| start.config.group).collect();
+        let node = Node::new(config, starts, Lsn(1), now)?;
+        let mut node = if self.layout.map().has_several() { node.with_clock(start) } else { node };
+        for group in groups {
+            let view = self.view(group);
+            node.handle(now, Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? });
+            node.handle(now, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? });
+            node.handle(now, Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
+            node.handle(now, Event::LevelReached { group, level: mvcc::level(&*view)? });
+        }
+        Ok(node)
+    }
+}
+
+fn all_keys(view: &dyn View) -> Result<RangeResult, Fault> {
+    let all = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..RangeRequest::default() };
+    mvcc::range(view, &all).map(|found| found.result).map_err(|error| wrong(&error.to_string()))
+}
+
+fn wrong(detail: &str) -> Fault {
+    Fault::Corrupt { place: "the restored cluster".to_owned(), detail: detail.to_owned() }
+}
