@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 use crate::auth::Admin;
 use crate::client::{Client, get_request, put_op, put_request, revision, with_metadata};
-use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
+use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end, unused_url};
 use crate::members::{peer_url, renew};
 use crate::{eventually, run};
 
@@ -112,7 +112,7 @@ fn a_write_for_all_members_shows_everywhere_at_once_or_says_who_is_missing() {
 
         cluster.pause(slow);
         let unconfirmed = write(&writer, "all", "2").await.expect_err("one member stands still");
-        assert_eq!(unconfirmed.code(), Code::DeadlineExceeded, "{unconfirmed}");
+        assert_eq!(unconfirmed.code(), Code::Internal, "{unconfirmed}");
         assert!(unconfirmed.message().contains("was executed") && unconfirmed.message().contains(&missing));
         let refused = write(&writer, "all", "3").await.expect_err("it is known to be missing");
         assert!(refused.message().contains("nothing was done") && refused.message().contains(&missing), "{refused}");
@@ -126,6 +126,26 @@ fn a_write_for_all_members_shows_everywhere_at_once_or_says_who_is_missing() {
         write_to_all(&writer, "4").await;
         (0..3).filter(|at| *at != slow).for_each(|at| cluster.kill(at));
         assert_eq!(read(&cluster.client(slow), "eventual", all_keys()).await.expect("its own state"), "4444");
+    });
+}
+
+#[test]
+fn a_write_for_all_members_names_a_peer_port_that_cannot_be_reached() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start(3).await;
+        let leader = cluster.leader().await;
+        let (writer, id) = (cluster.client(leader), cluster.client((leader + 1) % 3).id().await);
+        writer.update(id, &unused_url()).await.expect("a new peer URL");
+        eventually("an error that names the peer port", || async {
+            match write(&writer, "all", "1").await {
+                Err(status) if status.message().contains("no connection to its peer port") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
     });
 }
 

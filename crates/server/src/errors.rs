@@ -72,10 +72,25 @@ pub(crate) fn answer_dropped(revision: Revision) -> Status {
     ))
 }
 
+/// A write may have been executed, or may still be. Clients retry the more obvious codes by themselves, and `Internal`
+/// is in none of the lists of those that write at most once on etcd: see decision 0005.
+pub(crate) fn unknown_outcome(message: impl Into<String>) -> Status {
+    Status::internal(message)
+}
+
+/// Converts the error of a call to another member. Release `b16d0fc` reports an unknown outcome as `DeadlineExceeded`,
+/// and the transport reports a timeout as `Cancelled`; etcd's Go client would retry both.
+pub(crate) fn from_other_member(status: Status) -> Status {
+    match status.code() {
+        Code::DeadlineExceeded | Code::Cancelled => unknown_outcome(status.message()),
+        _ => status,
+    }
+}
+
 /// A write was done, but not every member has confirmed it. The code is that of an unknown outcome, so that a client
 /// which does not read the text takes the write neither for undone nor for confirmed.
 pub(crate) fn unconfirmed(revision: Revision, missing: &str) -> Status {
-    Status::deadline_exceeded(format!(
+    unknown_outcome(format!(
         "sinew: the request was executed at revision {revision}, but not confirmed by {missing}; do not repeat it"
     ))
 }
@@ -276,7 +291,7 @@ pub(crate) fn refused(response: &Response) -> Status {
         Response::Refused(Refusal::BadMembership) => Status::failed_precondition("etcdserver: bad leader transferee"),
         // No member that could serve the request was found in time: nothing happened, a retry is safe.
         Response::TimedOut => Status::unavailable(TIMED_OUT),
-        Response::Unknown(why) => Status::deadline_exceeded(match why {
+        Response::Unknown(why) => unknown_outcome(match why {
             Uncertainty::Timeout => TIMED_OUT,
             Uncertainty::LeaderFailed => TIMED_OUT_LEADER,
             Uncertainty::ConnectionLost => TIMED_OUT_CONNECTION,
@@ -297,10 +312,13 @@ mod tests {
 
     #[test]
     fn an_unknown_outcome_never_invites_a_retry() {
-        for why in [Uncertainty::Timeout, Uncertainty::LeaderFailed, Uncertainty::ConnectionLost] {
-            let code = refused(&Response::Unknown(why)).code();
-            assert!(![Code::Unavailable, Code::Aborted, Code::ResourceExhausted].contains(&code), "{why:?}: {code:?}");
+        let causes = [Uncertainty::Timeout, Uncertainty::LeaderFailed, Uncertainty::ConnectionLost];
+        let forwarded = [Status::deadline_exceeded(TIMED_OUT), Status::cancelled("Timeout expired")];
+        let statuses = causes.map(|why| refused(&Response::Unknown(why))).into_iter();
+        for status in statuses.chain(forwarded.map(from_other_member)).chain([unconfirmed(Revision(2), "member 1")]) {
+            assert_eq!(status.code(), Code::Internal, "{status}");
         }
+        assert_eq!(from_other_member(no_leader()).code(), Code::Unavailable);
         assert_eq!(refused(&Response::TimedOut).code(), Code::Unavailable);
         let overloaded = overloaded();
         assert_eq!(overloaded.code(), Code::ResourceExhausted);

@@ -146,7 +146,8 @@ impl Authorities {
     fn weakness(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Option<Flaw> {
         let chain: Vec<_> = std::iter::once(leaf).chain(intermediates).filter_map(|one| parse(one).ok()).collect();
         let roots: Vec<_> = self.certificates.iter().filter_map(|one| parse(one).ok()).collect();
-        let issuing = roots.iter().filter(|root| chain.iter().any(|one| one.issuer().as_raw() == root.subject().as_raw()));
+        let issuing =
+            roots.iter().filter(|root| chain.iter().any(|one| one.issuer().as_raw() == root.subject().as_raw()));
         let bits = chain.iter().skip(1).chain(issuing).find_map(short_key_bits);
         bits.map(|bits| Flaw::ShortAuthorityKey { bits }).or_else(|| chain.iter().find_map(Flaw::of_hash))
     }

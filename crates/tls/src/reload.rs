@@ -200,7 +200,7 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some(authorities) => builder.with_client_cert_verifier(Arc::new(OfClients {
                 authorities: Arc::clone(authorities),
- provider: Arc::clone(&self.settings.suites.provider),
+                provider: Arc::clone(&self.settings.suites.provider),
                 rules: Arc::clone(&material.rules),
                 shown: Arc::clone(&shown),
             })),

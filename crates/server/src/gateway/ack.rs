@@ -113,7 +113,11 @@ impl Gateway {
             let is_new = kept.is_none();
             let mut member = match kept.take() {
                 Some(member) => member,
-                None => OtherMember::reach(&self.context, id).await.map_err(|_| "no connection")?,
+                None => match OtherMember::reach(&self.context, id).await {
+                    Ok(member @ OtherMember::AsMember(_)) => member,
+                    // The client port does not serve this method.
+                    Ok(OtherMember::AsClient(..)) | Err(_) => return Err("no connection to its peer port".to_owned()),
+                },
             };
             match member.ask(CATCH_UP, wanted).await {
                 Ok(CatchUpResponse {}) => break *confirmed = Some((Revision(wanted.revision), member)),

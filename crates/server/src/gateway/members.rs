@@ -130,7 +130,7 @@ async fn settled(gateway: &Gateway, is: impl Fn(&GroupStatus) -> bool) -> Result
     };
     while !gateway.context.node_status.look(done) {
         if Instant::now() > deadline {
-            return Err(Status::deadline_exceeded("etcdserver: request timed out"));
+            return Err(errors::unknown_outcome("etcdserver: request timed out"));
         }
         tokio::time::sleep(LOOK).await;
     }

@@ -382,7 +382,9 @@ impl Gateway {
         match self.ask(request).await {
             Ok(Some(Answer::Node(Response::Done))) => Ok(()),
             Ok(Some(Answer::Node(response))) => Err(response),
-            Ok(Some(Answer::Applied(..)) | None) | Err(_) => Err(Response::TimedOut),
+            // The node stopped, possibly after it proposed the change.
+            Ok(None) => Err(Response::Unknown(Uncertainty::LeaderFailed)),
+            Ok(Some(Answer::Applied(..))) | Err(_) => Err(Response::TimedOut),
         }
     }
 

@@ -13,9 +13,10 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
+use crate::errors;
 use crate::gateway::{Context, Gateway};
 use crate::peer::call::Line;
 
@@ -71,7 +72,7 @@ impl OtherMember {
         R: Message + Default + 'static,
     {
         let (channel, token) = match self {
-            Self::AsMember(line) => return line.ask(method, &message).await,
+            Self::AsMember(line) => return line.ask(method, &message).await.map_err(errors::from_other_member),
             Self::AsClient(channel, token) => (channel.clone(), token.clone()),
         };
         let mut client = Grpc::new(channel);
@@ -82,8 +83,8 @@ impl OtherMember {
             let token = MetadataValue::try_from(token).map_err(|_| Status::internal("a token that is no text"))?;
             request.metadata_mut().insert("token", token);
         }
-        let answer = client.unary(request, PathAndQuery::from_static(method), ProstCodec::<M, R>::default()).await?;
-        Ok(answer.into_inner())
+        let response = client.unary(request, PathAndQuery::from_static(method), ProstCodec::<M, R>::default()).await;
+        response.map(Response::into_inner).map_err(errors::from_other_member)
     }
 }
 

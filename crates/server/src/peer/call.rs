@@ -14,6 +14,7 @@ use tls::Socket;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status};
 
+use crate::errors;
 use crate::peer::context::Shared;
 use crate::peer::frame;
 use crate::peer::socket::{self, read_frame};
@@ -146,7 +147,7 @@ impl Line {
             socket::send(&mut self.socket, &out).await?;
             read_frame(&mut self.socket, &mut self.input).await
         };
-        let unknown = |why: String| Status::deadline_exceeded(format!("etcdserver: request timed out: {why}"));
+        let unknown = |why: String| errors::unknown_outcome(format!("etcdserver: request timed out: {why}"));
         let body = tokio::time::timeout(CALL_TIMEOUT, asked).await;
         let body = body.map_err(|_| unknown(format!("no answer within {CALL_TIMEOUT:?}")))?.map_err(unknown)?;
         let answer = decode_answer(body).map_err(|error| unknown(error.to_string()))??;
@@ -185,7 +186,7 @@ async fn answer(questions: &mpsc::Sender<Asked>, question: Question) -> Result<B
     let asked = Asked { method: question.method, message: question.message, answer };
     // Nothing was done yet, so the error may invite a retry.
     questions.try_send(asked).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
-    answered.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("etcdserver: server stopped")))
+    answered.await.unwrap_or_else(|_| Err(errors::unknown_outcome("etcdserver: server stopped")))
 }
 
 #[cfg(test)]

@@ -597,6 +597,8 @@ pub(crate) fn describe(status: &Status) -> String {
     let message = status.message();
     // The second is how the client library says it.
     let is_late = status.code() == Code::DeadlineExceeded || message == tonic::TimeoutExpired(()).to_string();
+    // Scripts recognize an unknown outcome by this output.
+    let is_late = is_late || status.code() == Code::Internal && message.starts_with("etcdserver: request timed out");
     if is_late && !message.starts_with("sinew: ") {
         "context deadline exceeded".to_owned()
     } else if message.starts_with("etcdserver: ") {
@@ -625,6 +627,7 @@ mod tests {
     fn server_texts_stand_alone_and_others_show_their_code() {
         let text = "etcdserver: requested lease not found";
         assert_eq!(describe(&Status::not_found(text)), text);
+        assert_eq!(describe(&Status::internal("etcdserver: request timed out")), "context deadline exceeded");
         assert_eq!(describe(&Status::unknown("hm")), "rpc error: code = Unknown desc = hm");
         assert_eq!(describe(&Status::deadline_exceeded("x")), "context deadline exceeded");
     }

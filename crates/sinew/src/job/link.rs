@@ -192,7 +192,8 @@ impl Link {
         let create = WatchCreateRequest { range_end: txn::end_of(&prefix), key: prefix, ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The stream of requests stays open, or the server ends the watch.
-        let (channel, request) = self.client.connected(tokio_stream::once(create).chain(tokio_stream::pending())).await?;
+        let (channel, request) =
+            self.client.connected(tokio_stream::once(create).chain(tokio_stream::pending())).await?;
         let answers = WatchClient::new(channel).watch(request).await;
         answers.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     }

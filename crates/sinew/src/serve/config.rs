@@ -259,7 +259,9 @@ fn http_urls(flags: &ServeFlags) -> Vec<(&'static str, Vec<Url>)> {
     let usable = |flag: &str, text: &str| {
         let url = urls::parse(flag, text).and_then(|url| {
             if url.is_secure() && !flags.tls.has_client_port_certificate() {
-                return Err(format!("--{flag}: {url} needs a certificate: give --cert-file and --key-file, or --auto-tls"));
+                return Err(format!(
+                    "--{flag}: {url} needs a certificate: give --cert-file and --key-file, or --auto-tls"
+                ));
             }
             Ok(url)
         });

@@ -184,12 +184,7 @@ pub(super) fn settings(
     Ok((serves_clients.then_some(clients), dials_members.then_some(members)))
 }
 
-fn group_settings(
-    group: &Group<'_>,
-    urls: &[Url],
-    made: Certificate,
-    suites: &Suites,
-) -> Result<Settings, String> {
+fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &Suites) -> Result<Settings, String> {
     let flag = group.flag;
     let own = pair(group.pair, &format!("{flag}cert-file"), &format!("{flag}key-file"))?;
     let other = pair(group.when_dialling, &format!("{flag}client-cert-file"), &format!("{flag}client-key-file"))?;
