@@ -10,6 +10,7 @@
 
 mod cluster;
 mod compare;
+mod faults;
 mod jobs;
 mod security;
 
@@ -54,6 +55,8 @@ const PROTOCOLS: [[&str; 3]; 2] = [[SECURED, PARTITIONED, "raft"], [SECURED, PAR
 const SECURED: &str = "multi-paxos";
 /// The one under which the keys are spread over partitions.
 const PARTITIONED: &str = "zab";
+/// Where Debian's package has the Go toolchain.
+const GO_ROOT: &str = "usr/lib/go-1.19";
 
 /// Runs every client, or the one called `only`.
 ///
@@ -61,14 +64,17 @@ const PARTITIONED: &str = "zab";
 /// A name nobody knows, a client that cannot be installed, a cluster that does not start, a script that fails.
 pub fn run(root: &Path, only: Option<&str>) -> Result<(), String> {
     let chosen: Vec<&Client> = CLIENTS.iter().filter(|client| only.is_none_or(|name| name == client.name)).collect();
-    let works = only.is_none_or(|name| name == jobs::NAME);
-    if chosen.is_empty() && !works {
-        let known: Vec<&str> = CLIENTS.iter().map(|client| client.name).chain([jobs::NAME]).collect();
-        return Err(format!("no client called {}: choose one of {}", only.unwrap_or(""), known.join(", ")));
+    let known: Vec<&str> = CLIENTS.iter().map(|client| client.name).chain([jobs::NAME, faults::NAME]).collect();
+    if let Some(name) = only.filter(|name| !known.contains(name)) {
+        return Err(format!("no client called {name}: choose one of {}", known.join(", ")));
     }
     let work = target(root).join("conformance");
-    if works {
-        jobs::run(root, &work, &build(root)?)?;
+    let binary = build(root)?;
+    if only.is_none_or(|name| name == jobs::NAME) {
+        jobs::run(root, &work, &binary)?;
+    }
+    if only.is_none_or(|name| name == faults::NAME) {
+        faults::run(root, &work, &binary)?;
     }
     if chosen.is_empty() {
         return Ok(());
@@ -77,7 +83,6 @@ pub fn run(root: &Path, only: Option<&str>) -> Result<(), String> {
     for client in &chosen {
         install(client.name, &work, client.install)?;
     }
-    let binary = build(root)?;
     let scripts = root.join("tests/conformance");
     let listed = scripts.join("differences.txt");
     let listed = fs::read_to_string(&listed).map_err(|cause| format!("reading {}: {cause}", listed.display()))?;
@@ -310,17 +315,22 @@ fn install_clientv3(folder: &Path) -> Result<(), String> {
     })
 }
 
-fn drive_clientv3(folder: &Path, scripts: &Path) -> Command {
-    let root = folder.join("usr/lib/go-1.19");
+/// The `go` command that [`install_clientv3`] has put below `folder`.
+fn go(folder: &Path) -> Command {
+    let root = folder.join(GO_ROOT);
     let mut command = Command::new(root.join("bin/go"));
     command
         .env("GOROOT", &root)
         .env("GOPATH", folder.join("usr/share/gocode"))
         .env("GOCACHE", folder.join("cache"))
         .env("GO111MODULE", "off")
-        .env("CGO_ENABLED", "0")
-        .arg("run")
-        .arg(scripts.join("clientv3/main.go"));
+        .env("CGO_ENABLED", "0");
+    command
+}
+
+fn drive_clientv3(folder: &Path, scripts: &Path) -> Command {
+    let mut command = go(folder);
+    command.arg("run").arg(scripts.join("clientv3/main.go"));
     command
 }
 

@@ -9,7 +9,7 @@ const USAGE: &str = "usage: cargo xtask TASK
   fix                 generated code, lints with a mechanical fix, format
   tidy                the rules of the house
   codegen [--check]   generated code from proto/, or only check that it is fresh
-  conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client]
+  conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|jobs|faults]
                       drive three real nodes through other people's clients, and compare what these are told with
                       what etcd tells them (installs all of them below target/)
   release COMMIT      the program as it was at a commit, to test upgrades from it

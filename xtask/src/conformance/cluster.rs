@@ -84,6 +84,12 @@ impl Cluster {
         each.join(",")
     }
 
+    /// The process id of each node, comma separated.
+    pub(super) fn process_ids(&self) -> String {
+        let each: Vec<String> = self.nodes.iter().map(|node| node.id().to_string()).collect();
+        each.join(",")
+    }
+
     /// What the nodes printed, for the report of a failure.
     pub(super) fn logs(&self) -> String {
         let read = |path: &PathBuf| fs::read_to_string(path).unwrap_or_else(|cause| cause.to_string());
