@@ -11,6 +11,8 @@ use crate::cluster::{binary, free_ports, is_reference};
 
 /// The line that puts `sinew` where the others look for it.
 const INSTALL: &str = "cargo install --locked --path crates/sinew";
+/// The first command, and the same without the build.
+const RUN: &str = "cargo run --release -- demo";
 const DEMO: &str = "sinew demo";
 
 /// A line after a `$`, with what belongs to it, and what the page says that it prints.
@@ -26,10 +28,11 @@ fn what_the_first_pages_say_can_be_typed_in_order() {
     }
     let mut lines = typed("README.md");
     let install = lines.iter().position(|line| line.words.starts_with(INSTALL)).expect("how to install it");
-    let demo = lines.iter().position(|line| line.words.starts_with(DEMO)).expect("how to run it");
-    assert!(install < demo, "`sinew` is typed before it is installed");
+    assert!(lines[0].words.starts_with(RUN), "the README does not start with {RUN}");
+    let is_cargo = |line: &Typed| line.words.starts_with("cargo ");
+    assert!(lines[..install].iter().all(is_cargo), "`sinew` is typed before it is installed");
     assert!(xtask::root().join("crates/sinew/Cargo.toml").exists(), "what {INSTALL} installs");
-    lines.drain(..=demo);
+    lines.drain(..=install);
     assert!(!lines.is_empty(), "nothing is done with the demonstration");
     lines.extend(typed("docs/first-steps.md"));
     lines.extend(typed("docs/operating.md"));
