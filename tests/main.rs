@@ -65,6 +65,7 @@ mod sim;
 mod slow_commit;
 mod snapshot;
 mod snapshot_counts;
+mod stored_data;
 mod tls;
 mod tls_operations;
 mod top;

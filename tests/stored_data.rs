@@ -1,0 +1,238 @@
+//! Data directories and snapshots that earlier releases wrote open whole. README.md describes what they hold.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use api::etcdserverpb::lease_client::LeaseClient;
+use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
+
+use crate::auth::{DENIED, ctl, says, sign_in};
+use crate::client::{Client, get_request, prefix_request, revision};
+use crate::cluster::{Cluster, binary, is_reference, run_to_end};
+use crate::{eventually, jobs, run};
+
+/// The member that wrote `tests/data/NAME-release`.
+struct Stored {
+    name: &'static str,
+    /// Part of its identity. Nothing listens there in the tests.
+    peer_url: &'static str,
+}
+
+const FIRST: Stored = Stored { name: "first", peer_url: "http://127.0.0.1:18380" };
+const SECOND: Stored = Stored { name: "second", peer_url: "http://127.0.0.1:51593" };
+
+impl Stored {
+    fn path(&self) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/data/{}-release", self.name))
+    }
+
+    /// Starts the member on a copy of its directory. The log is stored without the zeros that fill up its files.
+    fn open(&self) -> Cluster {
+        let mut cluster = Cluster::prepare(1, &[]);
+        let node = &mut cluster.nodes[0];
+        let sizes = fs::read_to_string(self.path().join("sizes")).expect("the sizes");
+        for line in sizes.lines() {
+            let (name, size) = line.split_once(' ').expect("a name and a size");
+            let file = node.data_dir.join(name);
+            fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
+            fs::copy(self.path().join("data").join(name), &file).expect("a copy");
+            let file = fs::OpenOptions::new().write(true).open(&file).expect("the copy");
+            file.set_len(size.parse().expect("a number")).expect("its length");
+        }
+        let values = [
+            ("--name", self.name.to_owned()),
+            ("--initial-advertise-peer-urls", self.peer_url.to_owned()),
+            ("--initial-cluster", format!("{}={}", self.name, self.peer_url)),
+        ];
+        for (flag, value) in values {
+            let at = node.flags.iter().position(|word| word == flag).expect("a flag of every node");
+            node.flags[at + 1] = value;
+        }
+        cluster.restart(0);
+        cluster
+    }
+
+    /// Starts a new cluster from the snapshot, which is restored with these flags.
+    fn restore(&self, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::prepare(1, &[]);
+        let mut restore = Command::new(binary());
+        restore.args(["snapshot", "restore"]).arg(self.path().join("snapshot")).args(flags);
+        let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
+        restore.args(cluster.nodes[0].flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten());
+        let restored = run_to_end(restore);
+        assert!(restored.status.success(), "{}", restored.output);
+        cluster.restart(0);
+        cluster
+    }
+}
+
+async fn value_at(client: &Client, key: &str, revision: i64) -> Result<String, String> {
+    let answer = client.range(RangeRequest { revision, ..get_request(key) }).await;
+    let pairs = answer.map_err(|status| status.message().to_owned())?.kvs;
+    Ok(pairs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned()).unwrap_or_default())
+}
+
+#[test]
+fn a_directory_of_the_first_release_opens_whole() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = FIRST.open();
+        cluster.wait_ready().await;
+        let client = cluster.client(0);
+        let all = client.range(RangeRequest { range_end: b"\0".to_vec().into(), ..get_request("\0") }).await;
+        let all = all.expect("a range");
+        assert_eq!((all.count, revision(all.header.as_ref())), (43, 56));
+        for (key, at, value) in
+            [("key/05", 0, "second-5"), ("key/05", 45, "value-5"), ("key/39", 0, "value-39"), ("key/40", 0, "")]
+        {
+            assert_eq!(value_at(&client, key, at).await.as_deref(), Ok(value), "{key} at {at}");
+        }
+        assert_eq!(value_at(&client, "key/40", 41).await.as_deref(), Ok("value-40"), "before it was deleted");
+        let compacted = value_at(&client, "key/05", 29).await.expect_err("compacted");
+        assert!(compacted.contains("has been compacted"), "{compacted}");
+        let leased = client.get("leased").await.expect("a read").kvs.remove(0);
+        let lease = LeaseTimeToLiveRequest { id: leased.lease, keys: true };
+        let lease = LeaseClient::new(client.channel()).lease_time_to_live(lease).await.expect("the lease").into_inner();
+        assert_eq!((lease.granted_ttl, &lease.keys[..]), (600_000, &[leased.key][..]));
+        let put = client.put("new", "v").await.expect("a put");
+        assert_eq!(revision(put.header.as_ref()), 57);
+        cluster.kill(0);
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        assert_eq!(value_at(&cluster.client(0), "new", 0).await.as_deref(), Ok("v"));
+    });
+}
+
+#[test]
+fn a_snapshot_of_the_first_release_is_restored_whole() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = FIRST.restore(&[]);
+        cluster.wait_ready().await;
+        let found = cluster.client(0).range(prefix_request("key/")).await.expect("a range");
+        assert_eq!((found.count, revision(found.header.as_ref())), (39, 1_000_000_053));
+        assert_eq!(value_at(&cluster.client(0), "key/05", 0).await.as_deref(), Ok("second-5"));
+    });
+}
+
+/// Checks the users of the second release, and disables authentication for the remaining checks.
+async fn check_users(cluster: &Cluster) {
+    let (client, endpoint) = (cluster.client(0), cluster.nodes[0].endpoint());
+    eventually("root authenticates", || async {
+        sign_in(client.channel(), "root").await.map_err(|status| status.to_string())
+    })
+    .await;
+    let anonymous = client.get("dir05/05").await.expect_err("authentication is enabled");
+    assert_eq!(anonymous.message(), "etcdserver: user name is empty");
+    says(ctl(&endpoint, "alice:alice", &["get", "dir05/05"]), true, "second-5");
+    says(ctl(&endpoint, "alice:alice", &["get", "dir06/06"]), false, DENIED);
+    says(ctl(&endpoint, "root:root", &["auth", "disable"]), true, "");
+}
+
+/// The keys with this prefix and their values. A count must agree with them.
+async fn pairs(client: &Client, prefix: &str) -> Vec<(String, String)> {
+    let found = client.range(prefix_request(prefix)).await.expect("a range").kvs;
+    let counted = client.range(RangeRequest { count_only: true, ..prefix_request(prefix) }).await.expect("a count");
+    assert_eq!(usize::try_from(counted.count), Ok(found.len()), "{prefix}");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    found.iter().map(|pair| (text(&pair.key), text(&pair.value))).collect()
+}
+
+/// `transaction` is the value that the last transaction wrote to its eight keys.
+async fn check_keys(client: &Client, transaction: &str) {
+    let value = |number: u32| if number == 5 { "second-5".to_owned() } else { format!("value-{number}") };
+    let mut expected: Vec<_> =
+        (0..59).map(|number| (format!("dir{:02}/{number:02}", number % 20), value(number))).collect();
+    expected.sort();
+    assert_eq!(pairs(client, "dir").await, expected);
+
+    let expected: Vec<_> = (0..8).map(|number| (format!("spread/{number}"), transaction.to_owned())).collect();
+    assert_eq!(pairs(client, "spread/").await, expected);
+    let written = client.range(prefix_request("spread/")).await.expect("a range").kvs;
+    assert!(written.iter().all(|pair| pair.mod_revision == written[0].mod_revision), "{written:?}");
+    // A read of one key goes only to the partition that the rule names.
+    for (key, value) in expected {
+        assert_eq!(value_at(client, &key, 0).await, Ok(value), "{key}");
+    }
+}
+
+async fn check_leases(cluster: &Cluster) {
+    let (client, endpoint) = (cluster.client(0), cluster.nodes[0].endpoint());
+    let leases =
+        [(0x12e5_67bb_e96b_a5af, &["leased-a/1", "leased-b/1", "leased-c/1"][..]), (0x6201_2498_a910_e3b9, &[][..])];
+    for (id, expected) in leases {
+        let request = LeaseTimeToLiveRequest { id, keys: true };
+        let lease = LeaseClient::new(client.channel()).lease_time_to_live(request).await.expect("a lease").into_inner();
+        let mut keys: Vec<String> = lease.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
+        keys.sort();
+        assert_eq!(keys, expected);
+        assert_eq!(lease.granted_ttl, 600_000);
+        says(ctl(&endpoint, "", &["lease", "revoke", &format!("{id:x}")]), true, "revoked");
+    }
+    eventually("the keys of the lease are deleted", || async {
+        let left = client.range(prefix_request("leased-")).await.expect("a range").kvs;
+        if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+    })
+    .await;
+}
+
+fn finish_job(cluster: &Cluster) {
+    let status = jobs::done(cluster, &["status", "half"]);
+    assert!(status.contains("initial 4 + running 0 + to be retried 1 + committed 5"), "{status}");
+    jobs::done(cluster, &["work", "half", "--", "echo", "new"]);
+    let results = jobs::done(cluster, &["result", "half"]);
+    let count = |result: &str| results.lines().filter(|line| *line == result).count();
+    assert_eq!((count("old"), count("new")), (5, 5), "{results}");
+    let verdict = jobs::done(cluster, &["verify", "half"]);
+    assert!(verdict.contains("each of 10 tasks is accounted for exactly once"), "{verdict}");
+}
+
+/// Checks what the directory and the snapshot of the second release have in common, before and after a kill.
+async fn check_second_release(cluster: &mut Cluster, transaction: &str) {
+    check_users(cluster).await;
+    let (client, endpoint) = (cluster.client(0), cluster.nodes[0].endpoint());
+    check_keys(&client, transaction).await;
+    says(ctl(&endpoint, "", &["partition", "rule", "list"]), true, "spread/=keys");
+    says(ctl(&endpoint, "", &["partition", "show", "spread/1"]), true, "partition 15,");
+    check_leases(cluster).await;
+    finish_job(cluster);
+    cluster.kill(0);
+    cluster.restart(0);
+    cluster.wait_ready().await;
+    check_keys(&cluster.client(0), transaction).await;
+}
+
+#[test]
+fn a_directory_of_the_second_release_opens_whole() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = SECOND.open();
+        // All partitions had prepared the open transaction, so it is committed.
+        check_second_release(&mut cluster, "txn-2").await;
+        let client = cluster.client(0);
+        assert_eq!(value_at(&client, "dir05/05", 35).await.as_deref(), Ok("value-5"), "before it was overwritten");
+        assert_eq!(value_at(&client, "dir19/59", 36).await.as_deref(), Ok("value-59"), "before it was deleted");
+        let recovered = client.get("spread/0").await.expect("a read").kvs[0].mod_revision;
+        let put = client.put("spread/0", "v").await.expect("the transaction has released its locks");
+        assert!(revision(put.header.as_ref()) > recovered, "{put:?} after {recovered}");
+    });
+}
+
+#[test]
+fn a_snapshot_of_the_second_release_is_restored_whole() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        // Snapshots of this release do not record partitions and rules.
+        let mut cluster = SECOND.restore(&["--partitions", "16", "--partition-rule", "spread/=keys"]);
+        check_second_release(&mut cluster, "txn-0").await;
+    });
+}
