@@ -29,19 +29,31 @@ pub(crate) enum Role {
     Intermediate,
 }
 
-/// The signed parts of the certificates that were rewritten: of the copy, and of the original.
+/// The signed parts of the certificates of a chain: as `webpki` sees them, and as they were presented. The first entry
+/// that matches counts, so the leaf is added first.
 #[derive(Debug, Default)]
 pub(crate) struct Rewrites(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Rewrites {
     /// The certificate as `webpki` is to see it. One that cannot be parsed is left for `webpki` to refuse.
     pub(crate) fn normalize<'a>(&mut self, certificate: &'a CertificateDer<'_>, role: Role) -> CertificateDer<'a> {
-        self.rewrite(certificate, role).map_or_else(|| certificate.as_ref().into(), CertificateDer::from)
+        if let Some(copy) = self.rewrite(certificate, role) {
+            return copy.into();
+        }
+        // It may equal the copy of a later certificate, whose signature must not count for it.
+        if let Some(signed) = children(certificate).and_then(|parts| parts.first().copied()) {
+            self.0.push((signed.to_vec(), signed.to_vec()));
+        }
+        certificate.as_ref().into()
     }
 
     fn rewrite(&mut self, der: &[u8], role: Role) -> Option<Vec<u8>> {
         let Ok(([], parsed)) = X509Certificate::from_der(der) else { return None };
         let [original, algorithm, signature] = children(der)?[..] else { return None };
+        // No signature covers the outer header, and the copy would hide a wrong one from `webpki`.
+        if encode(SEQUENCE, &[original, algorithm, signature].concat()) != der {
+            return None;
+        }
         let fields = children(original)?;
         let content = if parsed.version() == X509Version::V1 && fields.len() == VERSION_1_FIELDS {
             [VERSION_3, &fields.concat()].concat()
@@ -111,5 +123,53 @@ fn encode(tag: u8, content: &[u8]) -> Vec<u8> {
         [] => vec![tag, 0],
         &[short] if short < 0x80 => [&[tag, short], content].concat(),
         long => [&[tag, 0x80 | long.len() as u8], long, content].concat(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::CertificateError;
+    use rustls::pki_types::UnixTime;
+    use rustls::pki_types::pem::PemObject as _;
+
+    use super::*;
+    use crate::chain::{Authorities, Purpose};
+
+    const REWRITTEN: [&[u8]; 2] =
+        [include_bytes!("../tests/certificates/v1.pem"), include_bytes!("../tests/certificates/any-usage.pem")];
+
+    fn first(pem: &[u8]) -> CertificateDer<'static> {
+        CertificateDer::from_pem_slice(pem).expect("a certificate")
+    }
+
+    fn verify(leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), CertificateError> {
+        let mut authorities = Authorities::new(crate::Suites::default().provider.signature_verification_algorithms.all);
+        authorities.add(first(include_bytes!("../tests/certificates/trusted.pem"))).expect("an authority");
+        authorities.verify(leaf, intermediates, Purpose::Client, UnixTime::now())
+    }
+
+    #[test]
+    fn a_copy_is_refused_even_beside_its_original() {
+        for original in REWRITTEN.map(first) {
+            assert_eq!(verify(&original, &[]), Ok(()));
+            let copy = Rewrites::default().normalize(&original, Role::Leaf);
+            assert_eq!(verify(&copy, std::slice::from_ref(&original)), Err(CertificateError::BadSignature));
+        }
+    }
+
+    #[test]
+    fn a_certificate_with_a_changed_byte_or_cut_short_is_refused() {
+        for original in REWRITTEN.map(first) {
+            for at in 0..original.len() {
+                let mut changed = original.to_vec();
+                changed[at] ^= 1;
+                for damaged in [&changed[..], &original[..at]] {
+                    assert!(
+                        verify(&CertificateDer::from(damaged), std::slice::from_ref(&original)).is_err(),
+                        "byte {at}"
+                    );
+                }
+            }
+        }
     }
 }
