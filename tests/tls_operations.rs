@@ -21,10 +21,19 @@ impl Background {
         Self { process: command.spawn().expect("the program starts"), log }
     }
 
+    fn output(&self) -> String {
+        std::fs::read_to_string(&self.log).expect("the log")
+    }
+
     async fn prints(&self, expected: &str) {
+        self.prints_after(0, expected).await;
+    }
+
+    /// Waits for `expected` after the first `offset` bytes of the output.
+    async fn prints_after(&self, offset: usize, expected: &str) {
         eventually(expected, || async {
-            let log = std::fs::read_to_string(&self.log).expect("the log");
-            if log.contains(expected) { Ok(()) } else { Err(log) }
+            let log = self.output();
+            if log[offset..].contains(expected) { Ok(()) } else { Err(log) }
         })
         .await;
     }
@@ -74,34 +83,52 @@ fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
             command
         };
         put("first").await;
-        let submitted = run_to_end(command(&["job", "submit", "one", "--from-keys", "a"]));
-        assert!(submitted.status.success(), "{}", submitted.output);
         // The task ends when the file appears, or when the worker is gone.
         let gate = certificates.file("gate");
         let script = r#"echo started >&2; until [ -e "$0" ]; do kill -0 $PPID || exit 1; sleep 0.1; done"#;
-        let work = command(&["job", "work", "one", "--", "sh", "-c", script, gate.to_str().expect("UTF-8")]);
-        let mut worker = Background::start(work, certificates.file("worker.log"));
+        let start_worker = |job: &str, flags: &[&str]| {
+            let submitted = run_to_end(command(&["job", "submit", job, "--from-keys", "a"]));
+            assert!(submitted.status.success(), "{}", submitted.output);
+            let mut work = command(&["job", "work", job]);
+            work.args(flags).args(["--", "sh", "-c", script]).arg(&gate);
+            Background::start(work, certificates.file(&format!("{job}.log")))
+        };
+        // With a free slot, the second worker keeps reading while its task runs.
+        let workers = [start_worker("one", &[]), start_worker("two", &["--direct", "--parallel=2", "--ttl=3600"])];
+        let backups = tempfile::tempdir().expect("a temporary folder");
+        let mut save = command(&["snapshot", "save", "--every=1s", "--keep=1"]);
+        // It reports a failure only after the dial timeout.
+        save.arg(backups.path()).env("ETCDCTL_DIAL_TIMEOUT", "2s");
+        let series = Background::start(save, certificates.file("series.log"));
         let watch = Background::start(command(&["watch", "a", "--rev=1"]), certificates.file("watch.log"));
-        worker.prints("started").await;
+        for worker in &workers {
+            worker.prints("started").await;
+        }
+        series.prints("saved a snapshot").await;
         watch.prints("first").await;
 
         let old = ::tls::files::certificates(&own.certificate).expect("read");
         std::fs::write(&list, certificates.authority.revoke(&old).expect("made")).expect("written");
         cluster.kill(0);
         cluster.restart(0);
-        worker.prints("refuses our certificate: revoked").await;
-        watch.prints("refuses our certificate: revoked").await;
+        for running in workers.iter().chain([&watch, &series]) {
+            running.prints("refuses our certificate: revoked").await;
+        }
+        let before_renewal = series.output().len();
 
         certificates.issue("renewed", 1);
         put("second").await;
         watch.prints("second").await;
+        series.prints_after(before_renewal, "saved a snapshot").await;
         std::fs::write(&gate, "").expect("written");
-        let process = std::cell::RefCell::new(&mut worker.process);
-        let status = eventually("the worker finishes the job", || async {
-            process.borrow_mut().try_wait().expect("a child process").ok_or_else(|| "it still runs".to_owned())
-        })
-        .await;
-        assert!(status.success(), "{status}");
+        for mut worker in workers {
+            let process = std::cell::RefCell::new(&mut worker.process);
+            let status = eventually("the worker finishes the job", || async {
+                process.borrow_mut().try_wait().expect("a child process").ok_or_else(|| "it still runs".to_owned())
+            })
+            .await;
+            assert!(status.success(), "{status}");
+        }
     });
 }
 

@@ -174,7 +174,7 @@ impl Link {
         let (channel, mut request) = self.client.connected(LeaseGrantRequest { id: 0, ttl }).await?;
         request.set_timeout(self.patience);
         let granted = LeaseClient::new(channel).lease_grant(request).await;
-        let granted = granted.map_err(|status| Failure::Request(describe(&status)))?.into_inner();
+        let granted = granted.map_err(|status| Failure::Request(self.client.explain(status)))?.into_inner();
         Ok((granted.id, granted.ttl))
     }
 
@@ -189,12 +189,13 @@ impl Link {
 
     /// Opens a watch of all keys that begin like this, from now on.
     pub(super) async fn watch(&self, prefix: Bytes) -> Result<Streaming<WatchResponse>, Failure> {
+        let open = self.open().await?;
         let create = WatchCreateRequest { range_end: txn::end_of(&prefix), key: prefix, ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The stream of requests stays open, or the server ends the watch.
-        let (channel, request) =
-            self.client.connected(tokio_stream::once(create).chain(tokio_stream::pending())).await?;
-        let answers = WatchClient::new(channel).watch(request).await;
+        let mut request = Request::new(tokio_stream::once(create).chain(tokio_stream::pending()));
+        *request.metadata_mut() = open.metadata;
+        let answers = WatchClient::new(open.channel).watch(request).await;
         answers.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     }
 }

@@ -115,6 +115,8 @@ struct Work {
     /// Why it cannot go on.
     given_up: Option<String>,
     complaints: Vec<String>,
+    /// Why requests have failed since the last response. Each reason is reported once.
+    reported: BTreeSet<String>,
 }
 
 /// Runs `job work`.
@@ -224,6 +226,7 @@ async fn by_transactions(
         ended: None,
         given_up: None,
         complaints: Vec::new(),
+        reported: BTreeSet::new(),
     };
     let result = work.go_on(happened, streams).await;
     keepers.iter().chain(work.watches.values()).for_each(JoinHandle::abort);
@@ -303,7 +306,20 @@ impl Work {
         }
     }
 
+    fn report_outage(&mut self, answer: &Answer) {
+        if !matches!(answer, Answer::Unknown) {
+            return self.reported.clear();
+        }
+        let reason = self.link.trouble();
+        if self.reported.insert(reason.clone()) {
+            self.complaints.push(format!("{reason}; trying again"));
+        }
+    }
+
     fn take(&mut self, event: Event) {
+        if let Event::Looked(_, answer) | Event::Answered(_, _, answer) = &event {
+            self.report_outage(answer);
+        }
         match event {
             Event::Looked(crew, answer) => self.crews.at(crew).looked(answer, now_ms()),
             Event::Answered(crew, number, answer) => self.crews.at(crew).answered(number, answer, now_ms()),
@@ -455,10 +471,15 @@ impl Work {
 
 /// Wakes a crew whenever something changes below `all`.
 async fn listen(link: Link, crew: usize, all: bytes::Bytes, events: mpsc::UnboundedSender<Event>) {
-    while let Ok(mut changes) = link.watch(all.clone()).await {
-        // The first answer says that the watch is there: what came before is still to be seen.
-        while let Ok(Some(_)) = changes.message().await {
-            let _ = events.send(Event::Woken(crew));
+    loop {
+        // The crew's periodic reads report an outage, and replace the connection and its token.
+        if let Ok(mut changes) = link.watch(all.clone()).await {
+            // The first answer says that the watch is there: what came before is still to be seen.
+            while let Ok(Some(change)) = changes.message().await
+                && !change.canceled
+            {
+                let _ = events.send(Event::Woken(crew));
+            }
         }
         sleep(Duration::from_secs(1)).await;
     }
