@@ -34,6 +34,9 @@ const IN_VAIN: i32 = 65;
 const ERROR_BYTES_MAX: usize = 64 * 1024;
 /// How long a command of `--lines` gets to show that it writes something before its first task.
 const BANNER_WAIT: Duration = Duration::from_millis(50);
+/// How long output is still collected after a command has exited, if a descendant holds its pipes open. A filter such
+/// as the one in `exec > >(tee log)` finishes only after the command.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How tasks are run.
 #[derive(Debug, Clone)]
@@ -236,7 +239,7 @@ enum Captured {
     TooLarge,
 }
 
-/// Feeds a command and collects its output until it exits, even if its descendants keep the pipes open.
+/// Feeds a command and collects its output. Descendants that keep the pipes open delay this by [`DRAIN_TIMEOUT`].
 async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: usize) -> io::Result<Captured> {
     let Pipes { mut input, output: mut stdout, errors } = pipes;
     let mut stderr = errors.expect("standard error is piped");
@@ -246,9 +249,18 @@ async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: us
     });
     let (mut output, mut errors, mut chunk) = (Vec::new(), Vec::new(), [0; 4096]);
     let (mut stdin_open, mut stdout_open, mut stderr_open) = (true, true, true);
+    let mut exited: Option<ExitStatus> = None;
+    let mut drained = std::pin::pin!(tokio::time::sleep(DRAIN_TIMEOUT));
     let status = loop {
+        if let Some(status) = exited.filter(|_| !stdout_open && !stderr_open) {
+            break status;
+        }
         tokio::select! {
-            status = process.exited() => break status?,
+            status = process.exited(), if exited.is_none() => {
+                exited = Some(status?);
+                drained.set(tokio::time::sleep(DRAIN_TIMEOUT));
+            }
+            () = &mut drained, if exited.is_some() => (stdout_open, stderr_open) = (false, false),
             () = &mut feed, if stdin_open => stdin_open = false,
             count = stdout.read_buf(&mut output), if stdout_open => stdout_open = count? > 0,
             count = stderr.read(&mut chunk), if stderr_open => {
