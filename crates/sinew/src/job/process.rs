@@ -112,8 +112,9 @@ fn session_members(session: Pid) -> Vec<Pid> {
         let id = pid(entry.file_name().to_str()?)?;
         let stat = std::fs::read(entry.path().join("stat")).ok()?;
         // After the name in parentheses come state, parent, process group and session; see proc_pid_stat(5).
-        let found = pid(String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(3)?)?;
-        (found == session).then_some(id)
+        // The session is 0 or -1 for some processes, which a `Pid` cannot hold.
+        let found: i32 = String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(3)?.parse().ok()?;
+        (found == session.as_raw_nonzero().get()).then_some(id)
     };
     std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(member).collect()
 }
