@@ -125,6 +125,10 @@ fn roles(words: &[String]) -> Vec<Role> {
         let next = at + 1;
         let name = word.rsplit('/').next().unwrap_or_default();
         let name = name.trim_end_matches(|character: char| character.is_ascii_digit() || character == '.');
+        if words.get(next).is_some_and(|argument| is_script_file(name, argument)) {
+            // The options that follow belong to the script.
+            continue;
+        }
         if word == "--" {
             // Any other word after it may be a wrapped program, which has its own options.
             let count = words[next..].iter().take_while(|word| placeholder_in(word).is_some()).count();
@@ -143,6 +147,20 @@ fn roles(words: &[String]) -> Vec<Role> {
     }
     code.into_iter().for_each(|at| roles[at] = Role::Code);
     roles
+}
+
+/// Whether the first argument of a program names the script that it runs.
+fn is_script_file(program: &str, argument: &str) -> bool {
+    let extension = match program {
+        "python" => ".py",
+        "perl" => ".pl",
+        "ruby" => ".rb",
+        "node" => ".js",
+        "php" => ".php",
+        _ if SHELLS.contains(&program) => ".sh",
+        _ => return false,
+    };
+    !argument.starts_with('-') && argument.ends_with(extension)
 }
 
 /// The position of the code that an option with one of these letters introduces.
@@ -199,6 +217,13 @@ mod tests {
         }
         for command in ["ls|{payload}", "ls|{payload}.txt", "env|--|ls|{payload}"] {
             assert!(expanded(command, None, text).unwrap_err().contains("as an option"), "{command}");
+        }
+    }
+
+    #[test]
+    fn options_of_a_script_file_do_not_introduce_code() {
+        for command in ["python3|tool.py|-c|{payload}", "bash|./run.sh|--command|{payload}", "node|a.js|-p|{payload}"] {
+            assert_eq!(expanded(command, None, "a b"), Ok(command.replace("{payload}", "a b")));
         }
     }
 
