@@ -128,15 +128,17 @@ impl SourceArgs {
             &mut file
         };
         // One growing buffer would need three times the limit before it is exceeded.
-        let mut chunks = Vec::new();
+        let mut chunks: Vec<Vec<u8>> = Vec::new();
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
-            if (&mut *input).take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(cannot)? == 0 {
-                return Ok(chunks.concat());
+            let count = (&mut *input).take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(cannot)? as u64;
+            if chunks.len() as u64 * CHUNK_BYTES + count > FILE_BYTES_MAX {
+                return Err(too_large());
             }
             chunks.push(chunk);
-            if chunks.len() as u64 > FILE_BYTES_MAX / CHUNK_BYTES {
-                return Err(too_large());
+            // A terminal reports the end of its input only once.
+            if count < CHUNK_BYTES {
+                return Ok(chunks.concat());
             }
         }
     }
