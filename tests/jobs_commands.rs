@@ -56,6 +56,15 @@ impl Fixture {
     }
 }
 
+/// Whether a shell command succeeds here. If not, the calling test is reported as skipped.
+fn has_tools(probe: &str) -> bool {
+    let works = Command::new("sh").args(["-c", probe]).output().is_ok_and(|output| output.status.success());
+    if !works {
+        crate::skip(&format!("a tool is missing: `{probe}` fails"));
+    }
+    works
+}
+
 /// Waits until a process is gone, or a zombie if that is enough.
 async fn wait_for_exit(id: Pid, may_be_zombie: bool) {
     eventually("the process exits", || async {
@@ -69,6 +78,9 @@ async fn wait_for_exit(id: Pid, may_be_zombie: bool) {
 
 #[test]
 fn a_task_never_becomes_code_or_an_option() {
+    if !has_tools("basename -- a && command -v touch && cat /dev/null") {
+        return;
+    }
     run(async {
         let jobs = Fixture::start().await;
         jobs.submit("a", "\"price $(touch made)\"");
@@ -94,6 +106,9 @@ fn a_task_never_becomes_code_or_an_option() {
 
 #[test]
 fn a_task_without_a_target_does_not_run_a_command_that_needs_one() {
+    if !has_tools("command -v rmdir") {
+        return;
+    }
     run(async {
         let jobs = Fixture::start().await;
         std::fs::create_dir(jobs.directory.path().join("cache")).expect("a directory");
@@ -147,6 +162,9 @@ fn a_target_that_cannot_be_a_key_is_rejected_or_fails() {
 
 #[test]
 fn descendants_do_not_hold_up_a_worker() {
+    if !has_tools("sleep 0 && setsid tail --pid=1 /dev/null") {
+        return;
+    }
     run(async {
         let jobs = Fixture::start().await;
         jobs.submit("a", "1");
@@ -165,6 +183,9 @@ fn descendants_do_not_hold_up_a_worker() {
 
 #[test]
 fn a_hangup_kills_the_session_of_the_command() {
+    if !has_tools("env --default-signal=HUP timeout 100 sleep 0") {
+        return;
+    }
     run(async {
         let jobs = Fixture::start().await;
         jobs.submit("a", "1");
@@ -187,6 +208,9 @@ fn a_hangup_kills_the_session_of_the_command() {
 
 #[test]
 fn a_worker_that_adopts_orphans_reaps_them() {
+    if !has_tools("sleep 0 && command -v mv") {
+        return;
+    }
     run(async {
         let jobs = Fixture::start().await;
         jobs.submit("a", "1");
