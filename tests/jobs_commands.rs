@@ -113,7 +113,7 @@ fn a_task_without_a_target_does_not_run_a_command_that_needs_one() {
         let jobs = Fixture::start().await;
         std::fs::create_dir(jobs.directory.path().join("cache")).expect("a directory");
         jobs.submit("a", "\"old\"");
-        jobs.check("work a -- rmdir cache/{target}", &[], true, "");
+        jobs.check("work a -- rmdir cache/{target}", &[], true, "1 task failed");
         assert!(jobs.directory.path().join("cache").exists());
         jobs.check("status a", &[], false, "the task has no target");
     });

@@ -233,6 +233,7 @@ impl Job {
         let Counts { failed, cancelled, .. } = self.report.unwrap_or_default();
         match &self.reason {
             Some(reason) => Some(format!("cancelled because {reason}")),
+            None if failed == 1 => Some(format!("1 task failed, {cancelled} were cancelled")),
             None => (failed + cancelled > 0).then(|| format!("{failed} tasks failed, {cancelled} were cancelled")),
         }
     }
