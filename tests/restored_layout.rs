@@ -1,11 +1,13 @@
 //! What a cluster with several partitions keeps over an election, a restore and a recovery: its partitions, its rules,
 //! and revisions that never go back and never jump far.
 
+use std::process::Command;
+
 use api::etcdserverpb::TxnRequest;
 use serde_json::{Value, json};
 
 use crate::client::{prefix_request, put_op, revision};
-use crate::cluster::{Cluster, is_reference};
+use crate::cluster::{Cluster, binary, is_reference, run_to_end};
 use crate::run;
 use crate::snapshot::{restore_words, sinew};
 
@@ -80,6 +82,15 @@ fn partitions_rules_and_revisions_survive_a_restore_and_a_recovery() {
         new.nodes[0].flags.extend(FLAGS.map(str::to_owned));
         // Even without a margin it starts above all that the old clock could give out at the time.
         check(&mut new, &expected, seen.max(GAP)).await;
+
+        // From a pipe, as after decompression.
+        let mut piped = Cluster::prepare(1, &[]);
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"cat "$0" | "$@""#, file.as_str()]).arg(binary());
+        command.args(restore_words("/dev/stdin", &piped.nodes[0]));
+        let ended = run_to_end(command);
+        assert!(ended.status.success(), "{}", ended.output);
+        check(&mut piped, &expected, seen).await;
 
         old.kill(0);
         done(&["recover", old.nodes[0].data_dir.to_str().expect("a path in UTF-8"), "--bump-revision", "0"]);

@@ -160,6 +160,11 @@ impl Part {
         Ok(Self(path))
     }
 
+    /// Where the file is until it gets its name.
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
     /// Gives the file its name.
     pub(super) fn complete(self, file: &Path) -> Result<(), Failure> {
         if file.exists() {

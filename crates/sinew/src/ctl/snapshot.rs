@@ -1,5 +1,7 @@
 //! `snapshot`: save a running cluster's state to a file, look at it, start a new cluster from it.
 
+use std::fs::File;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use base::Revision;
@@ -136,12 +138,14 @@ fn restore(arguments: &RestoreArgs, streams: &mut Streams<'_>) -> Result<(), Fai
         writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
     }
     let config = serve::config_of(&words(arguments))?;
-    let summary = server::summary(&arguments.file).map_err(|fault| Failure::Request(fault.to_string()))?;
+    let copy = copy_of_pipe(&arguments.file, &config.data_dir)?;
+    let file = copy.as_ref().map_or(arguments.file.as_path(), Part::path);
+    let summary = server::summary(file).map_err(|fault| Failure::Request(fault.to_string()))?;
     let may_have_had_partitions = summary.origin.is_none() && summary.is_compacted;
     let origin = summary.origin.unwrap_or_else(|| Origin::single(Revision(summary.revision)));
     let layout = arguments.partitions.layout(&origin.layout).map_err(Failure::Usage)?;
     let made = Partitioning { map: layout.map().clone(), start: origin.start(arguments.bump_revision) };
-    let member = server::restore(&config, &arguments.file, &origin, layout, arguments.bump_revision);
+    let member = server::restore(&config, file, &origin, layout, arguments.bump_revision);
     let member = member.map_err(|error| Failure::Request(error.to_string()))?;
     writeln!(
         streams.out,
@@ -157,6 +161,21 @@ fn restore(arguments: &RestoreArgs, streams: &mut Streams<'_>) -> Result<(), Fai
         writeln!(streams.err, "{OLDER_FILE}")?;
     }
     Ok(())
+}
+
+/// A restore reads the snapshot twice, since its partitions are recorded after the keys. A pipe is therefore
+/// copied to the disk of the data directory, under a hidden name, which a restore ignores there.
+fn copy_of_pipe(input: &Path, data_dir: &Path) -> Result<Option<Part>, Failure> {
+    if !input.metadata().is_ok_and(|input| input.file_type().is_fifo()) {
+        return Ok(None);
+    }
+    let directory = data_dir.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
+    let part = Part::new(directory.join(format!(".piped-snapshot-{}", std::process::id())))?;
+    let copied = File::open(input).and_then(|mut from| std::io::copy(&mut from, &mut private::create(part.path())?));
+    copied.map_err(|error| {
+        Failure::Request(format!("cannot copy {} to {}: {error}", input.display(), part.path().display()))
+    })?;
+    Ok(Some(part))
 }
 
 /// The flags of `sinew serve` that say who the member is.
