@@ -58,7 +58,7 @@ pub(crate) fn check(backup: Backup, map: &PartitionMap, expected: &dyn View) -> 
     Ok(())
 }
 
-/// The rows after they were written to a file and read from it.
+/// The rows after they were written to a file, read from it and verified. None of them may need a correction.
 fn through_file(rows: Box<dyn View>) -> Result<Rows, Fault> {
     let (mut reader, mut frames, mut file) = (SnapshotReader::new(rows), SnapshotFrames::default(), Vec::new());
     while let Some(chunk) = reader.next_chunk()? {
@@ -68,6 +68,13 @@ fn through_file(rows: Box<dyn View>) -> Result<Rows, Fault> {
     while let Some(more) = file.next_rows()? {
         rows.extend(more);
     }
+    let mut verifier = mvcc::Verifier::default();
+    for (key, row) in &rows {
+        if verifier.take(key, row.clone())? != *row {
+            return Err(wrong(&format!("its snapshot has a wrong row {key:?}")));
+        }
+    }
+    verifier.finish()?;
     Ok(rows)
 }
 
