@@ -203,5 +203,6 @@ fn a_failing_run_shrinks_and_still_fails_in_the_same_way() {
 fn a_count_that_ignores_writes_after_an_open_transaction_is_found() {
     let defect = Defect::CountStopsAtPrepared;
     let config = |seed| config(seed, Profile::Network, Some(defect)).with_partitions(4).with_mostly_transactions();
-    first(defect, (0..60).map(config), &[FailureKind::Count]);
+    // A snapshot counts its keys in the same way, and may come first.
+    first(defect, (0..60).map(config), &[FailureKind::Count, FailureKind::Backup]);
 }
