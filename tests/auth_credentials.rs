@@ -143,5 +143,11 @@ fn a_jwt_and_its_watch_survive_unrelated_changes_and_the_watch_outlives_the_key(
         let last = next().await;
         assert!(last.canceled && last.cancel_reason.contains(DENIED), "{last:?}");
         assert!(put(&alice).await.expect_err("the password has changed").message().contains("auth store is old"));
+
+        let alice = sign_in_with(client.channel(), "alice", "new".to_owned()).await.expect("a token");
+        users.user_delete(with(&root, pb::AuthUserDeleteRequest { name: "alice".into() })).await.expect("deleted");
+        let grant = with(&alice, pb::LeaseGrantRequest { id: 0, ttl: 60 });
+        let refused = LeaseClient::new(client.channel()).lease_grant(grant).await.expect_err("the user is deleted");
+        assert!(refused.message().contains("auth store is old"), "{refused:?}");
     });
 }

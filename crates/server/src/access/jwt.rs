@@ -1,8 +1,8 @@
 //! JSON Web Tokens (RFC 7519), with etcd's claims: `username`, `revision`, `exp`.
 //!
 //! Invariant: a token is valid only if it names the signing method configured on this member, so nobody can choose a
-//! weaker one. Its auth revision is that of the signing: after any change of users and roles the client must sign in
-//! again.
+//! weaker one. Its auth revision is that of the signing: the client must authenticate again if its user has been
+//! deleted or has got a new password since.
 
 use std::fmt;
 use std::time::Duration;

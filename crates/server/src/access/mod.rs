@@ -24,7 +24,7 @@ mod token_keys;
 
 use std::sync::Arc;
 
-use mvcc::{Auth, Identity};
+use mvcc::{Auth, Identity, Reject};
 use tonic::Status;
 
 use crate::errors;
@@ -83,7 +83,12 @@ impl Access {
         let known = match &self.kind {
             // Members forward requests with simple tokens, even when clients use JWTs.
             TokenKind::Jwt(keys) if !SimpleTokens::is_one(token) => {
-                keys.current().verify(token).map(|signed| at_current_revision(auth, signed))
+                let signed = keys.current().verify(token);
+                // Some calls only require a user, and would not notice that this one was deleted.
+                if signed.as_ref().is_some_and(|who| who.revision < auth.revision() && auth.user(&who.user).is_none()) {
+                    return Err(errors::rejected(Reject::OldAuthRevision));
+                }
+                signed.map(|signed| at_current_revision(auth, signed))
             }
             TokenKind::Jwt(_) | TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
         };
@@ -94,9 +99,10 @@ impl Access {
 
     /// Identifies the caller of a stream that is already open, whether or not its token has expired since.
     pub(crate) fn identify_again(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Status> {
-        match caller.authenticated.get() {
-            Some(identity) => Ok(Some(at_current_revision(auth, identity.clone()))),
-            None => self.identify(auth, caller),
+        // The token comes first: it may be newer than the state of this member when the stream was opened.
+        match (self.identify(auth, caller), caller.authenticated.get()) {
+            (Err(_), Some(identity)) => Ok(Some(at_current_revision(auth, identity.clone()))),
+            (identified, _) => identified,
         }
     }
 
@@ -117,6 +123,8 @@ impl Access {
 
 /// Carries an identity over changes of other users and of roles: permissions are checked against the current state
 /// anyway. If the user was deleted or got a new password, the identity keeps its old revision and is rejected for it.
+///
+/// A token from a later revision is lowered to this one, so that group 0 rejects a write that a lagging member allowed.
 fn at_current_revision(auth: &Auth, identity: Identity) -> Identity {
     let is_unchanged = auth.user(&identity.user).is_some_and(|user| user.since <= identity.revision);
     if is_unchanged { Identity { revision: auth.revision(), ..identity } } else { identity }
