@@ -85,6 +85,27 @@ fn without_a_user_a_lease_tells_its_time_and_status_names_the_flag() {
     });
 }
 
+#[test]
+fn a_restricted_user_can_explain_a_transaction_but_not_list_those_of_others() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4", "--partitions=4"]).await;
+        let mut admin = Admin::new(cluster.client(0).channel());
+        admin.add_user("alice", Some((Type::Readwrite, "a", "b"))).await;
+        admin.enable().await;
+        let endpoint = &cluster.endpoints()[0];
+        let mut file = tempfile::tempfile().expect("a temporary file");
+        let input = b"\nput a1/x v\nput a2/x v\nput a3/x v\nput a4/x v\n\n\n";
+        file.write_all(input).and_then(|()| file.rewind()).expect("a write");
+        let mut command = Command::new(binary());
+        command.args(["explain", "--user", "alice:alice", "--endpoints", endpoint]).stdin(file);
+        says(run_to_end(command), true, "it ran over several partitions");
+        says(ctl(endpoint, "alice:alice", &["txn", "list"]), false, DENIED);
+    });
+}
+
 async fn watch(channel: Channel, token: &str) -> Streaming<pb::WatchResponse> {
     let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };

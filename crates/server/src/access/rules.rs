@@ -66,7 +66,7 @@ const RULES: &[(&str, Rule)] = &[
     // The answer reveals keys and client addresses.
     ("sinew.v1.Insight/Top", Rule::Root),
     ("sinew.v1.Partitions/AddRule", Rule::Root),
-    // The responses reveal key counts, and the keys that transactions lock.
+    // The responses reveal key counts, and other users' transactions.
     ("sinew.v1.Partitions/List", Rule::Root),
     ("sinew.v1.Partitions/Transactions", Rule::Root),
     ("sinew.v1.Partitions/Locate", Rule::User),

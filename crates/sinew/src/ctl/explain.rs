@@ -53,8 +53,6 @@ pub(super) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     let mut touched = Touched::default();
     touched.add(&request);
     let writes = txn::may_write(&request);
-    // A user who may not inspect transactions must be refused before anything is written.
-    client.transactions(ListTransactionsRequest::default()).await?;
     let before = client.txn(TxnRequest::default()).await?.header.unwrap_or_default().revision;
     let begun = Instant::now();
     let answer = client.txn(request).await?;
@@ -66,7 +64,15 @@ pub(super) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     // A read, or a request to one partition that changes nothing, is answered with the revision of another one.
     let may_span = partitions.len() > 1 || touched.has_ranges;
     let may_be_own = writes && may_span && revision > before;
-    let found = if may_be_own { committed_at(&client, revision).await? } else { None };
+    let found = if may_be_own { committed_at(&client, revision).await } else { Ok(None) };
+    // The transaction has run, so its result is reported even without the details, which require the root role.
+    let found = match found {
+        Err(Failure::Request(reason)) => {
+            writeln!(streams.err, "Warning: cannot show the steps in each partition: {reason}")?;
+            None
+        }
+        found => found?,
+    };
     match found.filter(|found| found.coordinator == header.member_id) {
         Some(found) if is_json => {
             let mut json = open_txns::as_json(&found);
