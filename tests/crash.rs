@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
 use crate::load::{Load, within};
-use crate::{between, seed};
+use crate::{between, eventually, seed};
 
 /// Clients of each load.
 const CLIENTS: usize = 6;
@@ -130,7 +130,7 @@ fn node_that_was_away_catches_up_and_counts_again() {
         let load = Load::start(&cluster, CLIENTS, &mut prng);
         load.progress(20 * SOME).await;
         cluster.restart(away);
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        cluster.wait_ready().await;
         let other = (away + 1) % 3;
         cluster.kill(other);
         // The quorum is now the one that was away and the one that stayed.
@@ -195,12 +195,13 @@ fn a_node_that_missed_more_than_the_log_keeps_catches_up_by_snapshot() {
         for at in 0..MISSED {
             client.put(&format!("missed/{at:03}"), vec![b'x'; VALUE]).await.expect("a put");
         }
-        // The log is cut behind the engine's flushes, which take a moment.
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        crate::metrics::wait_log_compacted(&cluster, leader).await;
         cluster.restart(behind);
-        while !cluster.output(behind).contains("installing a snapshot") {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        eventually("the node receives a snapshot", || async {
+            let output = cluster.output(behind);
+            if output.contains("installing a snapshot") { Ok(()) } else { Err(output) }
+        })
+        .await;
         // It counts again: with the third node gone, it and the leader are the majority.
         cluster.kill(other);
         while client.put("last", "after").await.is_err() {

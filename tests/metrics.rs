@@ -75,6 +75,17 @@ pub(crate) async fn metrics(cluster: &Cluster, at: usize) -> Metrics {
 
 pub(crate) struct Metrics(String);
 
+/// Waits until the leader has compacted its log so far that a member needs a snapshot if it stopped near the start.
+pub(crate) async fn wait_log_compacted(cluster: &Cluster, leader: usize) {
+    /// Above the first entries of a test, and the large ones that are in flight to a paused follower.
+    const INDEX: f64 = 30.0;
+    eventually("the leader compacts its log", || async {
+        let first = metrics(cluster, leader).await.values("sinew_log_first_index", "");
+        if first.iter().any(|first| *first > INDEX) { Ok(()) } else { Err(format!("it starts at {first:?}")) }
+    })
+    .await;
+}
+
 impl Metrics {
     /// The values of all series of that name whose labels contain `label`.
     pub(crate) fn values(&self, name: &str, label: &str) -> Vec<f64> {

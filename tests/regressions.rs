@@ -173,7 +173,7 @@ fn watches_of_a_member_that_gets_a_snapshot_go_neither_back_nor_ahead() {
             put(&client, &format!("w/{at}"), "x").await;
         }
         defragment(&client).await.expect("the log is cut behind what was flushed");
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        crate::metrics::wait_log_compacted(&cluster, leader).await;
         cluster.resume(behind);
         let defragments = tokio::spawn(async move {
             loop {

@@ -223,6 +223,7 @@ fn metrics(gateway: &Gateway) -> Response<Full<Bytes>> {
         is_leader: status.leader == Some(me),
         applied_index: status.applied.0,
         committed_index: status.commit.0,
+        log_first_index: status.first.0,
         pending_proposals: context.admission.proposals() as u64,
         db_size_bytes: context.stored_bytes(),
         quota_bytes: context.quota.quota_for_etcd(),

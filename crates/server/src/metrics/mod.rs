@@ -143,6 +143,7 @@ pub(crate) struct Gauges {
     pub(crate) is_leader: bool,
     pub(crate) applied_index: u64,
     pub(crate) committed_index: u64,
+    pub(crate) log_first_index: u64,
     pub(crate) pending_proposals: u64,
     pub(crate) db_size_bytes: u64,
     /// As etcd tells it: negative without a quota.
@@ -203,6 +204,7 @@ impl Metrics {
         counter(o, "etcd_server_leader_changes_seen_total", "Leader changes seen.", &self.leader_changes);
         gauge(o, "etcd_server_proposals_committed_total", "Commit index.", gauges.committed_index);
         gauge(o, "etcd_server_proposals_applied_total", "Applied index.", gauges.applied_index);
+        gauge(o, "sinew_log_first_index", "First index that the log of group 0 retains.", gauges.log_first_index);
         gauge(o, "etcd_server_proposals_pending", "Writes under way.", gauges.pending_proposals);
         counter(o, "etcd_server_proposals_failed_total", "Writes that failed or timed out.", &self.proposals_failed);
         counter(o, "etcd_server_heartbeat_send_failures_total", "Heartbeats sent too late.", &self.late_heartbeats);
