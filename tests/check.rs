@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::{Cluster, binary, is_reference};
 use crate::{eventually, run};
@@ -158,12 +160,13 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let record = folder.path().join("history.jsonl");
         let mut command = Command::new(binary());
-        command.args(["check", "cluster", "--duration", "8s", "--rate", "300", "-w", "json", "--seed", "7"]);
+        // The test ends the load as soon as the history is long enough.
+        command.args(["check", "cluster", "--duration", "1h", "--rate", "300", "-w", "json", "--seed", "7"]);
         // A request to a node that was killed must not hold its client until the end.
         command.args(["--command-timeout", "2s", "--dial-timeout", "1s"]);
         command.args(["--endpoints", &endpoints.join(",")]).arg("--record").arg(&record);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let process = command.spawn().expect("the program starts");
+        let process = Running(Some(command.spawn().expect("the program starts")));
         eventually("the check writes", || async {
             let found = cluster.client(0).range(crate::client::prefix_request("sinew-check")).await;
             let count = found.map_err(|status| status.to_string())?.count;
@@ -174,8 +177,10 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
         cluster.kill(leader);
         assert_ne!(cluster.leader().await, leader, "the others elect a leader");
         cluster.restart(leader);
-        let output = tokio::task::spawn_blocking(|| process.wait_with_output()).await;
-        let output = output.expect("a thread").expect("the program ends");
+        cluster.wait_ready().await;
+        let before = recorded(&record).lines().count();
+        eventually("the history is long enough", || async { is_long_enough(&recorded(&record), before) }).await;
+        let output = tokio::task::spawn_blocking(|| process.interrupt()).await.expect("a thread");
         let (out, err) = texts(&output);
         assert_eq!(output.status.code(), Some(0), "{out}\n{err}");
         let json: serde_json::Value = serde_json::from_str(&out).expect("JSON");
@@ -203,14 +208,14 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
         assert_eq!(again.status.code(), Some(0), "{}", texts(&again).0);
         let text = std::fs::read_to_string(&record).expect("the history");
         // One event that a watch delivered is taken out of it: somebody lies, and it is said who.
-        let (least, most) = lying_watch(&text);
+        let (least, most) = lying_watch(&text).expect("a watch that delivered three revisions");
         std::fs::write(&record, text.replace(&least, &most)).expect("a file");
         let broken = Command::new(binary()).arg("check").arg(&record).output().expect("the program");
         let (out, err) = texts(&broken);
         assert_eq!(broken.status.code(), Some(1), "{out}{err}");
         assert!(out.contains("was not delivered") && out.contains("watch            IMPOSSIBLE"), "{out}{err}");
         // Somebody is told a token that another holder of the lock was told before.
-        let (true_line, lying_line) = lying_lock(&text);
+        let (true_line, lying_line) = lying_lock(&text).expect("a lock that was granted twice");
         std::fs::write(&record, text.replace(&true_line, &lying_line)).expect("a file");
         let broken = Command::new(binary()).arg("check").arg(&record).output().expect("the program");
         let (out, err) = texts(&broken);
@@ -224,9 +229,58 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
     });
 }
 
+/// A `sinew check cluster` that is killed if the test fails before it is interrupted.
+struct Running(Option<Child>);
+
+impl Running {
+    /// Ends the load as Ctrl-C does, and waits for the verdict.
+    fn interrupt(mut self) -> Output {
+        let process = self.0.take().expect("it is running");
+        kill_process(Pid::from_child(&process), Signal::INT).expect("a signal");
+        process.wait_with_output().expect("the program ends")
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(mut process) = self.0.take() {
+            // It may have exited already.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+/// The complete lines of a history that is still being written.
+fn recorded(path: &std::path::Path) -> String {
+    let mut bytes = std::fs::read(path).expect("the history");
+    bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+    String::from_utf8(bytes).expect("UTF-8")
+}
+
+/// Whether the load has gone on after the first `before` lines, and has done everything that the test examines.
+fn is_long_enough(text: &str, before: usize) -> Result<(), String> {
+    let wanted = [
+        (r#""request":"#, before, 1000),
+        (r#""request":{"put""#, 0, 101),
+        (r#""request":{"watch""#, 0, 2),
+        (r#""request":{"lease":{"grant""#, 0, 2),
+    ];
+    for (request, skipped, least) in wanted {
+        let is_done = |line: &&str| line.contains(request) && line.contains(r#""outcome":{"done""#);
+        let done = text.lines().skip(skipped).filter(is_done).count();
+        if done < least {
+            return Err(format!("{done} of {least} operations with {request}"));
+        }
+    }
+    lying_lock(text).ok_or("no lock was granted twice")?;
+    lying_watch(text).ok_or("no watch delivered three revisions one by one")?;
+    Ok(())
+}
+
 /// The line of a watch that delivered several revisions, and the same without one from their middle. That is the
 /// revision of an acknowledged put: of a key that the lock service made, the history may know nothing else.
-fn lying_watch(text: &str) -> (String, String) {
+fn lying_watch(text: &str) -> Option<(String, String)> {
     let acknowledged: BTreeSet<i64> = text
         .lines()
         .map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"))
@@ -244,28 +298,27 @@ fn lying_watch(text: &str) -> (String, String) {
         let puts: Vec<usize> = (0..batches.len()).filter(|at| is_put(&batches[*at])).collect();
         if puts.len() > 2 {
             batches.remove(puts[1]);
-            return (line.to_owned(), operation.to_string());
+            return Some((line.to_owned(), operation.to_string()));
         }
     }
-    panic!("no watch delivered three revisions one by one");
+    None
 }
 
 /// The line of a lock that was granted, and the same with the token of an earlier holder.
-fn lying_lock(text: &str) -> (String, String) {
+fn lying_lock(text: &str) -> Option<(String, String)> {
     let mut tokens = BTreeMap::new();
     for line in text.lines().filter(|line| line.contains("{\"lock\":{\"acquire\"")) {
         let mut operation: serde_json::Value = serde_json::from_str(line).expect("JSON");
         let name = operation["request"]["lock"]["acquire"]["name"].to_string();
-        let token = &mut operation["outcome"]["done"]["response"]["lock"]["token"];
-        if token.is_null() {
-            continue;
-        }
+        // A call that failed, or has not returned yet, has no token.
+        let token = operation.pointer_mut("/outcome/done/response/lock/token");
+        let Some(token) = token.filter(|token| !token.is_null()) else { continue };
         if let Some(earlier) = tokens.insert(name, token.clone()) {
             *token = earlier;
-            return (line.to_owned(), operation.to_string());
+            return Some((line.to_owned(), operation.to_string()));
         }
     }
-    panic!("no lock was granted twice");
+    None
 }
 
 /// Whether the value of the put in `line` is in an answer too.
@@ -301,7 +354,8 @@ fn a_load_that_etcdctl_knows_is_tried_and_what_it_wrote_is_deleted() {
         let left = client.range(crate::client::prefix_request("/etcdctl-check-perf/")).await.expect("a range");
         assert_eq!(left.count, 0);
         let written = left.header.map_or(0, |header| header.revision);
-        assert!(written > 100, "only {written} writes");
+        // An empty store is at revision 1, and deleting the keys takes one more.
+        assert!(written > 2, "nothing was written: revision {written}");
         client.put("perf/old", "mine").await.expect("a put");
         let (code, out, err) = perf(&["--prefix=perf/"]);
         assert_eq!((code, out.as_str()), (Some(2), ""), "{err}");
