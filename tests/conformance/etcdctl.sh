@@ -3,12 +3,15 @@
 # usage: etcdctl.sh ENDPOINTS (comma separated); ETCDCTL names the program, ANSWERS a file for all that it prints, which
 # `cargo xtask conformance` compares with what it prints about etcd. SINEW names our own program, unless the cluster is of
 # etcd. With WORDS_DIFFER what a tool says of itself when it fails is left out, only what the server says counts.
+# UNUSED_PORTS names two free ports (comma separated) for a member that never starts.
 set -euo pipefail
 
 endpoints="$1"
 program="${ETCDCTL:-etcdctl}"
 export ETCDCTL_API=3
 first="${endpoints%%,*}"
+unused_url="http://127.0.0.1:${UNUSED_PORTS%,*}"
+other_unused_url="http://127.0.0.1:${UNUSED_PORTS#*,}"
 answers="${ANSWERS:-/dev/null}"
 checks=0
 work="$(mktemp -d)"
@@ -268,7 +271,7 @@ shown member remove
 shown member remove zz
 shown member remove 1234
 shown member promote 1234
-shown member update 1234 --peer-urls=http://127.0.0.1:9
+shown member update 1234 --peer-urls="$unused_url"
 shown member add ctl-bad --peer-urls=nonsense
 shown move-leader 1234
 shown move-leader
@@ -303,13 +306,13 @@ if [ -n "${SINEW:-}" ]; then
     same "nothing is applied for a moment" "" "$(cmp "$work/snapshot" "$work/after" 2>&1)"
     same "both tools save the same" "" "$(cmp "$work/snapshot" "$work/ours")"
 fi
-added=$(raw member add ctl-new --peer-urls=http://127.0.0.1:9 --learner)
+added=$(raw member add ctl-new --peer-urls="$unused_url" --learner)
 has "member add" "to cluster" "$added"
 has "how the new one starts" 'ETCD_INITIAL_CLUSTER_STATE="existing"' "$added"
 new=$(echo "$added" | head -n 1 | tr -s ' ' | cut -d' ' -f2)
-has "it has not started" "$new, unstarted, , http://127.0.0.1:9, , true" "$(raw member list)"
+has "it has not started" "$new, unstarted, , $unused_url, , true" "$(raw member list)"
 refused "promoting one that has not started" "which is in sync with leader" ctl member promote "$new"
-has "member update" "updated in cluster" "$(ctl member update "$new" --peer-urls=http://127.0.0.1:10)"
+has "member update" "updated in cluster" "$(ctl member update "$new" --peer-urls="$other_unused_url")"
 has "member remove" "removed from cluster" "$(ctl member remove "$new")"
 refused "removing twice" "etcdserver: member not found" ctl member remove "$new"
 [ -n "${WORDS_DIFFER:-}" ] || has "version" "etcdctl version: 3" "$("$program" version)"

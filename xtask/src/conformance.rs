@@ -150,7 +150,7 @@ fn told(client: &Client, work: &Path, scripts: &Path, binary: &Path, protocol: O
     let cluster = Cluster::start(binary, &work.join("cluster"), protocol, security.as_ref())?;
     let mut command = (client.drive)(&work.join(client.name), scripts);
     command.envs(security.iter().flat_map(Security::environment));
-    command.arg(cluster.endpoints()).env("ANSWERS", &transcript);
+    command.arg(cluster.endpoints()).env("ANSWERS", &transcript).env("UNUSED_PORTS", cluster.unused_ports());
     if protocol.is_some() {
         command.env("SINEW", binary);
     }
@@ -186,7 +186,7 @@ fn compare_tools(
         fs::write(&transcript, "").map_err(|cause| format!("writing {}: {cause}", transcript.display()))?;
         let cluster = Cluster::start(reference, &work.join("cluster"), None, None)?;
         let mut command = Command::new("bash");
-        command.arg(scripts.join("etcdctl.sh")).arg(cluster.endpoints());
+        command.arg(scripts.join("etcdctl.sh")).arg(cluster.endpoints()).env("UNUSED_PORTS", cluster.unused_ports());
         command.env("ETCDCTL", tool).env("ANSWERS", &transcript).env("WORDS_DIFFER", "yes");
         run_command(&mut command)?;
         printed.push(fs::read_to_string(&transcript).map_err(|cause| format!("{}: {cause}", transcript.display()))?);

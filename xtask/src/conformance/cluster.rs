@@ -21,6 +21,8 @@ pub(super) struct Cluster {
     clients: Vec<u16>,
     /// Where each says in plain HTTP whether it is healthy.
     health: Vec<u16>,
+    /// Free ports that no node uses.
+    unused: Vec<u16>,
     logs: Vec<PathBuf>,
 }
 
@@ -38,15 +40,17 @@ impl Cluster {
             fs::remove_dir_all(folder).map_err(|cause| format!("clearing {}: {cause}", folder.display()))?;
         }
         fs::create_dir_all(folder).map_err(|cause| format!("creating {}: {cause}", folder.display()))?;
-        let ports = free_ports(9)?;
+        let ports = free_ports(11)?;
         let (clients, rest) = ports.split_at(3);
-        let (peers, metrics) = rest.split_at(3);
+        let (peers, rest) = rest.split_at(3);
+        let (metrics, unused) = rest.split_at(3);
         let scheme = if security.is_some() { "https" } else { "http" };
         let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
         let members: Vec<String> =
             peers.iter().enumerate().map(|(at, port)| format!("node{at}={}", url(*port))).collect();
         let health = if security.is_some() { metrics } else { clients }.to_vec();
-        let mut cluster = Self { nodes: Vec::new(), clients: clients.to_vec(), health, logs: Vec::new() };
+        let mut cluster =
+            Self { nodes: Vec::new(), clients: clients.to_vec(), health, unused: unused.to_vec(), logs: Vec::new() };
         for at in 0..3 {
             let log = folder.join(format!("node{at}.log"));
             let output = File::create(&log).map_err(|cause| format!("creating {}: {cause}", log.display()))?;
@@ -81,6 +85,12 @@ impl Cluster {
     /// `host:port` of each node, comma separated.
     pub(super) fn endpoints(&self) -> String {
         let each: Vec<String> = self.clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        each.join(",")
+    }
+
+    /// Two free ports for members that never start, comma separated.
+    pub(super) fn unused_ports(&self) -> String {
+        let each: Vec<String> = self.unused.iter().map(u16::to_string).collect();
         each.join(",")
     }
 
