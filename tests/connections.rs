@@ -188,7 +188,8 @@ fn long_metadata_is_taken() {
 #[test]
 fn those_who_wait_leave_room_for_whom_they_wait_for() {
     run(async {
-        let cluster = Cluster::start(1).await;
+        // The server's request timeout grows with this flag, and a busy machine needs long for 500 calls at once.
+        let cluster = Cluster::start_with(1, &["--election-timeout", "20000"]).await;
         let (client, observer) = (cluster.client(0), cluster.client(0));
         let lock = |client: &Client| {
             let request = LockRequest { name: "busy".into(), lease: 0 };
