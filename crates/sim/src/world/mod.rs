@@ -365,7 +365,7 @@ impl<'a> World<'a> {
 
     fn finish(mut self) -> Report {
         let now = self.now();
-        if self.done && self.config.profile != Profile::OverTheLimit {
+        if self.done && !self.is_over_the_limit() {
             self.judge_job();
         }
         self.timeline.close(now);
@@ -402,10 +402,15 @@ impl<'a> World<'a> {
         }
     }
 
+    /// Whether more was destroyed than a cluster survives. Safety is checked all the same.
+    pub(super) fn is_over_the_limit(&self) -> bool {
+        self.config.profile == Profile::OverTheLimit || self.running().any(|machine| self.is_stranded(machine))
+    }
+
     /// A run in which hardly anything worked proves nothing.
     fn vacuous(&self) -> Option<Failure> {
         // A shrunken plan may have few operations left, and over the limit nothing has to work.
-        if self.config.profile == Profile::OverTheLimit || self.config.plan.is_some() {
+        if self.is_over_the_limit() || self.config.plan.is_some() {
             return None;
         }
         let counts = [Counter::DoneBefore, Counter::DoneAfter];

@@ -152,7 +152,6 @@ impl World<'_> {
 
     /// All requests answered, all nodes in the same state.
     fn look_for_the_end(&mut self) {
-        let over_the_limit = self.config.profile == crate::config::Profile::OverTheLimit;
         let end = START_US + self.config.duration.as_micros() as u64 + TAIL_US;
         let now = self.now();
         if now < end {
@@ -161,7 +160,7 @@ impl World<'_> {
         match self.unfinished() {
             None => self.settle(),
             // Nothing has to work any more; what was answered before is judged all the same.
-            Some(_) if over_the_limit && now >= end + 10_000_000 => self.settle(),
+            Some(_) if now >= end + 10_000_000 && self.is_over_the_limit() => self.settle(),
             Some(what) if now >= end + CONVERGENCE_US => {
                 self.fail(FailureKind::Liveness, format!("long after everything healed, {what}"));
             }

@@ -273,6 +273,19 @@ impl World<'_> {
         (wounds.wiped || wounds.removed) && known.all(|member| *member == machine.id)
     }
 
+    /// Whether a member has missed the addition of another, and all present members that could tell it are destroyed.
+    /// It accepts no connection from an unknown node, so it counts as a second lost member.
+    pub(super) fn is_stranded(&self, machine: &Machine) -> bool {
+        let members = &self.operator.members;
+        let others = self.machines.iter().filter(|other| other.id != machine.id && members.contains(&other.id));
+        let (known, unknown): (Vec<_>, Vec<_>) =
+            others.partition(|other| machine.directory.members.contains(&other.id));
+        members.contains(&machine.id)
+            && !known.is_empty()
+            && !unknown.is_empty()
+            && known.iter().all(|other| matches!(other.standing, Standing::Refused(_)))
+    }
+
     /// What is wrong with the members once everything should be as it was wished for, in words.
     pub(super) fn wrong_members(&self) -> Option<String> {
         if let Some(open) = self.operator.open.first() {
