@@ -18,8 +18,8 @@
 //! | `reconfigure`, `level` | changes of members; the level that all of them understand |
 //! | `snapshot`, `log_retention` | replicas that are far behind |
 //!
-//! Five parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
-//! [`watch::Hub`], which serves watches, [`recipe`], the queue behind locks and elections, [`routing`], which finds
+//! Four parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
+//! [`recipe`], the queue behind locks and elections, [`routing`], which finds
 //! the partitions of a request, [`consistency`], which decides whether a read may use the local state, and [`backup`],
 //! which carries partitions and revisions over to a restored cluster.
 
@@ -46,7 +46,6 @@ mod reconfigure;
 pub mod routing;
 mod snapshot;
 mod transactions;
-pub mod watch;
 pub mod wire;
 mod writes;
 

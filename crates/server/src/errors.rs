@@ -9,10 +9,10 @@ use base::limits::{
 };
 use kernel::Refusal;
 use mvcc::{Class, Reject};
-use node::watch::Refused;
 use node::{Response, Uncertainty};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
+use watch_hub::Refused;
 
 pub(crate) const TOO_LARGE: &str = "etcdserver: request is too large";
 const TIMED_OUT: &str = "etcdserver: request timed out";

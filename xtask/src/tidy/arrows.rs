@@ -21,15 +21,19 @@ const ARROWS: &[(&str, &[&str])] = &[
     // It applies the entries of transactions over several groups.
     ("mvcc", &["base", "txn", "fuzz"]),
     ("placement", &["base"]),
-    ("node", &["base", "kernel", "mvcc", "placement", "txn", "fuzz"]),
+    ("watch_hub", &["base", "mvcc", "placement"]),
+    ("node", &["base", "kernel", "mvcc", "placement", "txn", "fuzz", "watch_hub"]),
     ("jobs", &["base", "mvcc"]),
     ("explore", &["base", "kernel", "node", "txn"]),
     ("storage", &["base", "kernel", "mvcc", "fuzz"]),
     ("api", &[]),
     ("client", &["api"]),
     ("tls", &[]),
-    ("server", &["base", "kernel", "mvcc", "txn", "node", "placement", "jobs", "storage", "api", "tls", "fuzz"]),
-    ("sim", &["base", "kernel", "mvcc", "txn", "placement", "node", "jobs", "storage", "check"]),
+    (
+        "server",
+        &["base", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "jobs", "storage", "api", "tls", "fuzz"],
+    ),
+    ("sim", &["base", "kernel", "mvcc", "txn", "placement", "node", "watch_hub", "jobs", "storage", "check"]),
     // The binary stands on top; xtask is there for its tests only.
     (
         "sinew",

@@ -8,7 +8,7 @@ use super::paths::paths;
 use super::source::SourceFile;
 
 /// The crates below the line.
-pub const PURE_CRATES: &[&str] = &["base", "kernel", "mvcc", "node", "placement", "jobs", "txn"];
+pub const PURE_CRATES: &[&str] = &["base", "kernel", "mvcc", "node", "placement", "jobs", "txn", "watch_hub"];
 
 /// What they must not name, and what to do instead.
 const BANNED: &[(&str, &str)] = &[

@@ -9,8 +9,8 @@ use base::planted::{Defect, plant};
 use base::{GroupId, Instant, NodeId, Prng, Revision};
 use kernel::Protocol;
 use mvcc::{Change, Event, EventBudget, EventKind, KeyValue, State};
-use node::watch::{Config, Create, Hub, Next, Question, ResponseKind, Source, StreamId};
 use node::{Request, Response, Ticket};
+use watch_hub::{Config, Create, Hub, Next, Question, ResponseKind, Source, StreamId};
 
 use crate::world::{Answer, Cluster, partition};
 

@@ -9,9 +9,9 @@ use mvcc::{
     Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, DeleteResult, Event, EventKind, KeyValue, Op,
     OpOutcome, OpResult, Put, PutResult, RangeRequest, RangeResult, Reject, SortOrder, SortTarget, Txn, TxnResult,
 };
-use node::watch::{Create, NO_WATCH, Response, ResponseKind};
 use prost::Message as _;
 use tonic::Status;
+use watch_hub::{Create, NO_WATCH, Response, ResponseKind};
 
 use crate::errors::{self, BadTxn};
 

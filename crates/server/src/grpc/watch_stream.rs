@@ -14,9 +14,9 @@ use api::etcdserverpb::watch_request::RequestUnion;
 use base::{Revision, limits};
 use bytes::Bytes;
 use mvcc::{EventPage, Need, Right, Span, State};
-use node::watch::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
+use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 
 use super::input_readiness::InputReadiness;
 use crate::errors;

@@ -150,7 +150,7 @@ pub(crate) struct Gauges {
     pub(crate) quota_bytes: i64,
     pub(crate) revision: i64,
     pub(crate) compacted_revision: i64,
-    pub(crate) watch: node::watch::Counts,
+    pub(crate) watch: watch_hub::Counts,
     pub(crate) client_connections: usize,
     pub(crate) members: Vec<NodeId>,
     pub(crate) alarms: Vec<Alarm>,

@@ -11,10 +11,10 @@ use std::time::Duration;
 use base::{Fault, GroupId, Revision, limits};
 use mvcc::rules::meets;
 use mvcc::{EventBudget, EventPage, ReadError, Span, State};
-use node::watch::{Config, Counts, Create, Hub, Next, PageRead, Question, Refused, Source, Step, StreamId, WatcherId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::Status;
+use watch_hub::{Config, Counts, Create, Hub, Next, PageRead, Question, Refused, Source, Step, StreamId, WatcherId};
 
 use super::count_limit::CountLimit;
 use super::partitions::{Partitions, state_of};

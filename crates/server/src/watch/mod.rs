@@ -1,7 +1,7 @@
 //! Changes on their way from the state machine to the streams of watches.
 //!
 //! ```text
-//! apply thread ── Publisher ──► SharedSteps ► LocalHub::run ──► node::watch::Hub ──► wakes streams
+//! apply thread ── Publisher ──► SharedSteps ► LocalHub::run ──► watch_hub::Hub ──► wakes streams
 //!                                            (one per client thread)  ▲
 //!                                 grpc::WatchStream ──────────────────┘   when its client has room
 //! ```

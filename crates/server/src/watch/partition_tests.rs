@@ -9,8 +9,8 @@ use std::time::Duration;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, DeleteRange, Engine, GroupEngine, Machine, MemEngine, Put, Space, View};
-use node::watch::{Create, Next, ResponseKind, Source, StreamId};
 use tokio::sync::watch;
+use watch_hub::{Create, Next, ResponseKind, Source, StreamId};
 
 use super::partitions::{Partitions, PendingBarrier};
 use super::{CountLimit, LocalHub, Publisher};

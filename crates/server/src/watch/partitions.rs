@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{State, View};
-use node::watch::Source;
 use node::{Request, Response};
 use placement::Reach;
 use tonic::Status;
+use watch_hub::Source;
 
 use crate::errors;
 use crate::shared::mailbox::{Answer, Mailbox};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use mvcc::Change;
-use node::watch::{Counts, Step};
+use watch_hub::{Counts, Step};
 
 use super::local_hub::LocalHub;
 use crate::shared::clients::ConnectionId;

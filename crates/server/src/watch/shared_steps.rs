@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use base::{GroupId, limits};
-use node::watch::{Source, Step, StepQueue};
 use tokio::sync::Notify;
+use watch_hub::{Source, Step, StepQueue};
 
 use crate::mutex::Locked;
 

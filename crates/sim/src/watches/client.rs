@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use base::{NodeId, Prng, Revision};
 use check::history::WatchBatch;
 use mvcc::Event;
-use node::watch::{Create, Response, ResponseKind, StreamId};
+use watch_hub::{Create, Response, ResponseKind, StreamId};
 
 use crate::config::Config;
 use crate::random::{between, percent, pick, spread, stream};

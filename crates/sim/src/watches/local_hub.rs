@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base::{GroupId, Revision};
 use mvcc::{Change, EventBudget};
-use node::watch::{Config, Hub, Step, StepQueue, StreamId};
+use watch_hub::{Config, Hub, Step, StepQueue, StreamId};
 
 use super::Ask;
 use crate::random::{between, pick, stream};

@@ -6,8 +6,8 @@
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Span, State, View};
-use node::watch::{Create, Question, Source, StreamId};
 use node::{Event, Request, Response, Ticket};
+use watch_hub::{Create, Question, Source, StreamId};
 
 use super::World;
 use super::clients::{Call, Caller};

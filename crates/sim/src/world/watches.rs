@@ -5,7 +5,7 @@
 
 use base::{GroupId, Revision};
 use mvcc::{EventPage, ReadError};
-use node::watch::{Next, PageRead, Response, ResponseKind, Source, StreamId, WatcherId};
+use watch_hub::{Next, PageRead, Response, ResponseKind, Source, StreamId, WatcherId};
 
 use super::{Happening, START_US, World};
 use crate::counters::Counter;

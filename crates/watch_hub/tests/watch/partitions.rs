@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mvcc::{
     Change, Command, Compact, DeleteRange, Engine, EventPage, GroupEngine, Machine, MemEngine, Put, Space, State,
 };
-use node::watch::{Create, Hub, PageRead, Question, Source, StreamId};
+use watch_hub::{Create, Hub, PageRead, Question, Source, StreamId};
 
 use crate::clients::Seen;
 use crate::record::{Record, Truth};

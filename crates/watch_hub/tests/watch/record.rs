@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::Revision;
 use bytes::Bytes;
 use mvcc::{Change, Event, EventKind, KeyValue, Span};
-use node::watch::{Create, ResponseKind};
+use watch_hub::{Create, ResponseKind};
 
 /// Everything that happened, from the first revision on.
 #[derive(Debug, Default, Clone)]

@@ -15,7 +15,7 @@ use super::feed::Source;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
     /// Not empty. [`Source::All`] stands alone.
-    pub(super) sources: Vec<Source>,
+    pub(crate) sources: Vec<Source>,
 }
 
 impl Question {
@@ -30,14 +30,14 @@ impl Question {
     }
 
     /// Whether its answer says something about the source.
-    pub(super) fn covers(&self, source: Source) -> bool {
+    pub(crate) fn covers(&self, source: Source) -> bool {
         self.sources.contains(&source) || self.sources.contains(&Source::All)
     }
 }
 
 /// What a stream waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     /// To tell its client how far it is, since that asked.
     Progress,
     /// For some of its partitions to reach what others have sent.
@@ -49,14 +49,14 @@ pub(super) enum Purpose {
 type Waiting = BTreeSet<(StreamId, Purpose)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Questions {
+pub(crate) struct Questions {
     wanted: BTreeMap<Vec<Source>, Waiting>,
     asked: BTreeMap<Vec<Source>, Waiting>,
 }
 
 impl Questions {
     /// The stream waits for the next question about these sources.
-    pub(super) fn want(&mut self, sources: impl IntoIterator<Item = Source>, stream: StreamId, purpose: Purpose) {
+    pub(crate) fn want(&mut self, sources: impl IntoIterator<Item = Source>, stream: StreamId, purpose: Purpose) {
         let mut sources: Vec<_> = sources.into_iter().collect();
         if sources.contains(&Source::All) {
             sources = vec![Source::All];
@@ -67,7 +67,7 @@ impl Questions {
     }
 
     /// The stream is gone.
-    pub(super) fn forget(&mut self, stream: StreamId) {
+    pub(crate) fn forget(&mut self, stream: StreamId) {
         self.wanted.retain(|_, waiting| {
             waiting.retain(|(waits, _)| *waits != stream);
             !waiting.is_empty()
@@ -75,7 +75,7 @@ impl Questions {
     }
 
     /// What is to be asked now. Merged changes may wait to hear of all partitions, whether a stream does or not.
-    pub(super) fn next(&mut self, is_merge_waiting: bool) -> Option<Question> {
+    pub(crate) fn next(&mut self, is_merge_waiting: bool) -> Option<Question> {
         let all = [Source::All];
         if is_merge_waiting && !self.asked.contains_key(&all[..]) {
             self.wanted.entry(all.to_vec()).or_default();
@@ -87,7 +87,7 @@ impl Questions {
     }
 
     /// Who waited for the answer.
-    pub(super) fn answered(&mut self, question: &Question) -> Waiting {
+    pub(crate) fn answered(&mut self, question: &Question) -> Waiting {
         self.asked.remove(&question.sources).unwrap_or_default()
     }
 }

@@ -16,7 +16,7 @@ use super::WatcherId;
 
 /// Watchers by what they watch.
 #[derive(Debug)]
-pub(super) struct SpanIndex {
+pub(crate) struct SpanIndex {
     keys: BTreeMap<Bytes, BTreeSet<WatcherId>>,
     ranges: Tree,
     priorities: Prng,
@@ -71,11 +71,11 @@ impl End {
 }
 
 impl SpanIndex {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { keys: BTreeMap::new(), ranges: None, priorities: Prng::new(0) }
     }
 
-    pub(super) fn insert(&mut self, span: &Span, watcher: WatcherId) {
+    pub(crate) fn insert(&mut self, span: &Span, watcher: WatcherId) {
         if let Span::Key(key) = span {
             self.keys.entry(key.clone()).or_default().insert(watcher);
         } else {
@@ -83,7 +83,7 @@ impl SpanIndex {
         }
     }
 
-    pub(super) fn remove(&mut self, span: &Span, watcher: WatcherId) {
+    pub(crate) fn remove(&mut self, span: &Span, watcher: WatcherId) {
         if let Span::Key(key) = span {
             let Some(watchers) = self.keys.get_mut(key) else { return };
             watchers.remove(&watcher);
@@ -96,7 +96,7 @@ impl SpanIndex {
     }
 
     /// Adds all watchers of `key` to `found`.
-    pub(super) fn matching(&self, key: &[u8], found: &mut Vec<WatcherId>) {
+    pub(crate) fn matching(&self, key: &[u8], found: &mut Vec<WatcherId>) {
         if let Some(watchers) = self.keys.get(key) {
             found.extend(watchers);
         }

@@ -22,23 +22,23 @@ use super::{Config, Create, NO_REVISION, NO_WATCH, Refused, Response, ResponseKi
 /// Watches of some streams of one node.
 #[derive(Debug)]
 pub struct Hub {
-    pub(super) config: Config,
-    pub(super) feeds: Feeds,
-    pub(super) streams: BTreeMap<StreamId, Stream>,
-    pub(super) watchers: BTreeMap<WatcherId, Watcher>,
-    pub(super) next_watcher: u64,
+    pub(crate) config: Config,
+    pub(crate) feeds: Feeds,
+    pub(crate) streams: BTreeMap<StreamId, Stream>,
+    pub(crate) watchers: BTreeMap<WatcherId, Watcher>,
+    pub(crate) next_watcher: u64,
     /// The newest revision known to exist; changes up to it may still be on their way.
     seen: Revision,
-    pub(super) woken: BTreeSet<StreamId>,
+    pub(crate) woken: BTreeSet<StreamId>,
     /// Streams that wait to be told how far they are.
-    pub(super) asking: BTreeSet<StreamId>,
+    pub(crate) asking: BTreeSet<StreamId>,
     /// Where there are several partitions: what is to be asked about them.
-    pub(super) questions: Questions,
+    pub(crate) questions: Questions,
     /// Streams whose watches wait for each other, and until when they do.
-    pub(super) held: BTreeSet<(Instant, StreamId)>,
+    pub(crate) held: BTreeSet<(Instant, StreamId)>,
     due: BTreeSet<(Instant, StreamId)>,
     jitter: Prng,
-    pub(super) counts: Counts,
+    pub(crate) counts: Counts,
     /// Kept for its memory.
     found: Vec<WatcherId>,
 }
@@ -237,7 +237,7 @@ impl Hub {
     }
 
     /// The client will be told `revision`, or more, when everything up to there has been sent.
-    pub(super) fn aim(&mut self, stream: StreamId, revision: Revision) {
+    pub(crate) fn aim(&mut self, stream: StreamId, revision: Revision) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let mut watchers = on.watches.values().filter_map(|watcher| self.watchers.get(watcher));
         if !on.watches.is_empty() && watchers.all(|watcher| watcher.start <= revision) {
@@ -268,7 +268,7 @@ impl Hub {
     }
 
     /// All changes of a source from `before` to `after`.
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         source: Source,
         before: Revision,
@@ -384,7 +384,7 @@ impl Hub {
     }
 
     /// From now on the watcher reads on from `next`, when its client has room.
-    pub(super) fn put_behind(&mut self, watcher: WatcherId, next: Revision) {
+    pub(crate) fn put_behind(&mut self, watcher: WatcherId, next: Revision) {
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
         let feed = self.feeds.of_mut(state.source);
         if let Place::Current(pending) = &state.place {
@@ -398,7 +398,7 @@ impl Hub {
     }
 
     /// The watcher has read everything there is: from now on each change is matched with it.
-    pub(super) fn put_current(&mut self, watcher: WatcherId) {
+    pub(crate) fn put_current(&mut self, watcher: WatcherId) {
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
         let feed = self.feeds.of_mut(state.source);
         assert!(state.next > feed.recent.current(), "caught up at {} of {}", state.next, feed.recent.current());
@@ -409,7 +409,7 @@ impl Hub {
     }
 
     /// The watcher may have something to send.
-    pub(super) fn queue(&mut self, watcher: WatcherId) {
+    pub(crate) fn queue(&mut self, watcher: WatcherId) {
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
         if std::mem::replace(&mut state.queued, true) {
             return;
@@ -421,7 +421,7 @@ impl Hub {
     }
 
     /// Removes a watcher that its stream no longer knows.
-    pub(super) fn forget(&mut self, watcher: WatcherId) {
+    pub(crate) fn forget(&mut self, watcher: WatcherId) {
         let Some(state) = self.watchers.remove(&watcher) else { return };
         let feed = self.feeds.of_mut(state.source);
         match &state.place {

@@ -43,7 +43,7 @@ impl Hub {
     }
 
     /// Changes of a partition also go to the watches over several, once they are settled.
-    pub(super) fn merge(
+    pub(crate) fn merge(
         &mut self,
         partition: GroupId,
         before: Revision,
@@ -127,7 +127,7 @@ impl Hub {
     }
 
     /// The client wants to know how far its stream is: that takes the present revision, and every partition's word.
-    pub(super) fn ask_progress(&mut self, stream: StreamId) {
+    pub(crate) fn ask_progress(&mut self, stream: StreamId) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         on.progress = None;
         self.asking.remove(&stream);
@@ -148,7 +148,7 @@ impl Hub {
 
     /// Some watches of the stream have been sent more than is settled for others. Those have to come as far, before the
     /// client can be told one revision for all.
-    pub(super) fn level(&mut self, stream: StreamId, sent: Revision) {
+    pub(crate) fn level(&mut self, stream: StreamId, sent: Revision) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let is_behind = |source: &Source| self.feeds.of(*source).recent.current() < sent;
         let behind: Vec<_> = on.sources.keys().copied().filter(is_behind).collect();
@@ -159,7 +159,7 @@ impl Hub {
     }
 
     /// Watches that were held back for too long go on, and the question begins anew.
-    pub(super) fn let_go(&mut self, now: Instant) {
+    pub(crate) fn let_go(&mut self, now: Instant) {
         while let Some((until, stream)) = self.held.first().copied().filter(|(until, _)| *until <= now) {
             self.held.remove(&(until, stream));
             let Some(on) = self.streams.get_mut(&stream) else { continue };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use base::Revision;
 use mvcc::{Event, EventKind, KeyValue};
-use node::watch::ResponseKind;
+use watch_hub::ResponseKind;
 
 use crate::record::{Record, Truth};
 
@@ -175,7 +175,7 @@ fn ended(record: &Record, _: &Truth) -> Result<(), String> {
 /// A record in which everything is right.
 fn sound() -> (Record, Truth) {
     use mvcc::{Change, Span};
-    use node::watch::Create;
+    use watch_hub::Create;
     let kv = |key: &'static str, create: i64, modified: i64, version: i64| KeyValue {
         key: key.into(),
         create_revision: Revision(create),

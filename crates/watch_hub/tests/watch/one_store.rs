@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mvcc::{
     Change, Command, Compact, DeleteRange, Engine, EventPage, Machine, MemEngine, Op, Put, ReadError, Reject, Txn,
 };
-use node::watch::{Create, Hub, PageRead, StreamId};
+use watch_hub::{Create, Hub, PageRead, StreamId};
 
 use crate::clients::Seen;
 use crate::record::{Record, Truth};

@@ -37,7 +37,7 @@ impl Step {
 }
 
 /// Memory that a change takes, roughly.
-pub(super) fn bytes(change: &Change) -> usize {
+pub(crate) fn bytes(change: &Change) -> usize {
     let pair = |kv: &mvcc::KeyValue| kv.key.len() + kv.value.len();
     let event = |event: &mvcc::Event| size_of_val(event) + pair(&event.kv) + event.prev_kv.as_ref().map_or(0, pair);
     change.events.iter().map(event).sum()

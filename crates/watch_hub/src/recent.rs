@@ -11,7 +11,7 @@ use mvcc::Change;
 
 /// Recent changes, shared by reference.
 #[derive(Debug)]
-pub(super) struct Recent {
+pub(crate) struct Recent {
     changes: VecDeque<Arc<Change>>,
     bytes: usize,
     first: Revision,
@@ -23,27 +23,27 @@ const EVENT_OVERHEAD_BYTES: usize = 256;
 
 impl Recent {
     /// Holds nothing; the next change is the one after `current`.
-    pub(super) fn new(current: Revision) -> Self {
+    pub(crate) fn new(current: Revision) -> Self {
         Self { changes: VecDeque::new(), bytes: 0, first: Revision(current.0 + 1), current }
     }
 
     /// Forgets everything and goes on behind `current`.
-    pub(super) fn restart(&mut self, current: Revision) {
+    pub(crate) fn restart(&mut self, current: Revision) {
         *self = Self::new(current);
     }
 
     /// The first revision that is here, and whatever followed it.
-    pub(super) fn first(&self) -> Revision {
+    pub(crate) fn first(&self) -> Revision {
         self.first
     }
 
     /// Everything up to here has been taken in.
-    pub(super) fn current(&self) -> Revision {
+    pub(crate) fn current(&self) -> Revision {
         self.current
     }
 
     /// Takes in the next change, and lets go of the oldest ones that have no room any more.
-    pub(super) fn push(&mut self, change: Arc<Change>, bytes_max: usize) {
+    pub(crate) fn push(&mut self, change: Arc<Change>, bytes_max: usize) {
         let revision = change.revision;
         assert!(revision > self.current, "change {revision} after {}", self.current);
         self.bytes += bytes(&change);
@@ -58,18 +58,18 @@ impl Recent {
     }
 
     /// Nothing changed up to here.
-    pub(super) fn advance(&mut self, revision: Revision) {
+    pub(crate) fn advance(&mut self, revision: Revision) {
         self.current = self.current.max(revision);
     }
 
     /// The change of exactly this revision.
-    pub(super) fn get(&self, revision: Revision) -> Option<&Arc<Change>> {
+    pub(crate) fn get(&self, revision: Revision) -> Option<&Arc<Change>> {
         let at = self.changes.binary_search_by_key(&revision, |change| change.revision).ok()?;
         self.changes.get(at)
     }
 
     /// The changes from `revision` on.
-    pub(super) fn from(&self, revision: Revision) -> impl Iterator<Item = &Arc<Change>> {
+    pub(crate) fn from(&self, revision: Revision) -> impl Iterator<Item = &Arc<Change>> {
         assert!(revision >= self.first, "{revision} is not here any more: the first is {}", self.first);
         let at = self.changes.partition_point(|change| change.revision < revision);
         self.changes.range(at..)

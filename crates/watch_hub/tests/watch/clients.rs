@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use base::{Instant, Revision};
 use bytes::Bytes;
 use mvcc::Span;
-use node::watch::{Create, Hub, NO_WATCH, Next, PageRead, Response, ResponseKind, StreamId};
+use watch_hub::{Create, Hub, NO_WATCH, Next, PageRead, Response, ResponseKind, StreamId};
 
 use crate::record::Record;
 

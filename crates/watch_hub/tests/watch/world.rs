@@ -6,7 +6,7 @@ use std::time::Duration;
 use base::{Instant, Prng, Revision};
 use bytes::Bytes;
 use mvcc::{EventBudget, EventPage};
-use node::watch::{Config, Create, Hub, PageRead, StreamId};
+use watch_hub::{Config, Create, Hub, PageRead, StreamId};
 
 use crate::clients::{Clients, Seen};
 

@@ -12,38 +12,38 @@ use super::{Response, WatcherId};
 const CONTROL_MAX: usize = 128;
 
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(crate) struct Stream {
     /// The watches by their number.
-    pub(super) watches: BTreeMap<i64, WatcherId>,
+    pub(crate) watches: BTreeMap<i64, WatcherId>,
     next_id: i64,
     /// Where its watches get their changes from, with their number.
-    pub(super) sources: BTreeMap<Source, usize>,
+    pub(crate) sources: BTreeMap<Source, usize>,
     /// Goes out before everything else: answers to requests, and a page of history that was read.
-    pub(super) control: VecDeque<Response>,
+    pub(crate) control: VecDeque<Response>,
     /// Watchers that may have events, in the order they will be asked. May name watchers that are gone.
-    pub(super) ready: VecDeque<WatcherId>,
+    pub(crate) ready: VecDeque<WatcherId>,
     /// Watchers that need a page of history, while one is being read for another.
-    pub(super) readers: VecDeque<WatcherId>,
+    pub(crate) readers: VecDeque<WatcherId>,
     /// The watcher for which a page is being read.
-    pub(super) reading: Option<WatcherId>,
+    pub(crate) reading: Option<WatcherId>,
     /// The client asked to be told when everything up to here has been sent.
-    pub(super) progress: Option<Revision>,
+    pub(crate) progress: Option<Revision>,
     /// The newest revision that any of its watches was sent an event of, or was told.
-    pub(super) sent: Revision,
+    pub(crate) sent: Revision,
     /// Watchers to be told how far they are, if nothing is on its way to them.
-    pub(super) notices: VecDeque<WatcherId>,
+    pub(crate) notices: VecDeque<WatcherId>,
     /// The same, once it is known how far their partitions are.
-    pub(super) overdue: Vec<WatcherId>,
+    pub(crate) overdue: Vec<WatcherId>,
     /// Some of its sources are asked to come as far as others.
-    pub(super) is_levelling: bool,
+    pub(crate) is_levelling: bool,
     /// When its watches go on, although progress is still to be told.
-    pub(super) held_until: Option<Instant>,
+    pub(crate) held_until: Option<Instant>,
     /// When progress is next due.
-    pub(super) due: Instant,
+    pub(crate) due: Instant,
 }
 
 impl Stream {
-    pub(super) fn new(due: Instant) -> Self {
+    pub(crate) fn new(due: Instant) -> Self {
         Self {
             watches: BTreeMap::new(),
             next_id: 0,
@@ -63,12 +63,12 @@ impl Stream {
     }
 
     /// One more watch gets its changes from there.
-    pub(super) fn join(&mut self, source: Source) {
+    pub(crate) fn join(&mut self, source: Source) {
         *self.sources.entry(source).or_default() += 1;
     }
 
     /// One watch less does.
-    pub(super) fn leave(&mut self, source: Source) {
+    pub(crate) fn leave(&mut self, source: Source) {
         let Some(watches) = self.sources.get_mut(&source) else { return };
         *watches -= 1;
         if *watches == 0 {
@@ -77,7 +77,7 @@ impl Stream {
     }
 
     /// A number no watch has.
-    pub(super) fn free_id(&mut self) -> i64 {
+    pub(crate) fn free_id(&mut self) -> i64 {
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
         }
@@ -86,20 +86,20 @@ impl Stream {
     }
 
     /// What the answer about progress will speak of: never less than what the client has seen.
-    pub(super) fn progress_due(&self) -> Option<Revision> {
+    pub(crate) fn progress_due(&self) -> Option<Revision> {
         Some(self.progress?.max(self.sent))
     }
 
     /// How far its watches may be sent events now. While an answer about progress is due, current watches wait for each
     /// other at that revision; otherwise one would always be ahead of another. They do not wait for a watch that reads
     /// history.
-    pub(super) fn may_send(&self) -> Revision {
+    pub(crate) fn may_send(&self) -> Revision {
         let is_read = self.reading.is_some() || !self.readers.is_empty();
         self.progress_due().filter(|_| !is_read).unwrap_or(Revision(i64::MAX))
     }
 
     /// The watcher that has its turn. Those that wait for other partitions are passed over: nobody knows for how long.
-    pub(super) fn next_ready(&mut self, next_pending: impl Fn(WatcherId) -> Option<Revision>) -> Option<WatcherId> {
+    pub(crate) fn next_ready(&mut self, next_pending: impl Fn(WatcherId) -> Option<Revision>) -> Option<WatcherId> {
         if !self.is_levelling {
             return self.ready.pop_front();
         }
@@ -110,7 +110,7 @@ impl Stream {
     }
 
     /// Whether another request may be taken from the client.
-    pub(super) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.control.len() < CONTROL_MAX
     }
 }

@@ -27,9 +27,9 @@ impl Source {
 }
 
 #[derive(Debug)]
-pub(super) struct Feed {
-    pub(super) recent: Recent,
-    pub(super) index: SpanIndex,
+pub(crate) struct Feed {
+    pub(crate) recent: Recent,
+    pub(crate) index: SpanIndex,
     /// Watches that get their changes from here.
     watchers: usize,
 }
@@ -42,7 +42,7 @@ impl Feed {
 
 /// The feeds of a hub.
 #[derive(Debug)]
-pub(super) struct Feeds {
+pub(crate) struct Feeds {
     feeds: BTreeMap<Source, Feed>,
     /// Stands before the feed of [`Source::All`] while there is one.
     merge: Option<Merge>,
@@ -53,63 +53,63 @@ pub(super) struct Feeds {
 
 impl Feeds {
     /// Those of a hub over one partition.
-    pub(super) fn of_one(recent_bytes_max: usize) -> Self {
+    pub(crate) fn of_one(recent_bytes_max: usize) -> Self {
         let feeds = BTreeMap::from([(Source::ONLY, Feed::new(Revision(0)))]);
         Self { feeds, merge: None, recent_bytes_max, is_one: true }
     }
 
     /// Those of a hub over several partitions: none, as long as nobody watches.
-    pub(super) fn of_several(recent_bytes_max: usize) -> Self {
+    pub(crate) fn of_several(recent_bytes_max: usize) -> Self {
         Self { feeds: BTreeMap::new(), merge: None, recent_bytes_max, is_one: false }
     }
 
     /// Whether there is one partition alone.
-    pub(super) fn is_one(&self) -> bool {
+    pub(crate) fn is_one(&self) -> bool {
         self.is_one
     }
 
     /// The sources that watches need.
-    pub(super) fn sources(&self) -> impl Iterator<Item = Source> {
+    pub(crate) fn sources(&self) -> impl Iterator<Item = Source> {
         self.feeds.iter().filter(|(_, feed)| feed.watchers > 0).map(|(source, _)| *source)
     }
 
     /// The feed of a watch.
-    pub(super) fn of(&self, source: Source) -> &Feed {
+    pub(crate) fn of(&self, source: Source) -> &Feed {
         self.feeds.get(&source).expect("a feed stays as long as its watches")
     }
 
     /// The same, to be changed.
-    pub(super) fn of_mut(&mut self, source: Source) -> &mut Feed {
+    pub(crate) fn of_mut(&mut self, source: Source) -> &mut Feed {
         self.feeds.get_mut(&source).expect("a feed stays as long as its watches")
     }
 
     /// Takes in the next change of a source. All feeds share the memory for recent changes.
-    pub(super) fn push(&mut self, source: Source, change: &Arc<Change>) {
+    pub(crate) fn push(&mut self, source: Source, change: &Arc<Change>) {
         let share = self.recent_bytes_max / self.feeds.len().max(1);
         self.of_mut(source).recent.push(Arc::clone(change), share);
     }
 
     /// How far the changes of a source have been taken in; nothing if no watch needs them.
-    pub(super) fn needed(&self, source: Source) -> Option<Revision> {
+    pub(crate) fn needed(&self, source: Source) -> Option<Revision> {
         self.feeds.get(&source).filter(|feed| feed.watchers > 0).map(|feed| feed.recent.current())
     }
 
     /// Up to where the changes of all these have been taken in; of the only partition, if there are none.
-    pub(super) fn reached(&self, sources: impl IntoIterator<Item = Source>) -> Revision {
+    pub(crate) fn reached(&self, sources: impl IntoIterator<Item = Source>) -> Revision {
         let reached = sources.into_iter().map(|source| self.of(source).recent.current()).min();
         let only = || self.feeds.get(&Source::ONLY).map_or(Revision(0), |feed| feed.recent.current());
         reached.unwrap_or_else(only)
     }
 
     /// The source is at `now`. Without watches, the changes in the meantime may not have been passed on.
-    pub(super) fn restart_unused(&mut self, source: Source, now: Revision) {
+    pub(crate) fn restart_unused(&mut self, source: Source, now: Revision) {
         if let Some(unused) = self.feeds.get_mut(&source).filter(|feed| feed.watchers == 0) {
             unused.recent.restart(now);
         }
     }
 
     /// A watch begins, with its source at `now`.
-    pub(super) fn join(&mut self, source: Source, now: Revision) -> &mut Feed {
+    pub(crate) fn join(&mut self, source: Source, now: Revision) -> &mut Feed {
         let recent_bytes_max = self.recent_bytes_max;
         // How far all partitions are together is only known once they have been asked.
         let current = if source == Source::All { Revision(0) } else { now };
@@ -122,19 +122,19 @@ impl Feeds {
     }
 
     /// Another watch of the source is matched with its changes: some of them may be on their way already.
-    pub(super) fn matched(&mut self, source: Source) {
+    pub(crate) fn matched(&mut self, source: Source) {
         if let Some(merge) = self.merge.as_mut().filter(|_| source == Source::All) {
             merge.look_again();
         }
     }
 
     /// The changes on their way to the feed of [`Source::All`], and that feed.
-    pub(super) fn merge(&mut self) -> Option<(&mut Merge, &Feed)> {
+    pub(crate) fn merge(&mut self) -> Option<(&mut Merge, &Feed)> {
         self.merge.as_mut().zip(self.feeds.get(&Source::All))
     }
 
     /// A watch has ended.
-    pub(super) fn leave(&mut self, source: Source) {
+    pub(crate) fn leave(&mut self, source: Source) {
         let feed = self.of_mut(source);
         feed.watchers -= 1;
         if feed.watchers == 0 {

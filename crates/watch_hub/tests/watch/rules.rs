@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base::{Instant, Revision};
 use mvcc::{Change, Event, EventBudget, EventKind, EventPage, KeyValue, State};
-use node::watch::{Config, Create, Hub, NO_WATCH, Next, PageRead, Refused, Response, ResponseKind, StreamId};
+use watch_hub::{Config, Create, Hub, NO_WATCH, Next, PageRead, Refused, Response, ResponseKind, StreamId};
 
 const STREAM: StreamId = StreamId(1);
 const INTERVAL: Duration = Duration::from_secs(600);

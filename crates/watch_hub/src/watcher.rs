@@ -11,31 +11,31 @@ use super::feed::Source;
 use super::{Create, StreamId};
 
 #[derive(Debug)]
-pub(super) struct Watcher {
-    pub(super) stream: StreamId,
+pub(crate) struct Watcher {
+    pub(crate) stream: StreamId,
     /// Its number on the stream.
-    pub(super) id: i64,
-    pub(super) source: Source,
-    pub(super) span: Span,
+    pub(crate) id: i64,
+    pub(crate) source: Source,
+    pub(crate) span: Span,
     skip_puts: bool,
     skip_deletes: bool,
-    pub(super) prev_kv: bool,
-    pub(super) fragment: bool,
-    pub(super) progress_notify: bool,
+    pub(crate) prev_kv: bool,
+    pub(crate) fragment: bool,
+    pub(crate) progress_notify: bool,
     /// No events since the last time progress was due.
-    pub(super) quiet: bool,
+    pub(crate) quiet: bool,
     /// The revision from which on there is progress to tell: the one that was asked for, or that of the creation.
-    pub(super) start: Revision,
+    pub(crate) start: Revision,
     /// The first revision that may be sent.
-    pub(super) next: Revision,
-    pub(super) place: Place,
+    pub(crate) next: Revision,
+    pub(crate) place: Place,
     /// It stands in its stream's queue.
-    pub(super) queued: bool,
+    pub(crate) queued: bool,
 }
 
 /// Where a watcher gets its events from.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(crate) enum Place {
     /// Each applied change is matched with it. These revisions concern it and have not been sent; bounded.
     Current(VecDeque<Revision>),
     /// It reads on from `next`, when its client has room.
@@ -45,7 +45,7 @@ pub(super) enum Place {
 }
 
 impl Watcher {
-    pub(super) fn new(
+    pub(crate) fn new(
         (stream, id): (StreamId, i64),
         source: Source,
         span: Span,
@@ -71,7 +71,7 @@ impl Watcher {
     }
 
     /// The same watch, which gets its changes from all partitions from now on; its own is at `current`.
-    pub(super) fn moved_to_all(&self, current: Revision) -> Self {
+    pub(crate) fn moved_to_all(&self, current: Revision) -> Self {
         Self {
             source: Source::All,
             span: self.span.clone(),
@@ -83,7 +83,7 @@ impl Watcher {
     }
 
     /// Whether an event of its keys is one it wants.
-    pub(super) fn wants(&self, kind: EventKind) -> bool {
+    pub(crate) fn wants(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.skip_puts,
             EventKind::Delete => !self.skip_deletes,
@@ -91,7 +91,7 @@ impl Watcher {
     }
 
     /// The events of a change that it wants, as it wants them.
-    pub(super) fn select(&self, change: &Change) -> impl Iterator<Item = Event> {
+    pub(crate) fn select(&self, change: &Change) -> impl Iterator<Item = Event> {
         let wanted = |event: &&Event| self.span.contains(&event.kv.key) && self.wants(event.kind);
         change.events.iter().filter(wanted).map(|event| Event {
             kind: event.kind,
@@ -101,13 +101,13 @@ impl Watcher {
     }
 
     /// The first revision that waits for it, if it keeps up.
-    pub(super) fn next_pending(&self) -> Option<Revision> {
+    pub(crate) fn next_pending(&self) -> Option<Revision> {
         let Place::Current(pending) = &self.place else { return None };
         pending.front().copied()
     }
 
     /// Everything of interest up to here has been sent, `current` being how far changes have been taken in.
-    pub(super) fn sent_through(&self, current: Revision) -> Revision {
+    pub(crate) fn sent_through(&self, current: Revision) -> Revision {
         let before_next = Revision(self.next.0 - 1);
         match &self.place {
             Place::Current(pending) => match pending.front() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base::{Defect, GroupId, Instant, Revision};
 use mvcc::{Change, Event, EventBudget, EventKind, KeyValue, State};
-use node::watch::{Config, Create, Hub, NO_WATCH, Next, Question, ResponseKind, Source, StreamId};
+use watch_hub::{Config, Create, Hub, NO_WATCH, Next, Question, ResponseKind, Source, StreamId};
 
 const STREAM: StreamId = StreamId(1);
 const FIRST: GroupId = GroupId(1);

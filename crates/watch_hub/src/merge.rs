@@ -14,7 +14,7 @@ use mvcc::Change;
 use super::steps;
 
 #[derive(Debug)]
-pub(super) struct Merge {
+pub(crate) struct Merge {
     /// By revision; a revision may have changes in several partitions.
     waiting: BTreeMap<Revision, Vec<(GroupId, Arc<Change>)>>,
     bytes: usize,
@@ -32,14 +32,14 @@ pub(super) struct Merge {
 }
 
 impl Merge {
-    pub(super) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         let (waiting, reached) = (BTreeMap::new(), BTreeMap::new());
         let (gap_to, awaited) = (Revision(0), Revision(0));
         Self { waiting, bytes: 0, bytes_max, reached, gap_to, settled: None, is_asked: false, awaited }
     }
 
     /// A partition's store went from revision `before` to `after`.
-    pub(super) fn take_in(
+    pub(crate) fn take_in(
         &mut self,
         partition: GroupId,
         (before, after): (Revision, Revision),
@@ -69,25 +69,25 @@ impl Merge {
     }
 
     /// There is a watch that has not been matched with what waits.
-    pub(super) fn look_again(&mut self) {
+    pub(crate) fn look_again(&mut self) {
         let last = self.waiting.last_key_value().map(|(revision, _)| *revision);
         self.awaited = self.awaited.max(last.unwrap_or_default());
     }
 
     /// Whether somebody waits to hear that more is settled. Changes that concern nobody can wait, until they take half
     /// of the room.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.settled.is_none_or(|settled| self.awaited.max(self.gap_to) > settled) || self.bytes > self.bytes_max / 2
     }
 
     /// All partitions are asked how far they are.
-    pub(super) fn asked(&mut self) {
+    pub(crate) fn asked(&mut self) {
         self.is_asked = true;
     }
 
     /// Nothing at or below `revision` is still to come. Returns the changes that leave with that, and the revision
     /// behind which none is missing among them.
-    pub(super) fn settle(&mut self, revision: Revision) -> Option<(Revision, Vec<Arc<Change>>)> {
+    pub(crate) fn settle(&mut self, revision: Revision) -> Option<(Revision, Vec<Arc<Change>>)> {
         let last = self.waiting.last_key_value().map(|(last, _)| *last);
         let revision = last.filter(|_| planted(Defect::WatchUnsettled)).unwrap_or(revision);
         if !self.is_asked || self.settled.is_some_and(|settled| settled >= revision) {
