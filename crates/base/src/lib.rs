@@ -3,10 +3,10 @@
 //! Invariant: no IO, no clock, no randomness of the operating system, and no dependency on another crate of the
 //! project.
 
+pub mod cluster_version;
 pub mod codec;
 pub mod fault;
 pub mod ids;
-pub mod level;
 pub mod limits;
 pub mod planted;
 pub mod prng;
@@ -14,10 +14,10 @@ pub mod synced;
 pub mod threshold;
 pub mod time;
 
+pub use cluster_version::ClusterVersion;
 pub use codec::{DecodeError, Reader};
 pub use fault::Fault;
 pub use ids::{Ballot, ClusterId, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Revision};
-pub use level::Level;
 pub use planted::Defect;
 pub use prng::Prng;
 pub use synced::Synced;

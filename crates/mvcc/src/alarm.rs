@@ -81,12 +81,12 @@ impl Command {
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
-            | Self::LeaseSpread(_)
+            | Self::LeaseStep(_)
             | Self::Transaction(_)
             | Self::Alarm(_)
             | Self::Member(_)
             | Self::ReserveRevisions(_)
-            | Self::Level(_)
+            | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Auth(_) => 0,
         }

@@ -1,7 +1,7 @@
 //! The revisions that are reserved for the clock of several partitions: a row of group 0.
 //!
 //! Invariant: the row holds the highest reservation in the log so far, so a member that starts from this state knows it
-//! without the log. The clock itself is in `node::clock`.
+//! without the log. The clock itself is in `node::revision_oracle`.
 
 use base::codec::put_varint_signed;
 use base::{DecodeError, Fault, Reader, Revision};
@@ -28,7 +28,7 @@ pub(crate) fn reserve(staged: &mut Staged, until: Revision) -> Result<OutcomeRes
         put_varint_signed(&mut row, until.0);
         staged.put(Bytes::from_static(keys::CLOCK), row.into());
     }
-    Ok(OutcomeResult::Level)
+    Ok(OutcomeResult::ClusterVersion)
 }
 
 fn decode(row: Bytes) -> Result<Revision, DecodeError> {

@@ -3,7 +3,7 @@
 //! Invariant: a command is applied the same way on every replica, so nothing in it depends on the node that proposed
 //! it. `command_codec` has the encoding, `validate` the checks before a proposal.
 
-use base::{GroupId, LeaseId, Level, NodeId, Revision};
+use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 
 use crate::alarm::Alarm;
@@ -31,13 +31,13 @@ pub enum Command {
     /// Writes down how much time leases have left.
     LeaseCheckpoint(LeaseCheckpoint),
     /// Takes a lease to the partitions that have keys of it, and its end. Never in a cluster with one partition.
-    LeaseSpread(LeaseSpread),
+    LeaseStep(LeaseStep),
     /// Raises or clears an alarm.
     Alarm(AlarmChange),
     /// Changes what is written down about the members.
     Member(MemberChange),
     /// Raises the cluster to a level that all members understand. Does not move the revision.
-    Level(Level),
+    ClusterVersion(ClusterVersion),
     /// Lets the clock give out revisions up to this one. Never in a cluster with one partition.
     ReserveRevisions(Revision),
     /// Changes users, roles, or whether they count.
@@ -141,7 +141,7 @@ pub struct LeaseCheckpoint {
 /// A step on the way of leases to the partitions that have keys of them, see [`lease`](crate::lease()). None of them
 /// does harm when it comes twice, or late.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LeaseSpread {
+pub enum LeaseStep {
     /// In group 0: these partitions are about to get keys of these leases. Each gets a number for its copy. Leases that
     /// are over are passed over.
     Note(Vec<(LeaseInstance, GroupId)>),
@@ -154,10 +154,10 @@ pub enum LeaseSpread {
     /// In group 0: all partitions have seen the end of these leases.
     Remove(Vec<LeaseInstance>),
     /// In a partition: the copy with a number up to this one accepts no more keys. Known from
-    /// [`Level::SEALED_LEASES`] on.
+    /// [`ClusterVersion::SEALED_LEASES`] on.
     Seal(LeaseInstance),
     /// In group 0: a [`LeaseRevoke`] that is rejected if the lease, or a copy of it, has a number above this one. Known
-    /// from [`Level::SEALED_LEASES`] on.
+    /// from [`ClusterVersion::SEALED_LEASES`] on.
     Revoke(LeaseInstance),
 }
 
@@ -234,14 +234,14 @@ impl Command {
             | Self::Txn(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
-            | Self::LeaseSpread(LeaseSpread::End(_)) => true,
+            | Self::LeaseStep(LeaseStep::End(_)) => true,
             Self::Compact(_)
             | Self::LeaseGrant(_)
             | Self::LeaseCheckpoint(_)
-            | Self::LeaseSpread(_)
+            | Self::LeaseStep(_)
             | Self::Alarm(_)
             | Self::Member(_)
-            | Self::Level(_)
+            | Self::ClusterVersion(_)
             | Self::ReserveRevisions(_)
             | Self::Rule(_)
             | Self::Auth(_) => false,
@@ -262,13 +262,13 @@ impl Command {
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
-            | Self::LeaseSpread(LeaseSpread::Note(_) | LeaseSpread::Remove(_) | LeaseSpread::Revoke(_)) => true,
+            | Self::LeaseStep(LeaseStep::Note(_) | LeaseStep::Remove(_) | LeaseStep::Revoke(_)) => true,
             Self::Put(_)
             | Self::DeleteRange(_)
             | Self::Txn(_)
             | Self::Compact(_)
-            | Self::LeaseSpread(LeaseSpread::Copy(_) | LeaseSpread::End(_) | LeaseSpread::Seal(_))
-            | Self::Level(_)
+            | Self::LeaseStep(LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_))
+            | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Transaction(_)
             | Self::ByUser(_)

@@ -5,14 +5,14 @@
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::limits::{self, TXN_DEPTH_MAX};
-use base::{DecodeError, GroupId, LeaseId, Level, NodeId, Reader, Revision};
+use base::{ClusterVersion, DecodeError, GroupId, LeaseId, NodeId, Reader, Revision};
 use bytes::Bytes;
 
 use crate::alarm::{Alarm, AlarmKind};
 use crate::auth::{AuthChange, ByUser, Identity, read_identity, write_identity};
 use crate::command::{
     AlarmChange, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseExpire,
-    LeaseGrant, LeaseInstance, LeaseRevoke, LeaseSpread, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
+    LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, Txn,
 };
 use crate::member::{MemberRecord, read_urls, write_urls};
@@ -187,7 +187,7 @@ impl Command {
                     put_varint_signed(out, *remaining_s);
                 }
             }
-            Self::LeaseSpread(step) => {
+            Self::LeaseStep(step) => {
                 out.push(LEASE_SPREAD);
                 write_spread(out, step);
             }
@@ -205,7 +205,7 @@ impl Command {
                 out.push(MEMBER);
                 write_member_change(out, change);
             }
-            Self::Level(level) => {
+            Self::ClusterVersion(level) => {
                 out.push(LEVEL);
                 put_varint(out, u64::from(level.0));
             }
@@ -289,11 +289,11 @@ impl Command {
                     Ok((read_instance(reader)?, reader.varint_signed("lease remaining")?))
                 })?,
             }),
-            LEASE_SPREAD => Self::LeaseSpread(read_spread(reader)?),
+            LEASE_SPREAD => Self::LeaseStep(read_spread(reader)?),
             TRANSACTION => Self::Transaction(Box::new(txn::Entry::decode(reader.bytes("entry about a transaction")?)?)),
             ALARM => Self::Alarm(read_alarm(reader)?),
             MEMBER => Self::Member(read_member_change(reader)?),
-            LEVEL => Self::Level(read_level(reader)?),
+            LEVEL => Self::ClusterVersion(read_level(reader)?),
             RESERVE_REVISIONS => Self::ReserveRevisions(Revision(reader.varint_signed("reserved revision")?)),
             RULE => Self::Rule(RuleStep::read(reader)?),
             AUTH => Self::Auth(AuthChange::read(reader)?),
@@ -308,14 +308,12 @@ impl Command {
             Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),
-            Self::Compact(_) | Self::LeaseRevoke(_) | Self::Level(_) | Self::ReserveRevisions(_) => 16,
-            Self::LeaseGrant(_) | Self::Alarm(_) | Self::LeaseSpread(LeaseSpread::Seal(_) | LeaseSpread::Revoke(_)) => {
-                24
-            }
+            Self::Compact(_) | Self::LeaseRevoke(_) | Self::ClusterVersion(_) | Self::ReserveRevisions(_) => 16,
+            Self::LeaseGrant(_) | Self::Alarm(_) | Self::LeaseStep(LeaseStep::Seal(_) | LeaseStep::Revoke(_)) => 24,
             Self::LeaseExpire(expire) => expire.leases.len() * 16 + 8,
             Self::LeaseCheckpoint(checkpoint) => checkpoint.leases.len() * 20 + 8,
-            Self::LeaseSpread(LeaseSpread::Note(notes)) => notes.len() * 18 + 8,
-            Self::LeaseSpread(LeaseSpread::Copy(leases) | LeaseSpread::End(leases) | LeaseSpread::Remove(leases)) => {
+            Self::LeaseStep(LeaseStep::Note(notes)) => notes.len() * 18 + 8,
+            Self::LeaseStep(LeaseStep::Copy(leases) | LeaseStep::End(leases) | LeaseStep::Remove(leases)) => {
                 leases.len() * 16 + 8
             }
         }
@@ -359,9 +357,9 @@ pub(crate) fn read_instance(reader: &mut Reader) -> Result<LeaseInstance, Decode
     Ok(LeaseInstance { id: LeaseId(reader.varint_signed("lease")?), instance: reader.varint("lease instance")? })
 }
 
-fn write_spread(out: &mut Vec<u8>, step: &LeaseSpread) {
+fn write_spread(out: &mut Vec<u8>, step: &LeaseStep) {
     let (kind, leases) = match step {
-        LeaseSpread::Note(notes) => {
+        LeaseStep::Note(notes) => {
             out.push(SPREAD_NOTE);
             put_varint(out, notes.len() as u64);
             for (lease, partition) in notes {
@@ -370,14 +368,14 @@ fn write_spread(out: &mut Vec<u8>, step: &LeaseSpread) {
             }
             return;
         }
-        LeaseSpread::Copy(leases) => (SPREAD_COPY, leases),
-        LeaseSpread::End(leases) => (SPREAD_END, leases),
-        LeaseSpread::Remove(leases) => (SPREAD_REMOVE, leases),
-        LeaseSpread::Seal(copy) => {
+        LeaseStep::Copy(leases) => (SPREAD_COPY, leases),
+        LeaseStep::End(leases) => (SPREAD_END, leases),
+        LeaseStep::Remove(leases) => (SPREAD_REMOVE, leases),
+        LeaseStep::Seal(copy) => {
             out.push(SPREAD_SEAL);
             return write_instance(out, copy);
         }
-        LeaseSpread::Revoke(checked) => {
+        LeaseStep::Revoke(checked) => {
             out.push(SPREAD_REVOKE);
             return write_instance(out, checked);
         }
@@ -387,15 +385,15 @@ fn write_spread(out: &mut Vec<u8>, step: &LeaseSpread) {
     leases.iter().for_each(|lease| write_instance(out, lease));
 }
 
-fn read_spread(reader: &mut Reader) -> Result<LeaseSpread, DecodeError> {
+fn read_spread(reader: &mut Reader) -> Result<LeaseStep, DecodeError> {
     let note = |reader: &mut Reader| Ok((read_instance(reader)?, GroupId(reader.varint("noted partition")?)));
     Ok(match reader.u8("step of a lease")? {
-        SPREAD_NOTE => LeaseSpread::Note(read_leases(reader, note)?),
-        SPREAD_COPY => LeaseSpread::Copy(read_leases(reader, read_instance)?),
-        SPREAD_END => LeaseSpread::End(read_leases(reader, read_instance)?),
-        SPREAD_REMOVE => LeaseSpread::Remove(read_leases(reader, read_instance)?),
-        SPREAD_SEAL => LeaseSpread::Seal(read_instance(reader)?),
-        SPREAD_REVOKE => LeaseSpread::Revoke(read_instance(reader)?),
+        SPREAD_NOTE => LeaseStep::Note(read_leases(reader, note)?),
+        SPREAD_COPY => LeaseStep::Copy(read_leases(reader, read_instance)?),
+        SPREAD_END => LeaseStep::End(read_leases(reader, read_instance)?),
+        SPREAD_REMOVE => LeaseStep::Remove(read_leases(reader, read_instance)?),
+        SPREAD_SEAL => LeaseStep::Seal(read_instance(reader)?),
+        SPREAD_REVOKE => LeaseStep::Revoke(read_instance(reader)?),
         _ => return Err(reader.error("step of a lease")),
     })
 }
@@ -406,9 +404,9 @@ fn read_alarm(reader: &mut Reader) -> Result<AlarmChange, DecodeError> {
     Ok(AlarmChange { alarm: Alarm { member: NodeId(reader.varint("alarm member")?), kind }, raise })
 }
 
-pub(crate) fn read_level(reader: &mut Reader) -> Result<Level, DecodeError> {
+pub(crate) fn read_level(reader: &mut Reader) -> Result<ClusterVersion, DecodeError> {
     let level = reader.varint("cluster level")?;
-    u32::try_from(level).map(Level).map_err(|_| reader.error("cluster level"))
+    u32::try_from(level).map(ClusterVersion).map_err(|_| reader.error("cluster level"))
 }
 
 fn write_member_change(out: &mut Vec<u8>, change: &MemberChange) {

@@ -5,11 +5,11 @@
 
 use std::ops::ControlFlow;
 
-use base::{Fault, Level, Revision};
+use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
 
+use crate::cluster_version::Levels;
 use crate::engine::View;
-use crate::level::Levels;
 use crate::range::ReadError;
 use crate::rows;
 use crate::scan;
@@ -35,7 +35,7 @@ pub fn hash(view: &dyn View, revision: Revision) -> Result<StateHash, ReadError>
     let state = state(view)?;
     let at = resolve(view, &state, revision)?;
     let revision = at.map_or(state.revision, Revision);
-    let hash = match Levels::load(view)?.at(revision) >= Level::HISTORY_IN_HASHES {
+    let hash = match Levels::load(view)?.at(revision) >= ClusterVersion::HISTORY_IN_HASHES {
         true => hash_versions(view, state.compacted, revision)?,
         false => hash_pairs(view, at)?,
     };

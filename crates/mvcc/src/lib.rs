@@ -23,20 +23,21 @@
 //! | [`compact`], `key_counts`, [`hash`] | removes old versions; numbers of keys; comparison of members |
 //! | [`sample`], [`reserve`] | what takes the space, and what is kept free |
 //! | [`lease`], [`alarm`], [`auth`], [`member`], [`level`], [`rules`] | what is replicated beside keys |
-//! | [`joined`], [`across`] | several partitions: read as one store; transactions over them |
+//! | [`joined`], [`cross_partition`] | several partitions: read as one store; transactions over them |
 //! | [`saved`], [`split`], [`restore`], [`verify`] | several partitions as one snapshot, and back |
 //!
 //! The crate is in layer 1: no clock, file, thread or randomness.
 
-pub mod across;
 pub mod alarm;
 pub mod auth;
 mod budget;
 mod clock;
+pub mod cluster_version;
 pub mod command;
 mod command_codec;
 pub mod compact;
 mod compare;
+pub mod cross_partition;
 pub mod engine;
 pub mod hash;
 pub mod history;
@@ -44,7 +45,6 @@ pub mod joined;
 mod key_counts;
 mod keys;
 pub mod lease;
-pub mod level;
 pub mod machine;
 pub mod member;
 pub mod outcome;
@@ -75,9 +75,10 @@ pub use self::txn::read_txn;
 pub use alarm::{Alarm, AlarmKind, alarms};
 pub use auth::{Auth, AuthChange, ByUser, Identity, Need, Permission, Right, Secret, User};
 pub use clock::reserved_revisions;
+pub use cluster_version::level;
 pub use command::{
     AlarmChange, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseExpire,
-    LeaseGrant, LeaseInstance, LeaseRevoke, LeaseSpread, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
+    LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, Txn,
 };
 pub use command_codec::{changes_users, reserves, stamp, weigh};
@@ -91,7 +92,6 @@ pub use keys::{
     HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS,
 };
 pub use lease::{Lease, LeaseChange, attached, lease, lease_hash, leases};
-pub use level::level;
 pub use machine::{Apply, Machine, TxnRecords, TxnStep, txn_records};
 pub use member::{MemberRecord, members};
 pub use outcome::{

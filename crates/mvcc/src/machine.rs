@@ -14,12 +14,13 @@ mod transactions;
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
-use base::{Fault, LeaseId, Level, Revision, limits};
+use base::{ClusterVersion, Fault, LeaseId, Revision, limits};
 use bytes::Bytes;
 
 use crate::alarm::{self, Alarm, alarms};
 use crate::auth::{Auth, AuthChange, Need};
 use crate::budget::Budget;
+use crate::cluster_version::Levels;
 use crate::command::{
     AlarmChange, Command, Compact, DeleteRange, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke,
     MemberChange, MemberStep, Op, Put, Txn,
@@ -28,7 +29,6 @@ use crate::engine::{Batch, Engine, View};
 use crate::key_counts::Buckets;
 use crate::keys;
 use crate::lease::{self, Lease, LeaseChange, lease};
-use crate::level::Levels;
 use crate::member::{MemberRecord, members};
 use crate::outcome::{
     Change, CompactResult, DeleteResult, LeaseGrantResult, OpOutcome, OpResult, Outcome, OutcomeResult, PutResult,
@@ -109,7 +109,7 @@ impl Machine {
 
     /// The cluster level after the last finished batch.
     #[must_use]
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> ClusterVersion {
         self.levels.now()
     }
 
@@ -209,7 +209,7 @@ impl Apply<'_> {
 
     /// The cluster level after the commands so far.
     #[must_use]
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> ClusterVersion {
         self.levels.as_ref().unwrap_or(&self.machine.levels).now()
     }
 
@@ -331,7 +331,7 @@ impl Apply<'_> {
         if !alarm::is_out_of_space(&self.alarms) {
             return Ok(0);
         }
-        let reserve = if self.level() >= Level::RESERVED_SPACE { self.reserve } else { Reserve::NONE };
+        let reserve = if self.level() >= ClusterVersion::RESERVED_SPACE { self.reserve } else { Reserve::NONE };
         reserve.admit(command.space_bytes())
     }
 
@@ -345,11 +345,11 @@ impl Apply<'_> {
             Command::LeaseRevoke(revoke) => self.lease_revoke(revoke)?,
             Command::LeaseExpire(expire) => OutcomeResult::LeaseExpire(self.lease_expire(expire)?),
             Command::LeaseCheckpoint(checkpoint) => OutcomeResult::LeaseCheckpoint(self.lease_checkpoint(checkpoint)?),
-            Command::LeaseSpread(step) => self.lease_spread(step)?,
+            Command::LeaseStep(step) => self.lease_spread(step)?,
             Command::Transaction(entry) => self.transaction(entry)?,
             Command::Alarm(change) => OutcomeResult::Alarm(self.alarm(*change)),
             Command::Member(change) => self.member(change)?,
-            Command::Level(level) => self.raise_level(*level)?,
+            Command::ClusterVersion(level) => self.raise_level(*level)?,
             Command::ReserveRevisions(until) => crate::clock::reserve(&mut self.staged, *until)?,
             Command::Auth(change) => self.change_auth(change)?,
             Command::Rule(step) => self.step_rule(step),
@@ -537,13 +537,13 @@ impl Apply<'_> {
     }
 
     /// Two leaders in a row may both have proposed it: a level that is reached already changes nothing.
-    fn raise_level(&mut self, to: Level) -> Result<OutcomeResult, Fault> {
+    fn raise_level(&mut self, to: ClusterVersion) -> Result<OutcomeResult, Fault> {
         let mut levels = self.levels.as_ref().unwrap_or(&self.machine.levels).clone();
         if levels.raise(to, self.state.revision)? {
             self.staged.put(Bytes::from_static(keys::LEVEL), levels.encode());
             self.levels = Some(levels);
         }
-        Ok(OutcomeResult::Level)
+        Ok(OutcomeResult::ClusterVersion)
     }
 
     fn step_rule(&mut self, step: &RuleStep) -> OutcomeResult {

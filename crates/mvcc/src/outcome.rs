@@ -89,7 +89,7 @@ pub enum OutcomeResult {
     /// To a change of what is written down about a member.
     Member,
     /// To a cluster level, or to a reservation of revisions.
-    Level,
+    ClusterVersion,
     /// To a change of users or roles.
     Auth,
     /// To a step of a rule. What became of it is in the store.

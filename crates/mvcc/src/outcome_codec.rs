@@ -77,7 +77,7 @@ impl Outcome {
                 out.push(u8::from(*changed));
             }
             OutcomeResult::Member => out.push(MEMBER),
-            OutcomeResult::Level => out.push(LEVEL),
+            OutcomeResult::ClusterVersion => out.push(LEVEL),
             OutcomeResult::Auth => out.push(AUTH),
             OutcomeResult::Rule => out.push(RULE),
             OutcomeResult::Transaction => out.push(TRANSACTION),
@@ -113,7 +113,7 @@ impl Outcome {
             LEASE_CHECKPOINT => OutcomeResult::LeaseCheckpoint(reader.varint("leases checkpointed")?),
             ALARM => OutcomeResult::Alarm(read_bool(&mut reader, "alarm changed")?),
             MEMBER => OutcomeResult::Member,
-            LEVEL => OutcomeResult::Level,
+            LEVEL => OutcomeResult::ClusterVersion,
             AUTH => OutcomeResult::Auth,
             RULE => OutcomeResult::Rule,
             TRANSACTION => OutcomeResult::Transaction,

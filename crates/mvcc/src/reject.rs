@@ -19,10 +19,10 @@ pub enum Reject {
         base::limits::DELETE_BYTES_MAX >> 20)]
     TooMuchToDelete,
     /// A transaction over several partitions that would read more than
-    /// [`FOUND_BYTES_MAX`](crate::across::FOUND_BYTES_MAX) in one of them. Not known to etcd.
+    /// [`FOUND_BYTES_MAX`](crate::cross_partition::FOUND_BYTES_MAX) in one of them. Not known to etcd.
     #[error("etcdserver: a transaction over several partitions may read {} MiB in each, and {} keys of past \
         revisions: use smaller ranges, or leave out prev_kv",
-        crate::across::FOUND_BYTES_MAX >> 20, crate::across::PAST_PAIRS_MAX)]
+        crate::cross_partition::FOUND_BYTES_MAX >> 20, crate::cross_partition::PAST_PAIRS_MAX)]
     TooMuchToRead,
     /// `ignore_value` or `ignore_lease` on a key that does not exist, or a transaction operation without content.
     #[error("etcdserver: key not found")]

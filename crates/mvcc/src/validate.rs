@@ -49,13 +49,13 @@ impl Command {
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
-            | Self::LeaseSpread(_)
+            | Self::LeaseStep(_)
             | Self::Transaction(_)
             | Self::Alarm(_)
             | Self::Member(_)
             | Self::ReserveRevisions(_)
             | Self::Rule(_)
-            | Self::Level(_) => Ok(()),
+            | Self::ClusterVersion(_) => Ok(()),
         }
     }
 }

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use base::{GroupId, Instant, Level};
+use base::{ClusterVersion, GroupId, Instant};
 use kernel::Role;
 
-use crate::clock::CLOCK_GROUP;
 use crate::group::Group;
 use crate::node::Node;
+use crate::revision_oracle::CLOCK_GROUP;
 
 /// Bytes of log entries that all groups together keep in memory for followers that lag.
 const RECENT_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -34,7 +34,7 @@ impl Awake {
 
 impl Group {
     /// Whether a turn may have something to do here. `highest` is the level that this node understands.
-    fn is_busy(&self, highest: Level) -> bool {
+    fn is_busy(&self, highest: ClusterVersion) -> bool {
         let is_electing = !matches!(self.replica.role(), Role::Leader | Role::Follower);
         let wants_level = self.level < highest && self.leading().is_some();
         is_electing

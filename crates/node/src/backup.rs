@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mvcc::{AddedRule, AddedRules, Joined, RuleFate, Saved, Splitter, View};
 use placement::{BadRules, PartitionCount, PartitionId, PartitionMap, Partitioning, Rule};
 
-use crate::clock::end_of_window;
+use crate::revision_oracle::end_of_window;
 use crate::routing::Routing;
 
 /// How a cluster places its keys.

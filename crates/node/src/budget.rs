@@ -5,8 +5,8 @@
 
 use base::{GroupId, Instant, limits};
 
-use crate::clock::CLOCK_GROUP;
 use crate::node::Node;
+use crate::revision_oracle::CLOCK_GROUP;
 
 /// Payload bytes that all partitions held at the end of the last turn.
 #[derive(Clone, Copy, Debug, Default)]

@@ -56,7 +56,7 @@ pub enum Response {
     Committed {
         /// The revision of all its writes.
         revision: Revision,
-        /// What each partition read and compared, see [`mvcc::across`].
+        /// What each partition read and compared, see [`mvcc::cross_partition`].
         evaluations: Vec<Bytes>,
     },
     /// The transaction over several partitions is surely not done: what the partitions read and compared does not allow
@@ -77,7 +77,7 @@ pub enum Response {
     TimedOut,
     /// Surely not done: the entry was replaced by another leader's.
     Superseded,
-    /// Surely not done: users or roles may have changed since the write was [authorized](crate::clock::authorized_at).
+    /// Surely not done: users or roles may have changed since the write was [authorized](crate::revision_oracle::authorized_at).
     UsersChanged,
     /// May or may not have been done; never to be retried silently.
     Unknown(Uncertainty),

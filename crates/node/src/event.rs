@@ -1,6 +1,6 @@
 //! Everything that can happen to a node: [`Event`] is its only input.
 
-use base::{GroupId, Index, LeaseId, Level, Lsn, NodeId, ReplicaId, Synced};
+use base::{ClusterVersion, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Synced};
 use bytes::Bytes;
 use kernel::{Entry, Mark};
 use mvcc::{Lease, LeaseChange, TxnRecords, TxnStep};
@@ -37,7 +37,7 @@ pub enum Request {
     /// Report a revision at which the local state of all these groups contains everything acknowledged before now, and
     /// at or below which nothing will appear any more. Answered with [`crate::Response::ReadReadyAt`]. Only with
     /// several partitions, see [`crate::Node::with_clock`].
-    ReadAcross {
+    ReadPartitions {
         /// The groups, none of them group 0. Without any, the answer is the clock's present revision alone.
         groups: Vec<GroupId>,
     },
@@ -168,7 +168,7 @@ pub enum Event {
         /// The group.
         group: GroupId,
         /// The level.
-        level: Level,
+        level: ClusterVersion,
     },
     /// Answer to [`crate::Effect::Load`]: entries of the log for a follower that lags.
     Loaded {

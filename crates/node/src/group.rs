@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::{Ballot, GroupId, Index, Instant, Level, NodeId, Threshold, limits};
+use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, Threshold, limits};
 use bytes::Bytes;
 use kernel::{Committed, Replica};
 
@@ -57,7 +57,7 @@ pub(crate) struct Group {
     pub(crate) transfers: Vec<Transfer>,
     pub(crate) leases: Leases,
     /// The cluster level in force.
-    pub(crate) level: Level,
+    pub(crate) level: ClusterVersion,
     /// The last entry that was to raise it.
     pub(crate) raising: Option<Index>,
     pub(crate) retention: Retention,
@@ -96,7 +96,7 @@ impl Group {
             parked_bytes: 0,
             transfers: Vec::new(),
             leases: Leases::default(),
-            level: Level::FIRST,
+            level: ClusterVersion::FIRST,
             raising: None,
             retention: Retention::new(log_retained_bytes),
             outgoing: BTreeMap::new(),
@@ -203,7 +203,7 @@ impl Group {
     }
 
     /// Whether something waits for more to be applied: a request, a membership change, or room in the backlog.
-    pub(crate) fn heeds_applied(&self) -> bool {
+    pub(crate) fn waits_for_apply(&self) -> bool {
         let changes = || self.replica.role() == kernel::Role::LeaderElect || self.replica.membership().is_joint();
         self.applied < self.handed
             && (self.backlog_bytes > HEEDED_BACKLOG_BYTES

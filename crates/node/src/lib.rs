@@ -11,7 +11,7 @@
 //! | `writes`, `proposals`, `forward` | the way of a write into the log, here or at the leader |
 //! | `reads`, `pace` | linearizable reads; when the next batch of writes or reads may start |
 //! | `lease` | the timers of leases, and leases with keys in several partitions |
-//! | [`clock`], `transactions` | with several partitions: the revisions that they share; transactions over them |
+//! | [`revision_oracle`], `transactions` | with several partitions: the revisions that they share; transactions over them |
 //! | `awake`, `quiescence` | hundreds of groups: which ones a turn looks at; idle ones stop their heartbeats |
 //! | `budget` | the memory and the retained log that all groups share |
 //! | `following` | partitions copy the membership of group 0, and move their leadership to its leader |
@@ -26,15 +26,14 @@
 mod awake;
 pub mod backup;
 mod budget;
-pub mod clock;
+mod cluster_version;
+mod colocation;
 pub mod consistency;
 pub mod effect;
 pub mod event;
-mod following;
 mod forward;
 mod group;
 mod lease;
-mod level;
 mod log_retention;
 mod node;
 mod pace;
@@ -43,6 +42,7 @@ mod quiescence;
 mod reads;
 pub mod recipe;
 mod reconfigure;
+pub mod revision_oracle;
 pub mod routing;
 mod snapshot;
 mod transactions;

@@ -3,21 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{Fault, GroupId, Index, Instant, Level, Lsn, NodeId, Synced};
+use base::{ClusterVersion, Fault, GroupId, Index, Instant, Lsn, NodeId, Synced};
 use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
 
 use crate::awake::Awake;
 use crate::budget::Load;
-use crate::clock::CLOCK_GROUP;
-use crate::clock::handlers::ClockDriver;
+use crate::cluster_version::Statements;
 use crate::effect::{Effect, ReplyTo, Response, Uncertainty};
 use crate::event::{Event, Request, SnapshotId, Ticket};
 use crate::forward::Forwards;
 use crate::group::{Group, LocalWrite, Transfer};
 use crate::lease::{Ask, Spread};
-use crate::level::Statements;
 use crate::quiescence::Quiescence;
 use crate::reads::Reader;
+use crate::revision_oracle::CLOCK_GROUP;
+use crate::revision_oracle::handlers::ClockDriver;
 use crate::snapshot::{Incoming, Outgoing};
 use crate::transactions::Transactions;
 use crate::wire::PeerMessage;
@@ -40,8 +40,8 @@ pub struct NodeConfig {
     pub apply_backlog_max: u64,
     /// Log bytes kept behind the applied index, by all groups together.
     pub log_retained_bytes: u64,
-    /// The highest cluster level that this node understands: [`Level::LATEST`], unless an older release is played.
-    pub level: Level,
+    /// The highest cluster level that this node understands: [`ClusterVersion::LATEST`], unless an older release is played.
+    pub level: ClusterVersion,
 }
 
 /// A group as found on disk at start.
@@ -318,11 +318,11 @@ impl Node {
     /// Whether an [`Event::Applied`] is due as soon as it can be told. If not, it may wait for the next turn, whatever
     /// begins that.
     #[must_use]
-    pub fn heeds_applied(&self) -> bool {
-        let reads = self.clock.as_ref().is_some_and(|clock| clock.heeds_applied())
-            || self.transactions.as_ref().is_some_and(|transactions| transactions.heeds_applied());
+    pub fn waits_for_apply(&self) -> bool {
+        let reads = self.clock.as_ref().is_some_and(|clock| clock.waits_for_apply())
+            || self.transactions.as_ref().is_some_and(|transactions| transactions.waits_for_apply());
         let leases = || self.spread.is_busy() && self.awake().any(|(_, group)| group.applied < group.handed);
-        reads || leases() || self.awake().any(|(_, group)| group.heeds_applied())
+        reads || leases() || self.awake().any(|(_, group)| group.waits_for_apply())
     }
 
     /// The state of a group's replica, for operators and routing.
@@ -470,7 +470,7 @@ impl Node {
                 }
                 None => self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::NotLeader(None)))),
             },
-            Request::ReadAcross { groups } => self.read_across(now, Reader { ticket, deadline }, groups),
+            Request::ReadPartitions { groups } => self.read_across(now, Reader { ticket, deadline }, groups),
             Request::Transact(transact) => self.transact(now, ticket, *transact),
             Request::Transactions(query) => self.tell_transactions(now, ticket, query),
             Request::EndTransaction(id) => self.end_transaction(now, ticket, id),

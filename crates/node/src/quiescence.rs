@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, Instant, NodeId};
 
-use crate::clock::CLOCK_GROUP;
 use crate::effect::Effect;
 use crate::node::Node;
+use crate::revision_oracle::CLOCK_GROUP;
 use crate::wire::PeerMessage;
 
 /// The state in which a group is to quiesce.

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use base::{GroupId, Instant, NodeId, ReplicaId};
 use kernel::{Member, Refusal, Status};
 
-use crate::clock::CLOCK_GROUP;
 use crate::effect::{Effect, Response};
 use crate::event::Ticket;
 use crate::group::Group;
 use crate::node::Node;
+use crate::revision_oracle::CLOCK_GROUP;
 
 /// A change of the members of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

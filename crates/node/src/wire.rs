@@ -1,17 +1,17 @@
 //! Messages between nodes, and their encoding (`docs/formats/peer.md`).
 //!
 //! Decoding accepts any input and never panics; a message that does not decode ends the connection it came on.
-//! So a new kind of message needs a cluster [`Level`]: older members would end the connection.
+//! So a new kind of message needs a cluster [`ClusterVersion`]: older members would end the connection.
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
-use base::{Ballot, DecodeError, GroupId, Index, LeaseId, Level, NodeId, Reader};
+use base::{Ballot, ClusterVersion, DecodeError, GroupId, Index, LeaseId, NodeId, Reader};
 use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
 
-use crate::clock;
 use crate::event::{LeaseAsk, SnapshotId};
 use crate::lease::LeaseTimes;
 use crate::quiescence::Idle;
+use crate::revision_oracle;
 
 /// A message between nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,18 +82,18 @@ pub enum PeerMessage {
         answer: LeaseReply,
     },
     /// The sender understands cluster levels up to this one. The first message on every connection, see [`LEVELS`].
-    Understands(Level),
+    Understands(ClusterVersion),
     /// A word between the hosts of the two nodes, of 62 bits; the nodes pass over it, and so do hosts of the first
     /// release.
     Host(u64),
     /// About the clock of several partitions. A cluster with one partition sends none.
     Clock {
-        /// The sender's promise in [`clock::Message::group`], by which a question can confirm its leader.
+        /// The sender's promise in [`revision_oracle::Message::group`], by which a question can confirm its leader.
         promised: Ballot,
         /// A decided index of group 0; with the clock's answer, one at or above the last change of users.
         auth_index: Index,
         /// What it says.
-        message: clock::Message,
+        message: revision_oracle::Message,
     },
     /// About a transaction over several partitions. A cluster with one partition sends none.
     Transaction(txn::Message),
@@ -288,7 +288,7 @@ impl PeerMessage {
             CLOCK => Self::Clock {
                 promised: Ballot::new(reader.varint("promise")?, NodeId(reader.varint("promise")?)),
                 auth_index: Index(reader.varint("auth index")?),
-                message: clock::Message::decode(&mut reader)?,
+                message: revision_oracle::Message::decode(&mut reader)?,
             },
             QUIESCE => Self::Quiesce(decode_idle(&mut reader)?),
             QUIESCED => Self::Quiesced { accepted: decode_idle(&mut reader)?, awake: decode_groups(&mut reader)? },
@@ -418,7 +418,7 @@ fn refused_snapshot(number: u64) -> PeerMessage {
     }
     match number.checked_sub(LEVELS) {
         // A number beyond all levels is above whatever this program knows.
-        Some(level) => PeerMessage::Understands(Level(u32::try_from(level).unwrap_or(u32::MAX))),
+        Some(level) => PeerMessage::Understands(ClusterVersion(u32::try_from(level).unwrap_or(u32::MAX))),
         None => PeerMessage::SnapshotRefused { id: SnapshotId(number) },
     }
 }
@@ -485,7 +485,7 @@ mod tests {
         check(PeerMessage::SnapshotAck { id: SnapshotId(1), next: 2 }, &[SNAPSHOT_ACK, 1, 2]);
         check(PeerMessage::SnapshotRefused { id: SnapshotId(1) }, &[SNAPSHOT_REFUSED, 1]);
         let level = [SNAPSHOT_REFUSED, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1];
-        check(PeerMessage::Understands(Level(2)), &level);
+        check(PeerMessage::Understands(ClusterVersion(2)), &level);
         let word = [SNAPSHOT_REFUSED, 0xac, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0xc0, 1];
         check(PeerMessage::Host(300), &word);
         for (ask, code) in [(LeaseAsk::KeepAlive, 1), (LeaseAsk::TimeToLive, 2)] {
@@ -500,13 +500,13 @@ mod tests {
         for (answer, golden) in answers {
             check(PeerMessage::LeaseReply { id: 7, answer }, golden);
         }
-        let end = clock::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
+        let end = revision_oracle::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
         let words = [
-            (clock::Message::Ask { number: 7, count: 300 }, &[CLOCK, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
-            (clock::Message::Time { number: 7, before: Revision(5) }, &[CLOCK, 4, 1, 9, 2, 7, 10]),
-            (clock::Message::Settle { number: 7, group: GroupId(5) }, &[CLOCK, 4, 1, 9, 3, 7, 5]),
+            (revision_oracle::Message::Ask { number: 7, count: 300 }, &[CLOCK, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
+            (revision_oracle::Message::Time { number: 7, before: Revision(5) }, &[CLOCK, 4, 1, 9, 2, 7, 10]),
+            (revision_oracle::Message::Settle { number: 7, group: GroupId(5) }, &[CLOCK, 4, 1, 9, 3, 7, 5]),
             (
-                clock::Message::Settled { number: 7, group: GroupId(5), end },
+                revision_oracle::Message::Settled { number: 7, group: GroupId(5), end },
                 &[CLOCK, 4, 1, 9, 4, 7, 5, 2, 3, 0xac, 0x02],
             ),
         ];

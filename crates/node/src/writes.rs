@@ -6,12 +6,12 @@ use base::{GroupId, Instant, NodeId, limits};
 use bytes::Bytes;
 use kernel::Refusal;
 
-use crate::clock::CLOCK_GROUP;
-use crate::clock::handlers::Write;
 use crate::effect::{Effect, ReplyTo, Response, Uncertainty};
 use crate::forward::Forwarded;
 use crate::group::{self, Group, LocalWrite, Queued};
 use crate::node::Node;
+use crate::revision_oracle::CLOCK_GROUP;
+use crate::revision_oracle::handlers::Write;
 use crate::wire::{ForwardAnswer, PeerMessage};
 
 /// Puts a command into the log of this leader and notes who waits for it, or says why not.

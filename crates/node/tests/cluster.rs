@@ -13,7 +13,7 @@ mod members;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::{GroupId, Index, Instant, LeaseId, Level, NodeId};
+use base::{ClusterVersion, GroupId, Index, Instant, LeaseId, NodeId};
 use bytes::Bytes;
 use harness::{Answer, Cluster, Host, Setup, membership};
 use kernel::{Mark, Protocol};
@@ -21,15 +21,15 @@ use mvcc::{Command, Engine, Outcome, OutcomeResult, Put, RangeRequest};
 use node::{Effect, Event, PeerMessage, Request, Response, SnapshotId, Ticket, Uncertainty};
 
 const GROUP: GroupId = GroupId(0);
-const SETUP: Setup = Setup { level: Level::LATEST, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 0) };
+const SETUP: Setup = Setup { level: ClusterVersion::LATEST, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 0) };
 
 impl Host {
     fn new(id: u64, size: u64, now: Instant) -> Self {
-        Self::of_release(Level::LATEST, id, size, now)
+        Self::of_release(ClusterVersion::LATEST, id, size, now)
     }
 
     /// A node of a release that understands this much.
-    fn of_release(level: Level, id: u64, size: u64, now: Instant) -> Self {
+    fn of_release(level: ClusterVersion, id: u64, size: u64, now: Instant) -> Self {
         Self::start(Setup { level, ..SETUP }, id, |_| membership(1..=size), now)
     }
 }
@@ -190,7 +190,7 @@ fn a_forwarded_write_whose_connection_breaks_is_unknown() {
 fn word_of_what_is_applied_may_wait_until_somebody_waits_for_it() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
-    let heeds = |cluster: &Cluster| cluster.hosts[&leader].node.heeds_applied();
+    let heeds = |cluster: &Cluster| cluster.hosts[&leader].node.waits_for_apply();
     cluster.run_until("the epoch start is applied", |c| !heeds(c));
     cluster.hosts.get_mut(&leader).unwrap().keeps_word = true;
     let put = cluster.put(leader, "k", "v");

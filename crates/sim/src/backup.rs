@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Ballot, Fault, GroupId, Index, Instant, Level, Lsn, NodeId, ReplicaId, Revision, Synced};
+use base::{Ballot, ClusterVersion, Fault, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Revision, Synced};
 use bytes::Bytes;
 use kernel::{Mark, Position, Protocol, Recovered};
 use mvcc::{AddedRules, Batch, Command, Engine as _, Joined, Machine, MemEngine, Put, RangeRequest, RangeResult, View};
@@ -193,7 +193,7 @@ impl Restored {
             request_timeout: STEPS_MAX * STEP,
             apply_backlog_max: 1000,
             log_retained_bytes: u64::MAX,
-            level: Level::LATEST,
+            level: ClusterVersion::LATEST,
         };
         let starts: Vec<_> = groups.map(group).collect();
         let groups: Vec<_> = starts.iter().map(|start| start.config.group).collect();

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::across::Part;
+use mvcc::cross_partition::Part;
 use mvcc::{Change, Command, EventKind, OutcomeResult};
 use txn::Entry;
 
@@ -98,7 +98,7 @@ impl Leases {
 pub(crate) fn is_own(payload: &Bytes) -> bool {
     let Ok(Command::Stamped(stamped)) = Command::decode(payload.clone()) else { return false };
     match stamped.command {
-        Command::LeaseSpread(_) => true,
+        Command::LeaseStep(_) => true,
         Command::Transaction(entry) => matches!(*entry, Entry::Prepare(part) if is_end(&part.operations)),
         _ => false,
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterId, Fault, GroupId, Index, Level, Lsn, NodeId, ReplicaId};
+use base::{ClusterId, ClusterVersion, Fault, GroupId, Index, Lsn, NodeId, ReplicaId};
 use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, MemEngine, Space, State, View};
@@ -332,7 +332,7 @@ impl Machine {
         }
         self.ledger.recovered(&recovered).map_err(StartError::Forgot)?;
         let peers = KnownPeers::open(Arc::clone(&disk))?;
-        let knows_starts = self.understands(shape) > Level::FIRST;
+        let knows_starts = self.understands(shape) > ClusterVersion::FIRST;
         let starts = knows_starts.then(|| Starts::begin(disk, self.id, random.rotate_left(7))).transpose()?;
         let run = |(group, recovered): (&GroupId, &Recovered)| {
             let state = mvcc::Machine::open(&self.store(*group))?;
@@ -372,9 +372,9 @@ impl Machine {
     }
 
     /// The cluster level that the release on this machine understands.
-    pub(crate) fn understands(&self, shape: &Shape) -> Level {
+    pub(crate) fn understands(&self, shape: &Shape) -> ClusterVersion {
         let is_old = self.founder && self.id.0.is_multiple_of(2) && self.life <= 1;
-        shape.upgrades_from.filter(|_| is_old).unwrap_or(Level::LATEST)
+        shape.upgrades_from.filter(|_| is_old).unwrap_or(ClusterVersion::LATEST)
     }
 
     fn node(

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::threshold::Thresholds;
-use base::{GroupId, Level, NodeId, Prng};
-use node::clock::WINDOW;
+use base::{ClusterVersion, GroupId, NodeId, Prng};
+use node::revision_oracle::WINDOW;
 
 use crate::config::{Config, Profile};
 use crate::fault::{Fault, FaultKind, Link, Weather};
@@ -54,7 +54,7 @@ pub struct Shape {
     /// Answers to clients that are lost, in a thousand.
     pub answers_lost: u64,
     /// The level of the older release that every second founder runs until it restarts, if any.
-    pub upgrades_from: Option<Level>,
+    pub upgrades_from: Option<ClusterVersion>,
     /// Revisions that the clock of several partitions gives out for each entry in its log.
     pub window: u64,
     /// Size thresholds of the store and the node.
@@ -96,10 +96,11 @@ fn draw_thresholds(prng: &mut Prng) -> Thresholds {
 }
 
 /// A quarter of all clusters starts with members of an older release.
-fn draw_old_release(config: &Config) -> Option<Level> {
+fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     let prng = &mut stream(config.seed, 7);
     // The first release does not support partitions.
-    let releases: &[Level] = if config.has_clock() { &[Level::SECOND] } else { &[Level::FIRST, Level::SECOND] };
+    let releases: &[ClusterVersion] =
+        if config.has_clock() { &[ClusterVersion::SECOND] } else { &[ClusterVersion::FIRST, ClusterVersion::SECOND] };
     percent(prng, 25).then(|| *pick(prng, releases))
 }
 

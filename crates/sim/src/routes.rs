@@ -35,7 +35,7 @@ impl Routes {
             Asked::Write(command) => match routing::of_command(&self.routing, command) {
                 Route::Group(group) => Some(group),
                 Route::EveryPartition => Some(FIRST),
-                Route::Together => None,
+                Route::CrossPartition => None,
             },
             Asked::Read(read) | Asked::ReadAt(_, read) => {
                 only(self.routing.reach(&read.key, &read.range_end, read.revision))
@@ -57,7 +57,7 @@ impl Routes {
 
     /// Those that do a command together.
     pub(crate) fn groups_together(&self, command: &Command) -> Vec<GroupId> {
-        mvcc::across::split(command, &|span, _| self.groups_in(span)).into_keys().collect()
+        mvcc::cross_partition::split(command, &|span, _| self.groups_in(span)).into_keys().collect()
     }
 
     /// A node may be behind with one partition and not with another, so it promises that its answers do not go back for
@@ -105,7 +105,7 @@ mod tests {
             for operation in &report.history {
                 let Asked::Write(command @ Command::Txn(txn)) = &operation.asked else { continue };
                 let Told::Outcome(outcome) = &operation.told else { continue };
-                let is_together = mvcc::across::split(command, &|span, _| routes.groups_in(span)).len() > 1;
+                let is_together = mvcc::cross_partition::split(command, &|span, _| routes.groups_in(span)).len() > 1;
                 let is_append = txn.compares.iter().any(|compare| compare.key.starts_with(LISTS_PREFIX.as_bytes()));
                 let succeeded = matches!(&outcome.result, OutcomeResult::Txn(result) if result.succeeded);
                 all += 1;

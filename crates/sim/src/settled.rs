@@ -151,7 +151,7 @@ impl Settled {
         for Effect { at, payload, stamp, outcome } in &self.effects {
             match Command::decode(payload.clone()) {
                 // The operator's or the leader's, and no client's.
-                Ok(Command::Member(_) | Command::Level(_) | Command::ReserveRevisions(_)) => continue,
+                Ok(Command::Member(_) | Command::ClusterVersion(_) | Command::ReserveRevisions(_)) => continue,
                 // Of these there is a ledger of its own.
                 _ if outcome.result == OutcomeResult::Transaction => continue,
                 // Every partition has one: what came of all together is the client's to know.

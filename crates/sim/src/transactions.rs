@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
-use mvcc::across::{Evaluation, answer};
+use mvcc::cross_partition::{Evaluation, answer};
 use mvcc::{Command, Outcome, TxnStep};
 use txn::{Answer, Entry, Outcome as End, TxnId};
 

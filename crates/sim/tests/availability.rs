@@ -49,7 +49,8 @@ fn entries_decided(commit: CommitProtocol, apply_us: u64) -> u64 {
     let calm = Config::new(0).with_profile(Profile::Calm).with_partitions(2);
     let config =
         Config { commit: Some(commit), spread: true, follows: true, duration: Duration::from_secs(15), ..calm };
-    let shape = Shape { apply_us: (apply_us, apply_us), window: node::clock::WINDOW, ..sim::plan(&config).shape };
+    let shape =
+        Shape { apply_us: (apply_us, apply_us), window: node::revision_oracle::WINDOW, ..sim::plan(&config).shape };
     let intent = Intent::DeleteRange { from: 0, until: 9 };
     let operations =
         vec![PlannedOperation { at: 10_000_000, client: 0, node: NodeId(1), patience_us: 5_000_000, intent }];

@@ -15,7 +15,7 @@
 //! [`DataDir::finish_creation`], after log and engine exist. Before that the node has promised nothing, and the next
 //! start begins again; after that a missing log is damage.
 //!
-//! The format of a directory is the cluster [`Level`] that it has reached: a release that does not know the level, and
+//! The format of a directory is the cluster [`ClusterVersion`] that it has reached: a release that does not know the level, and
 //! would go on by older rules, refuses the directory.
 
 use std::fmt::Write as _;
@@ -24,7 +24,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use base::{ClusterId, Fault, GroupId, Level, NodeId, ReplicaId};
+use base::{ClusterId, ClusterVersion, Fault, GroupId, NodeId, ReplicaId};
 use kernel::Protocol;
 use rustix::fs::FlockOperation;
 
@@ -74,11 +74,11 @@ impl Identity {
     }
 
     /// The first release would serve one of several partitions, as if it were all.
-    const fn first_format(&self) -> Level {
-        if self.partitioning.is_some() { Level::PARTITIONS } else { Level::FIRST }
+    const fn first_format(&self) -> ClusterVersion {
+        if self.partitioning.is_some() { ClusterVersion::PARTITIONS } else { ClusterVersion::FIRST }
     }
 
-    fn encode(&self, finished: bool, format: Level) -> String {
+    fn encode(&self, finished: bool, format: ClusterVersion) -> String {
         let mut text = format!(
             "sinew-data {format}\ncluster {:016x}\nnode {:016x}\nname {}\nincarnation {:016x}\nstate {}\n",
             self.cluster.0,
@@ -105,7 +105,7 @@ pub struct DataDir {
     path: PathBuf,
     identity: Identity,
     finished: bool,
-    format: Mutex<Level>,
+    format: Mutex<ClusterVersion>,
     disk: Arc<OsDisk>,
     /// Released when the process ends, however it ends.
     _lock: File,
@@ -218,7 +218,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`Fault::Io`].
-    pub fn raise_format(&self, level: Level) -> Result<(), Fault> {
+    pub fn raise_format(&self, level: ClusterVersion) -> Result<(), Fault> {
         let mut format = self.format.lock().unwrap_or_else(PoisonError::into_inner);
         if level > *format {
             self.store(&self.identity, self.finished, level)?;
@@ -227,11 +227,11 @@ impl DataDir {
         Ok(())
     }
 
-    fn format(&self) -> Level {
+    fn format(&self) -> ClusterVersion {
         *self.format.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn store(&self, identity: &Identity, finished: bool, format: Level) -> Result<(), Fault> {
+    fn store(&self, identity: &Identity, finished: bool, format: ClusterVersion) -> Result<(), Fault> {
         replace_file(&*self.disk, "", IDENTITY, identity.encode(finished, format).as_bytes())
     }
 
@@ -326,7 +326,7 @@ fn take_lock(path: &Path) -> Result<File, Fault> {
     }
 }
 
-fn decode(disk: &OsDisk) -> Result<(Identity, bool, Level), Fault> {
+fn decode(disk: &OsDisk) -> Result<(Identity, bool, ClusterVersion), Fault> {
     let place = disk.describe(IDENTITY);
     let bytes = read_file(disk, IDENTITY, IDENTITY_BYTES_MAX)?;
     let text = String::from_utf8(bytes).unwrap_or_default();
@@ -338,12 +338,12 @@ fn decode(disk: &OsDisk) -> Result<(Identity, bool, Level), Fault> {
         ),
     };
     let format = text.lines().next().and_then(|line| line.strip_prefix("sinew-data ")).unwrap_or_default();
-    let format = match format.parse().map(Level) {
-        Ok(format) if (Level::FIRST..=Level::LATEST).contains(&format) => format,
-        Ok(format) if format > Level::LATEST => {
+    let format = match format.parse().map(ClusterVersion) {
+        Ok(format) if (ClusterVersion::FIRST..=ClusterVersion::LATEST).contains(&format) => format,
+        Ok(format) if format > ClusterVersion::LATEST => {
             return Err(Fault::Refused(format!(
                 "{place} has format {format}, this program reads up to {}; use the newer version that wrote it",
-                Level::LATEST
+                ClusterVersion::LATEST
             )));
         }
         _ => return Err(damaged("the file does not start with the format")),

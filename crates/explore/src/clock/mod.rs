@@ -1,5 +1,5 @@
 //! Model check of the clock of several partitions: every order of events around the production code of
-//! `node::clock`, up to a bound.
+//! `node::revision_oracle`, up to a bound.
 //!
 //! Invariant: the code that is checked is that which a node runs. Groups and the network are models: `crate::groups` is
 //! what the clock may rely on in a replicated log, `world` what can happen, `ledger` what must be true,

@@ -5,7 +5,7 @@
 
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
-use node::clock::{Action, Allocator, CLOCK_GROUP, Clock, End, Extension, Leadership, Message, To};
+use node::revision_oracle::{Action, Allocator, CLOCK_GROUP, Clock, End, Extension, Leadership, Message, To};
 
 use super::Config;
 use super::ledger::Ledger;

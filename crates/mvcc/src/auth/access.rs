@@ -9,7 +9,7 @@ use base::LeaseId;
 use bytes::Bytes;
 
 use super::{Auth, Identity, Permission, ROOT, User};
-use crate::command::{Command, DeleteRange, LeaseSpread, Op, Put, RangeRequest, Txn};
+use crate::command::{Command, DeleteRange, LeaseStep, Op, Put, RangeRequest, Txn};
 use crate::engine::View;
 use crate::keys;
 use crate::range::ReadError;
@@ -51,16 +51,16 @@ impl Command {
             Self::Txn(txn) => of_txn(txn, &mut needs),
             Self::LeaseGrant(_) => needs.push(Need::User),
             Self::LeaseRevoke(revoke) => needs.push(Need::Attached(Right::Write, revoke.id)),
-            Self::LeaseSpread(LeaseSpread::Revoke(lease)) => needs.push(Need::Attached(Right::Write, lease.id)),
+            Self::LeaseStep(LeaseStep::Revoke(lease)) => needs.push(Need::Attached(Right::Write, lease.id)),
             Self::Compact(_)
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
-            | Self::LeaseSpread(_)
+            | Self::LeaseStep(_)
             | Self::Transaction(_)
             | Self::Alarm(_)
             | Self::Member(_)
             | Self::ReserveRevisions(_)
-            | Self::Level(_)
+            | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Auth(_) => needs.push(Need::Root),
             Self::ByUser(request) => return request.command.needs(),
@@ -74,7 +74,7 @@ impl Command {
     pub fn is_of_clients(&self) -> bool {
         match self {
             Self::Put(_) | Self::DeleteRange(_) | Self::Txn(_) | Self::LeaseGrant(_) | Self::LeaseRevoke(_) => true,
-            Self::LeaseSpread(step) => matches!(step, LeaseSpread::Revoke(_)),
+            Self::LeaseStep(step) => matches!(step, LeaseStep::Revoke(_)),
             Self::Auth(change) => !matches!(change, super::AuthChange::Secret(_)),
             Self::Compact(_)
             | Self::LeaseExpire(_)
@@ -84,7 +84,7 @@ impl Command {
             | Self::Member(_)
             | Self::ReserveRevisions(_)
             | Self::Rule(_)
-            | Self::Level(_) => false,
+            | Self::ClusterVersion(_) => false,
             Self::ByUser(_) => true,
             Self::Stamped(stamped) => stamped.command.is_of_clients(),
         }

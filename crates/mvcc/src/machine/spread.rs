@@ -8,7 +8,7 @@ use base::{Fault, GroupId, limits};
 use bytes::Bytes;
 
 use super::Apply;
-use crate::command::{LeaseInstance, LeaseRevoke, LeaseSpread};
+use crate::command::{LeaseInstance, LeaseRevoke, LeaseStep};
 use crate::keys;
 use crate::lease::{self, Lease, LeaseChange, lease};
 use crate::outcome::OutcomeResult;
@@ -16,18 +16,18 @@ use crate::range::ReadError;
 use crate::reject::Reject;
 
 impl Apply<'_> {
-    pub(super) fn lease_spread(&mut self, step: &LeaseSpread) -> Result<OutcomeResult, ReadError> {
+    pub(super) fn lease_spread(&mut self, step: &LeaseStep) -> Result<OutcomeResult, ReadError> {
         Ok(match step {
-            LeaseSpread::Note(notes) => OutcomeResult::LeaseCheckpoint(self.note_partitions(notes)?),
-            LeaseSpread::Remove(leases) => OutcomeResult::LeaseExpire(self.remove_closed(leases)?),
-            LeaseSpread::Revoke(checked) => self.revoke_checked(checked)?,
+            LeaseStep::Note(notes) => OutcomeResult::LeaseCheckpoint(self.note_partitions(notes)?),
+            LeaseStep::Remove(leases) => OutcomeResult::LeaseExpire(self.remove_closed(leases)?),
+            LeaseStep::Revoke(checked) => self.revoke_checked(checked)?,
             // The first group has the leases themselves, and no copies.
-            LeaseSpread::Copy(_) | LeaseSpread::End(_) | LeaseSpread::Seal(_) if self.machine.space.is_first() => {
+            LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_) if self.machine.space.is_first() => {
                 return Err(Reject::LeaseNotFound.into());
             }
-            LeaseSpread::Copy(leases) => OutcomeResult::LeaseCheckpoint(self.copy_leases(leases)?),
-            LeaseSpread::Seal(copy) => OutcomeResult::LeaseCheckpoint(u64::from(self.seal_copy(copy)?)),
-            LeaseSpread::End(leases) => {
+            LeaseStep::Copy(leases) => OutcomeResult::LeaseCheckpoint(self.copy_leases(leases)?),
+            LeaseStep::Seal(copy) => OutcomeResult::LeaseCheckpoint(u64::from(self.seal_copy(copy)?)),
+            LeaseStep::End(leases) => {
                 OutcomeResult::LeaseExpire(self.end_copies(leases, limits::LEASE_EXPIRE_KEYS_MAX)?)
             }
         })

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use txn::{Decision, Entry, Progress, Record, Store, TxnId};
 
 use super::Apply;
-use crate::across::{self, Chosen, Part};
 use crate::budget::Budget;
 use crate::command::Op;
+use crate::cross_partition::{self, Chosen, Part};
 use crate::engine::View;
 use crate::history;
 use crate::keys;
@@ -242,9 +242,9 @@ impl Store for Records<'_, '_> {
     fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault> {
         let part = decoded(b"of a prepared transaction", operations.clone(), Part::decode)?;
         if self.0.have_moved(part.rules(), || part.needs()) {
-            return Ok(across::Evaluation::refusing(&part, Reject::Moved).encode());
+            return Ok(cross_partition::Evaluation::refusing(&part, Reject::Moved).encode());
         }
-        Ok(across::evaluate(&self.0.staged, &self.0.state, &part)?.encode())
+        Ok(cross_partition::evaluate(&self.0.staged, &self.0.state, &part)?.encode())
     }
 
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault> {

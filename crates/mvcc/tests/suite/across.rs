@@ -1,7 +1,7 @@
 //! Transactions over several stores do, and answer, what one store with all keys does and answers.
 
 use base::{GroupId, NodeId, Revision, Threshold};
-use mvcc::across::{Evaluation, FOUND_BYTES_MAX, footprint, judge, split};
+use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, footprint, judge, split};
 use mvcc::{Command, Op, Outcome, OutcomeResult, Put, RangeRequest, Reject, Span, Txn, txn_records};
 use proptest::test_runner::TestCaseError;
 use txn::{CommitProtocol, Entry, Footprint, Prepare, TxnId};
@@ -77,7 +77,8 @@ impl World {
             // Others may still be open, and hold their locks.
             self.write_free(meanwhile.next(), &held);
         }
-        let answer = mvcc::across::answer(&Command::Txn(whole.clone()), &evaluations, Revision(revision)).unwrap();
+        let answer =
+            mvcc::cross_partition::answer(&Command::Txn(whole.clone()), &evaluations, Revision(revision)).unwrap();
         (revision, judged.map(|_| answer))
     }
 
@@ -174,7 +175,7 @@ fn parts_and_evaluations_have_these_bytes() {
     let part = split(&Command::Txn(whole.clone()), &|_, _| vec![GroupId(1)]).remove(&GroupId(1)).unwrap();
     let golden = b"\x01\0\x01\0\x01\0\0\x01a\0\0\0\0\x01\x02\x02\x01\x01b\0\0\0\0";
     assert_eq!(part.encode().as_ref(), golden);
-    assert_eq!(mvcc::across::Part::decode(part.encode()), Ok(part.clone()));
+    assert_eq!(mvcc::cross_partition::Part::decode(part.encode()), Ok(part.clone()));
     let id = TxnId { node: NodeId(1), number: 7 };
     let txn = txn::Txn::new(id, Revision(1), [GroupId(1)], CommitProtocol::Parallel, &[GroupId(1)]).unwrap();
     let prepare = Prepare { txn, footprint: part.footprint(), operations: part.encode() };
@@ -186,7 +187,7 @@ fn parts_and_evaluations_have_these_bytes() {
     for bytes in [&golden[..], &found.encode()[..]] {
         for cut in 0..bytes.len() {
             let cut = bytes::Bytes::copy_from_slice(&bytes[..cut]);
-            assert!(mvcc::across::Part::decode(cut.clone()).is_err() && Evaluation::decode(cut).is_err());
+            assert!(mvcc::cross_partition::Part::decode(cut.clone()).is_err() && Evaluation::decode(cut).is_err());
         }
     }
 }
@@ -242,7 +243,7 @@ fn a_lone_member_salvages_whole_transactions() {
         }
         world.parts[0].apply_at(20, put("z", "1"));
         let shared = mvcc::Engine::view(&**world.parts[0].engine.shared()).into();
-        let found = mvcc::range(&mvcc::across::salvage(&shared, &groups).unwrap(), &span("a", "zz")).unwrap();
+        let found = mvcc::range(&mvcc::cross_partition::salvage(&shared, &groups).unwrap(), &span("a", "zz")).unwrap();
         let keys: String = found.result.kvs.iter().map(|kv| char::from(kv.key[0])).collect();
         assert_eq!(keys, expected, "{protocol}: {steps}");
     }

@@ -1,12 +1,12 @@
 //! Golden bytes of commands, outcomes and rows: every release must be able to read them.
 
 use base::limits::APPLY_BYTES_MAX;
-use base::{GroupId, LeaseId, Level, NodeId, Revision};
+use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Alarm, AlarmChange, AlarmKind, AuthChange, ByUser, Command, Compact, CompactResult, Compare, CompareResult,
     CompareTarget, DeleteRange, DeleteResult, Identity, KeyValue, LeaseCheckpoint, LeaseExpire, LeaseGrant,
-    LeaseGrantResult, LeaseInstance, LeaseRevoke, LeaseSpread, MemberChange, MemberRecord, MemberStep, Op, OpOutcome,
+    LeaseGrantResult, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberRecord, MemberStep, Op, OpOutcome,
     OpResult, Outcome, OutcomeResult, Permission, Put, PutResult, RangeRequest, RangeResult, Reject, Secret, SortOrder,
     SortTarget, Stamped, Txn, TxnResult,
 };
@@ -51,11 +51,11 @@ fn lease_commands_have_these_bytes() {
     check_command(&Command::LeaseExpire(LeaseExpire { leases: vec![one, two] }), b"\x01\x08\x02\x0e\xac\x02\x10\x01");
     let checkpoint = LeaseCheckpoint { leases: vec![(one, 5)] };
     check_command(&Command::LeaseCheckpoint(checkpoint), b"\x01\x09\x01\x0e\xac\x02\x0a");
-    let note = LeaseSpread::Note(vec![(one, GroupId(300))]);
-    check_command(&Command::LeaseSpread(note), b"\x01\x10\x01\x01\x0e\xac\x02\xac\x02");
-    for (code, step) in [(2, LeaseSpread::Copy as fn(_) -> _), (3, LeaseSpread::End), (4, LeaseSpread::Remove)] {
+    let note = LeaseStep::Note(vec![(one, GroupId(300))]);
+    check_command(&Command::LeaseStep(note), b"\x01\x10\x01\x01\x0e\xac\x02\xac\x02");
+    for (code, step) in [(2, LeaseStep::Copy as fn(_) -> _), (3, LeaseStep::End), (4, LeaseStep::Remove)] {
         let golden = [&[1, 0x10, code], &b"\x02\x0e\xac\x02\x10\x01"[..]].concat();
-        check_command(&Command::LeaseSpread(step(vec![one, two])), &golden);
+        check_command(&Command::LeaseStep(step(vec![one, two])), &golden);
     }
     check_command(&Command::Transaction(Box::new(txn::Entry::Forget(vec![]))), b"\x01\x11\x03\x01\x06\0");
     let alarm = Alarm { member: NodeId(300), kind: AlarmKind::NoSpace };
@@ -75,7 +75,7 @@ fn lease_commands_have_these_bytes() {
     let update = MemberStep::Update(NodeId(7), vec!["w".to_owned()]);
     check_command(&change(update), b"\x01\x0b\x01\xac\x02\0\x01a\x01\x01u\x02\x07\x01\x01w");
     check_command(&change(MemberStep::Remove(NodeId(7))), b"\x01\x0b\x01\xac\x02\0\x01a\x01\x01u\x03\x07");
-    check_command(&Command::Level(Level(300)), b"\x01\x0c\xac\x02");
+    check_command(&Command::ClusterVersion(ClusterVersion(300)), b"\x01\x0c\xac\x02");
     check_command(&Command::ReserveRevisions(Revision(300)), b"\x01\x14\xd8\x04");
     let huge = b"\x01\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
     assert!(Command::decode(Bytes::from_static(huge)).is_err(), "a count beyond the input");

@@ -2,7 +2,7 @@
 //! and extreme values.
 
 use base::threshold::Thresholds;
-use base::{LeaseId, Level, NodeId, Revision};
+use base::{ClusterVersion, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Alarm, AlarmChange, AlarmKind, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange,
@@ -211,7 +211,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         6 => lease_command(),
         4 => alarm().prop_map(Command::Alarm),
         4 => member().prop_map(Command::Member),
-        1 => (1u32..=2).prop_map(|level| Command::Level(Level(level))),
+        1 => (1u32..=2).prop_map(|level| Command::ClusterVersion(ClusterVersion(level))),
         2 => REVISIONS.prop_map(|revision| Command::Compact(Compact { revision: Revision(revision) })),
     ]
 }

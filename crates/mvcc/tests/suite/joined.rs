@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use base::threshold::Coverage;
-use base::{LeaseId, Level, Revision, Threshold};
+use base::{ClusterVersion, LeaseId, Revision, Threshold};
 use bytes::Bytes;
 use mvcc::{
     Command, DeleteRange, Engine as _, EventBudget, EventQuery, Joined, LeaseGrant, MemEngine, Op, Outcome, Put,
@@ -83,7 +83,7 @@ impl World {
         let mut parts: Vec<_> = (1..=parts).map(|number| Group::open(&shared, number)).collect();
         let mut whole = Group::open(&Arc::new(MemEngine::new()), 9);
         // From this level on hashes cover history.
-        let level = Command::Level(Level::LATEST);
+        let level = Command::ClusterVersion(ClusterVersion::LATEST);
         for store in parts.iter_mut().chain([&mut whole]) {
             store.apply(&level);
             store.apply(&Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl_s: 60 }));

@@ -219,13 +219,13 @@ impl Model {
                 return Ok(OutcomeResult::Alarm(changed));
             }
             Command::Member(change) => return self.change_member(change),
-            Command::Level(level) => {
+            Command::ClusterVersion(level) => {
                 self.level = self.level.max(level.0);
-                return Ok(OutcomeResult::Level);
+                return Ok(OutcomeResult::ClusterVersion);
             }
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),
             Command::ReserveRevisions(_) => unreachable!("the clock has tests of its own"),
-            Command::Stamped(_) | Command::LeaseSpread(_) | Command::Transaction(_) | Command::Rule(_) => {
+            Command::Stamped(_) | Command::LeaseStep(_) | Command::Transaction(_) | Command::Rule(_) => {
                 unreachable!("groups above 0 have tests of their own")
             }
         };
@@ -541,11 +541,11 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::LeaseRevoke(_)
         | Command::LeaseExpire(_)
         | Command::LeaseCheckpoint(_)
-        | Command::LeaseSpread(_)
+        | Command::LeaseStep(_)
         | Command::Transaction(_)
         | Command::Alarm(_)
         | Command::Member(_)
-        | Command::Level(_)
+        | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
         | Command::Rule(_)
         | Command::Auth(_)

@@ -79,7 +79,7 @@ fn random_requests_reach_every_refusal_and_every_kind_of_row() {
                 | OutcomeResult::DeleteRange(_)
                 | OutcomeResult::LeaseGrant(_)
                 | OutcomeResult::Member
-                | OutcomeResult::Level
+                | OutcomeResult::ClusterVersion
                 | OutcomeResult::Auth
                 | OutcomeResult::Rule
                 | OutcomeResult::Transaction

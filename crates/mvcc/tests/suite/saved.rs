@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{GroupId, LeaseId, Level, Revision};
+use base::{ClusterVersion, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{
-    Batch, Command, DeleteRange, Engine as _, Joined, Lease, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseSpread,
+    Batch, Command, DeleteRange, Engine as _, Joined, Lease, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep,
     Machine, MemEngine, Put, Saved, Space, Splitter, View,
 };
 use proptest::prelude::*;
@@ -79,7 +79,7 @@ impl World {
             past: Vec::new(),
             revision: 1,
         };
-        let level = Command::Level(Level::LATEST);
+        let level = Command::ClusterVersion(ClusterVersion::LATEST);
         for store in world.parts.iter_mut().chain([&mut world.cluster, &mut world.whole]) {
             store.apply(&level);
         }
@@ -111,11 +111,11 @@ impl World {
         let lease = self.lease(id).expect("granted");
         if lease.noted.iter().all(|(noted, _)| *noted != group) {
             let expected = LeaseInstance { id: lease.id, instance: lease.instance };
-            self.cluster.apply(&Command::LeaseSpread(LeaseSpread::Note(vec![(expected, group)])));
+            self.cluster.apply(&Command::LeaseStep(LeaseStep::Note(vec![(expected, group)])));
             let noted = self.lease(id).unwrap().noted;
             let (_, number) = *noted.iter().find(|(noted, _)| *noted == group).unwrap();
             let copy = LeaseInstance { id: lease.id, instance: number };
-            self.parts[store].apply(&Command::LeaseSpread(LeaseSpread::Copy(vec![copy])));
+            self.parts[store].apply(&Command::LeaseStep(LeaseStep::Copy(vec![copy])));
         }
         store
     }
@@ -132,8 +132,8 @@ impl World {
         self.revision += 1;
         self.whole.apply_at(self.revision, revoke.clone());
         for (group, number) in noted {
-            let end = LeaseSpread::End(vec![LeaseInstance { id: lease.id, instance: number }]);
-            self.parts[group.0 as usize - 1].apply_at(self.revision, Command::LeaseSpread(end));
+            let end = LeaseStep::End(vec![LeaseInstance { id: lease.id, instance: number }]);
+            self.parts[group.0 as usize - 1].apply_at(self.revision, Command::LeaseStep(end));
         }
         self.past.push((self.revision, MemEngine::clone(self.whole.engine.shared())));
         if stage > 0 {
@@ -141,7 +141,7 @@ impl World {
         }
         if stage > 1 {
             let gone = LeaseInstance { id: lease.id, instance: lease.instance };
-            self.cluster.apply(&Command::LeaseSpread(LeaseSpread::Remove(vec![gone])));
+            self.cluster.apply(&Command::LeaseStep(LeaseStep::Remove(vec![gone])));
             self.grant(id);
         }
     }
@@ -287,7 +287,7 @@ fn spread_again(one: &MemEngine, partitions: usize) -> Result<(), TestCaseError>
     for group in groups {
         let mut store = Group::open(&shared, group.0);
         prop_assert_eq!(store.machine.state().compacted, Revision(5000));
-        prop_assert_eq!(store.machine.level(), Level::LATEST);
+        prop_assert_eq!(store.machine.level(), ClusterVersion::LATEST);
         // Each partition knows exactly the leases of its keys, and they are noted.
         for copy in mvcc::leases(&*store.view()).unwrap() {
             prop_assert!(!mvcc::attached(&*store.view(), copy.id, usize::MAX).unwrap().unwrap().is_empty());

@@ -13,7 +13,7 @@ use base::{GroupId, Instant, Revision};
 use mvcc::State;
 
 use super::Consistency;
-use crate::clock::{CLOCK_GROUP, Frontier};
+use crate::revision_oracle::{CLOCK_GROUP, Frontier};
 
 /// How a read is served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,11 +9,11 @@ use kernel::{ReadId, Refusal, Role};
 use mvcc::{Lease, LeaseChange};
 
 use super::rounds::{self, Ask, Finished};
-use crate::clock::CLOCK_GROUP;
 use crate::effect::{Effect, ReplyTo, Response, Uncertainty};
 use crate::event::LeaseAsk;
 use crate::forward::{Forwarded, NOBODY};
 use crate::node::Node;
+use crate::revision_oracle::CLOCK_GROUP;
 use crate::wire::{LeaseReply, PeerMessage};
 
 impl Node {

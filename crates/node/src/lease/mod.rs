@@ -9,9 +9,9 @@
 
 mod clock;
 mod handlers;
+mod lease_copies;
 mod rounds;
-mod spread;
 
 pub use clock::{LeaseTimes, lease_ttl_min_s};
+pub(crate) use lease_copies::Spread;
 pub(crate) use rounds::{Ask, Leases};
-pub(crate) use spread::Spread;

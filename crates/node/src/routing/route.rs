@@ -7,7 +7,7 @@ use mvcc::{Command, Op, Span, Txn};
 use placement::Reach;
 
 use super::table::Routing;
-use crate::clock::CLOCK_GROUP;
+use crate::revision_oracle::CLOCK_GROUP;
 
 const LATEST: Revision = Revision(0);
 
@@ -19,7 +19,7 @@ pub enum Route {
     /// In each partition.
     EveryPartition,
     /// In those that have its keys, together.
-    Together,
+    CrossPartition,
 }
 
 /// Where a command is decided.
@@ -38,18 +38,18 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         | Command::LeaseRevoke(_)
         | Command::LeaseExpire(_)
         | Command::LeaseCheckpoint(_)
-        | Command::LeaseSpread(_)
+        | Command::LeaseStep(_)
         | Command::Transaction(_)
         | Command::Alarm(_)
         | Command::Member(_)
-        | Command::Level(_)
+        | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
         | Command::Rule(_)
         | Command::Auth(_) => return Route::Group(CLOCK_GROUP),
     };
     match reach {
         Reach::One(partition) => Route::Group(partition.group()),
-        Reach::All => Route::Together,
+        Reach::All => Route::CrossPartition,
     }
 }
 
@@ -109,10 +109,13 @@ mod tests {
         let all = DeleteRange { key: "a".into(), range_end: "c".into(), ..DeleteRange::default() };
         for (command, expected) in [
             (Command::Txn(txn(vec![put("a/1")], vec![put("a/2")])), Route::Group(of("a/1"))),
-            (Command::Txn(txn(vec![put("a/1")], vec![put("b/1")])), Route::Together),
-            (Command::Txn(txn(vec![Op::Txn(txn(vec![put("a/1")], vec![Op::Range(range)]))], vec![])), Route::Together),
-            (Command::Txn(Txn { compares: vec![compare], ..txn(vec![put("a/1")], vec![]) }), Route::Together),
-            (Command::DeleteRange(all), Route::Together),
+            (Command::Txn(txn(vec![put("a/1")], vec![put("b/1")])), Route::CrossPartition),
+            (
+                Command::Txn(txn(vec![Op::Txn(txn(vec![put("a/1")], vec![Op::Range(range)]))], vec![])),
+                Route::CrossPartition,
+            ),
+            (Command::Txn(Txn { compares: vec![compare], ..txn(vec![put("a/1")], vec![]) }), Route::CrossPartition),
+            (Command::DeleteRange(all), Route::CrossPartition),
             (Command::Compact(Compact::default()), Route::EveryPartition),
             (Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl_s: 1 }), Route::Group(CLOCK_GROUP)),
         ] {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{GroupId, Instant, Revision};
 use bytes::Bytes;
-use mvcc::across::{Evaluation, judge};
+use mvcc::cross_partition::{Evaluation, judge};
 use txn::coordinator::Effect;
 use txn::{Answer, Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
 

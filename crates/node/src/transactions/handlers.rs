@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base::planted::{Defect, planted};
 use base::{Fault, GroupId, Instant, NodeId, Revision};
 use kernel::Refusal;
-use mvcc::across::{Part, footprint};
+use mvcc::cross_partition::{Part, footprint};
 use mvcc::{Command, LeaseInstance, TxnRecords, TxnStep};
 use txn::participant::Effect as Wanted;
 use txn::{CommitProtocol, Entry, Message, Prepare, Role, To, Txn, Work};
@@ -17,11 +17,11 @@ use super::coordinators::{Client, Due};
 use super::site::Site;
 use super::unapplied::Unapplied;
 use super::{Transact, Transactions, TxnPart};
-use crate::clock::handlers::{ClockDriver, Write};
-use crate::clock::split_authorized;
 use crate::effect::{Effect, Response};
 use crate::event::Ticket;
 use crate::node::Node;
+use crate::revision_oracle::handlers::{ClockDriver, Write};
+use crate::revision_oracle::split_authorized;
 use crate::wire::PeerMessage;
 
 /// A state machine and its node contradict each other: both are of this program.

@@ -33,7 +33,7 @@ use txn::{Age, CommitProtocol, Footprint, To, TxnId};
 use coordinators::{Client, Coordinators};
 use site::Site;
 
-use crate::clock::handlers::Write;
+use crate::revision_oracle::handlers::Write;
 pub use counts::TxnCounts;
 pub use view::{TxnAtLeader, TxnCourse, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView};
 
@@ -42,12 +42,12 @@ pub use view::{TxnAtLeader, TxnCourse, TxnPartView, TxnProgress, TxnQuery, TxnSt
 pub struct TxnPart {
     /// What it locks.
     pub footprint: Footprint,
-    /// What it does, as [`mvcc::across::Part`] writes it.
+    /// What it does, as [`mvcc::cross_partition::Part`] writes it.
     pub operations: Bytes,
 }
 
-impl From<&mvcc::across::Part> for TxnPart {
-    fn from(part: &mvcc::across::Part) -> Self {
+impl From<&mvcc::cross_partition::Part> for TxnPart {
+    fn from(part: &mvcc::cross_partition::Part) -> Self {
         Self { footprint: part.footprint(), operations: part.encode() }
     }
 }
@@ -130,7 +130,7 @@ impl Transactions {
     }
 
     /// Whether somebody waits for more to be applied.
-    pub(crate) fn heeds_applied(&self) -> bool {
+    pub(crate) fn waits_for_apply(&self) -> bool {
         !self.coordinators.is_empty() || self.lively.iter().any(|group| self.sites[group].leads())
     }
 }

@@ -12,9 +12,9 @@ use txn::{Entry, Progress, Txn, TxnId};
 
 use super::Transactions;
 use super::coordinators::Due;
-use crate::clock::CLOCK_GROUP;
 use crate::effect::Response;
 use crate::node::Node;
+use crate::revision_oracle::CLOCK_GROUP;
 
 /// For how long a leader trusts a coordinator that has asked it to prepare: longer than its client waits.
 const OPEN: Duration = Duration::from_secs(12);

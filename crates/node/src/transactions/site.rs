@@ -13,7 +13,7 @@ use txn::{Data, Entry, Memory, Outcome, Participant, Progress, Record, Role, Sto
 use super::coordinators::COURSES_MAX;
 use super::unapplied::Unapplied;
 use super::view::TxnSteps;
-use crate::clock::handlers::Write;
+use crate::revision_oracle::handlers::Write;
 
 /// See the head of this file.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use super::*;
 impl Cluster {
     /// Stops a node and starts it as a release that understands this much. Its disk is empty then, which these tests
     /// can do with: the others have everything.
-    fn replace_by(&mut self, id: u64, level: Level) {
+    fn replace_by(&mut self, id: u64, level: ClusterVersion) {
         let size = self.hosts.len() as u64;
         self.hosts.insert(NodeId(id), Host::of_release(level, id, size, self.now));
         for other in self.ids().into_iter().filter(|other| *other != NodeId(id)) {
@@ -16,11 +16,11 @@ impl Cluster {
         }
     }
 
-    fn level_of(&self, id: NodeId) -> Level {
+    fn level_of(&self, id: NodeId) -> ClusterVersion {
         self.hosts[&id].stores[&GROUP].machine.level()
     }
 
-    fn reaches(&mut self, level: Level) {
+    fn reaches(&mut self, level: ClusterVersion) {
         self.run_until("the level", |cluster| cluster.ids().iter().all(|id| cluster.level_of(*id) == level));
     }
 }
@@ -29,10 +29,10 @@ impl Cluster {
 fn a_cluster_of_one_release_reaches_its_level_with_one_entry() {
     for size in [1, 3] {
         let mut cluster = Cluster::new(size);
-        cluster.reaches(Level::LATEST);
+        cluster.reaches(ClusterVersion::LATEST);
         cluster.run_for(Duration::from_secs(10));
         for host in cluster.hosts.values() {
-            assert_eq!(host.applied, [Command::Level(Level::LATEST)]);
+            assert_eq!(host.applied, [Command::ClusterVersion(ClusterVersion::LATEST)]);
         }
     }
 }
@@ -40,41 +40,41 @@ fn a_cluster_of_one_release_reaches_its_level_with_one_entry() {
 #[test]
 fn a_member_of_an_older_release_keeps_the_level_also_when_it_is_away() {
     let mut cluster = Cluster::new(3);
-    cluster.replace_by(3, Level::FIRST);
+    cluster.replace_by(3, ClusterVersion::FIRST);
     cluster.leads_at(GROUP, NodeId(1));
     cluster.run_for(Duration::from_secs(10));
     // It comes back with an empty disk, so the leader of that time must never have had an acknowledgement from it.
     cluster.leads_at(GROUP, NodeId(3));
     cluster.isolate(NodeId(3));
     cluster.run_for(Duration::from_secs(10));
-    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(Level::FIRST));
+    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(ClusterVersion::FIRST));
     cluster.heal();
-    cluster.replace_by(3, Level::LATEST);
-    cluster.reaches(Level::LATEST);
+    cluster.replace_by(3, ClusterVersion::LATEST);
+    cluster.reaches(ClusterVersion::LATEST);
 }
 
 #[test]
 fn a_member_that_goes_back_to_an_older_release_is_not_taken_for_what_it_was() {
     let mut cluster = Cluster::new(3);
-    cluster.replace_by(2, Level::FIRST);
+    cluster.replace_by(2, ClusterVersion::FIRST);
     cluster.elect();
     // It says what it understands, and is replaced before the last one is upgraded.
     cluster.run_for(Duration::from_secs(3));
     for other in [1, 2].map(NodeId) {
         cluster.event(other, Event::PeerLost(NodeId(3)));
     }
-    cluster.replace_by(3, Level::FIRST);
-    cluster.replace_by(2, Level::LATEST);
+    cluster.replace_by(3, ClusterVersion::FIRST);
+    cluster.replace_by(2, ClusterVersion::LATEST);
     cluster.run_for(Duration::from_secs(10));
-    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(Level::FIRST));
+    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(ClusterVersion::FIRST));
 }
 
 #[test]
 fn a_learner_of_an_older_release_keeps_the_level_too() {
     let mut cluster = Cluster::new(3);
-    cluster.replace_by(3, Level::FIRST);
+    cluster.replace_by(3, ClusterVersion::FIRST);
     cluster.elect();
-    cluster.hosts.insert(NodeId(4), Host::of_release(Level::FIRST, 4, 0, cluster.now));
+    cluster.hosts.insert(NodeId(4), Host::of_release(ClusterVersion::FIRST, 4, 0, cluster.now));
     for other in [1, 2, 3].map(NodeId) {
         cluster.event(NodeId(4), Event::PeerConnected(other));
         cluster.event(other, Event::PeerConnected(NodeId(4)));
@@ -83,7 +83,7 @@ fn a_learner_of_an_older_release_keeps_the_level_too() {
     let change = Reconfiguration::AddLearner(NodeId(4));
     let ticket = cluster.request(leader, Request::Reconfigure { group: GROUP, change });
     assert_eq!(*cluster.finished(leader, ticket), Answer::Node(Response::Done));
-    cluster.replace_by(3, Level::LATEST);
+    cluster.replace_by(3, ClusterVersion::LATEST);
     cluster.run_for(Duration::from_secs(10));
-    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(Level::FIRST));
+    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(ClusterVersion::FIRST));
 }

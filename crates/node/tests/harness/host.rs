@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, Index, Instant, Level, Lsn, NodeId, ReplicaId, Revision, Synced};
+use base::{ClusterVersion, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Revision, Synced};
 use bytes::Bytes;
 use kernel::{Entry, Mark, Member, Membership, Protocol, Record};
 use mvcc::{Batch, Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space};
@@ -23,14 +23,14 @@ pub(crate) struct Setup {
     pub(crate) protocol: Protocol,
     /// Groups beside group 0.
     pub(crate) partitions: u64,
-    pub(crate) level: Level,
+    pub(crate) level: ClusterVersion,
     pub(crate) log_retained_bytes: u64,
 }
 
 impl Setup {
     /// A node that keeps its whole log.
     pub(crate) const fn new(protocol: Protocol, partitions: u64) -> Self {
-        Self { protocol, partitions, level: Level::FIRST, log_retained_bytes: u64::MAX }
+        Self { protocol, partitions, level: ClusterVersion::FIRST, log_retained_bytes: u64::MAX }
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use base::{GroupId, Index, Instant, NodeId};
 use kernel::Refusal;
-use mvcc::{Command, LeaseSpread};
+use mvcc::{Command, LeaseStep};
 use node::{Event, ForwardAnswer, LeaseReply, Node, PeerMessage, Request, Ticket};
 
 pub(crate) use host::{Answer, Host, Setup, membership};
@@ -37,7 +37,7 @@ pub(crate) struct Cluster {
     /// Messages between the replicas of this group are lost.
     pub(crate) deaf: Option<GroupId>,
     /// Steps of leases that match wait in `held`.
-    pub(crate) holds: fn(&LeaseSpread) -> bool,
+    pub(crate) holds: fn(&LeaseStep) -> bool,
     held: Vec<Sent>,
     /// All steps of leases that went from node to node.
     steps: Vec<Sent>,
@@ -48,14 +48,15 @@ pub(crate) struct Cluster {
 }
 
 /// The step of a lease that a message brings to a partition.
-fn step(message: &PeerMessage) -> Option<LeaseSpread> {
+fn step(message: &PeerMessage) -> Option<LeaseStep> {
     if let PeerMessage::Transaction(txn::Message::Propose(_, txn::Entry::Prepare(part))) = message {
-        let part = mvcc::across::Part::decode(node::clock::split_authorized(&part.operations).1).unwrap();
-        return Some(LeaseSpread::End(part.ends().to_vec()));
+        let part =
+            mvcc::cross_partition::Part::decode(node::revision_oracle::split_authorized(&part.operations).1).unwrap();
+        return Some(LeaseStep::End(part.ends().to_vec()));
     }
     let PeerMessage::Forward { payload, .. } = message else { return None };
     match Command::decode(payload.clone()) {
-        Ok(Command::LeaseSpread(step)) => Some(step),
+        Ok(Command::LeaseStep(step)) => Some(step),
         _ => None,
     }
 }

@@ -53,7 +53,7 @@ fn a_read_over_partitions_sees_everything_written_before_at_one_revision() {
 fn the_present_revision_can_be_asked_for_alone() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 2);
     let written = cluster.written(NodeId(1), partition(1));
-    let asked = cluster.request(NodeId(2), Request::ReadAcross { groups: Vec::new() });
+    let asked = cluster.request(NodeId(2), Request::ReadPartitions { groups: Vec::new() });
     cluster.run_until("the revision", |cluster| cluster.answer(asked).is_some());
     assert_eq!(cluster.answer(asked), Some(&Answer::Node(Response::ReadReadyAt(written))));
 }
@@ -92,7 +92,7 @@ fn without_the_clock_nothing_is_written_and_clients_are_told_so() {
     // The clock's group has no majority; the partitions go on.
     cluster.deaf = Some(CLOCK);
     cluster.run_for(Duration::from_secs(5));
-    let part = TxnPart::from(&mvcc::across::Part::ending(Vec::new()));
+    let part = TxnPart::from(&mvcc::cross_partition::Part::ending(Vec::new()));
     let parts = [(partition(1), part.clone()), (partition(2), part)].into();
     let transact = Request::Transact(Box::new(Transact { protocol: txn::CommitProtocol::Parallel, parts }));
     let tickets = [
@@ -177,7 +177,7 @@ fn a_cluster_with_one_partition_says_nothing_of_a_clock() {
     cluster.run_for(Duration::from_secs(3));
     let ticket = cluster.write(NodeId(1), CLOCK);
     cluster.run_until("a write", |c| c.answer(ticket).is_some());
-    let refused = cluster.request(NodeId(2), Request::ReadAcross { groups: vec![CLOCK] });
+    let refused = cluster.request(NodeId(2), Request::ReadPartitions { groups: vec![CLOCK] });
     assert!(matches!(cluster.answer(refused), Some(Answer::Node(Response::Refused(_)))));
     assert_eq!(cluster.questions(), 0);
     assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Clock { .. })));

@@ -70,7 +70,7 @@ impl Watching {
         }
         let partitions: Vec<_> = self.passed.keys().copied().collect();
         while let Some(question) = self.hub.next_question() {
-            let ticket = cluster.request(self.at, Request::ReadAcross { groups: question.groups(&partitions) });
+            let ticket = cluster.request(self.at, Request::ReadPartitions { groups: question.groups(&partitions) });
             self.questions.push((question, ticket));
         }
         loop {

@@ -121,7 +121,7 @@ impl Cluster {
     /// Reads all partitions.
     pub(crate) fn read(&mut self, on: NodeId) -> Ticket {
         let groups = self.partitions().collect();
-        self.request(on, Request::ReadAcross { groups })
+        self.request(on, Request::ReadPartitions { groups })
     }
 
     pub(crate) fn written(&mut self, on: NodeId, group: GroupId) -> Revision {
@@ -156,7 +156,7 @@ impl Cluster {
     /// Requests for revisions among the messages in `sent`.
     pub(crate) fn questions(&self) -> usize {
         let is_question = |message: &&PeerMessage| {
-            matches!(message, PeerMessage::Clock { message: node::clock::Message::Ask { .. }, .. })
+            matches!(message, PeerMessage::Clock { message: node::revision_oracle::Message::Ask { .. }, .. })
         };
         self.sent.iter().filter(is_question).count()
     }

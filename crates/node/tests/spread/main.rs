@@ -14,7 +14,7 @@ use std::time::Duration;
 use base::planted::{Defect, plant};
 use base::{GroupId, LeaseId, NodeId};
 use kernel::Protocol;
-use mvcc::{LeaseSpread, OutcomeResult, Reject};
+use mvcc::{LeaseStep, OutcomeResult, Reject};
 use node::{LeaseAsk, LeaseTimes, Response};
 use world::{Answer, Cluster, HOME};
 
@@ -96,7 +96,7 @@ fn the_keys_of_a_lease_go_at_one_revision_however_slow_the_partitions_are() {
     for number in 1..=3 {
         cluster.put(NodeId(1), partition(number), "k", LEASE).unwrap();
     }
-    cluster.holds = |step| matches!(step, LeaseSpread::End(_));
+    cluster.holds = |step| matches!(step, LeaseStep::End(_));
     cluster.propose(NodeId(1), HOME, &mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE }));
     cluster.run_for(seconds(10));
     cluster.release();
@@ -154,7 +154,7 @@ fn a_lease_is_over_when_the_last_partition_has_seen_it() {
 /// A copy is held up on its way until its lease is over. The copies after it has come.
 fn late_copies() -> usize {
     let mut cluster = granted(1);
-    cluster.holds = |step| matches!(step, LeaseSpread::Copy(_));
+    cluster.holds = |step| matches!(step, LeaseStep::Copy(_));
     let asked = cluster.ask(NodeId(1), LEASE, LeaseAsk::EnsureCopy { partition: partition(1), newer_than: 0 });
     cluster.run_until("the note", |c| !c.leases(HOME)[0].noted.is_empty());
     assert_eq!(cluster.revoke(NodeId(2), LEASE), OutcomeResult::LeaseRevoke);
@@ -223,7 +223,7 @@ fn a_new_leader_goes_on_with_what_the_last_one_has_begun() {
     for number in 1..=3 {
         cluster.put(NodeId(2), partition(number), "k", LEASE).unwrap();
     }
-    cluster.holds = |step| matches!(step, LeaseSpread::End(_));
+    cluster.holds = |step| matches!(step, LeaseStep::End(_));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
     let revoked = cluster.propose(NodeId(2), HOME, &revoke);
     cluster.answered(revoked);
@@ -245,7 +245,7 @@ fn a_node_that_starts_knows_what_is_noted_and_what_is_closing() {
     let mut cluster = granted(2);
     cluster.put(NodeId(1), partition(1), "k", LEASE).unwrap();
     cluster.reload(NodeId(1));
-    cluster.holds = |step| matches!(step, LeaseSpread::End(_));
+    cluster.holds = |step| matches!(step, LeaseStep::End(_));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
     let revoked = cluster.propose(NodeId(2), HOME, &revoke);
     cluster.answered(revoked);

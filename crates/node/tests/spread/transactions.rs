@@ -1,9 +1,9 @@
 //! Writes and transactions in partitions, on the same nodes with real state machines.
 
 use base::{Index, LeaseId, NodeId, Revision};
-use mvcc::across::{Evaluation, judge, split};
+use mvcc::cross_partition::{Evaluation, judge, split};
 use mvcc::{AuthChange, Command, Reject};
-use node::clock::authorized_at;
+use node::revision_oracle::authorized_at;
 use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
 use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
 
@@ -86,7 +86,7 @@ fn a_coordinator_that_restarts_before_its_prepare_is_applied_holds_up_no_read() 
     cluster.run_for(seconds(1) / 4);
     cluster.heal();
 
-    let (asked_at, read) = (cluster.now, cluster.request(leader, Request::ReadAcross { groups }));
+    let (asked_at, read) = (cluster.now, cluster.request(leader, Request::ReadPartitions { groups }));
     assert!(matches!(cluster.answered(read), Answer::Node(Response::ReadReadyAt(_))));
     assert!(cluster.now < asked_at + seconds(1));
     assert_eq!(cluster.all_keys(), [] as [&str; 0]);

@@ -1,6 +1,6 @@
 //! Takes the frontier of this member past revisions that were given out and never used.
 //!
-//! Serializable reads use the frontier ([`node::clock::Frontier`]) when there is no leader to ask, and on a learner.
+//! Serializable reads use the frontier ([`node::revision_oracle::Frontier`]) when there is no leader to ask, and on a learner.
 //!
 //! Invariant: without a gap there is no timer and no message.
 
@@ -41,7 +41,7 @@ pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
 /// gateway, which refuses a learner's reads.
 pub(super) async fn pass(gateway: &Gateway) -> bool {
     let groups = gateway.context.stores.groups(Reach::All);
-    let answer = gateway.mailbox.ask(Request::ReadAcross { groups: groups.clone() }).answer().await;
+    let answer = gateway.mailbox.ask(Request::ReadPartitions { groups: groups.clone() }).answer().await;
     let Some(Answer::Node(Response::ReadReadyAt(revision))) = answer else { return false };
     gateway.context.stores.completed(&groups, revision);
     true

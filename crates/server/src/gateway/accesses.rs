@@ -33,11 +33,11 @@ pub(crate) fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAcces
         | Command::LeaseRevoke(_)
         | Command::LeaseExpire(_)
         | Command::LeaseCheckpoint(_)
-        | Command::LeaseSpread(_)
+        | Command::LeaseStep(_)
         | Command::Transaction(_)
         | Command::Alarm(_)
         | Command::Member(_)
-        | Command::Level(_)
+        | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
         | Command::Rule(_)
         | Command::Auth(_) => {}

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse};
-use base::{Level, NodeId, Revision};
+use base::{ClusterVersion, NodeId, Revision};
 use node::consistency::Consistency;
 use placement::Reach;
 use tonic::Status;
@@ -45,7 +45,7 @@ struct Link {
 impl Gateway {
     /// Refuses a write that could not be confirmed. Only members that are not known to answer are asked.
     pub(super) async fn require_all_members(&self) -> Result<(), Status> {
-        if !self.reaches_cluster_level(Level::QUESTIONS_AT_PEER_PORTS).await {
+        if !self.reaches_cluster_level(ClusterVersion::QUESTIONS_AT_PEER_PORTS).await {
             return Err(self.refused(Reason::MemberMissing, errors::acks_not_understood()));
         }
         let missing = self.unconfirmed(Revision(0), |link| !link.answers.load(Ordering::Acquire)).await;

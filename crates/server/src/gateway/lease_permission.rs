@@ -1,12 +1,12 @@
 //! Permissions for the keys of a lease, where those keys lie in other groups than the lease and the users.
 //!
 //! Invariant: a write that names a lease is checked against every key that was attached before the request arrived.
-//! From [`Level::SEALED_LEASES`] on, a revocation deletes only keys that were checked; see [`mvcc::lease()`] for how.
+//! From [`ClusterVersion::SEALED_LEASES`] on, a revocation deletes only keys that were checked; see [`mvcc::lease()`] for how.
 
 use std::collections::BTreeSet;
 
-use base::{GroupId, LeaseId, Level};
-use mvcc::{Auth, Command, Identity, Lease, LeaseInstance, LeaseSpread, Need};
+use base::{ClusterVersion, GroupId, LeaseId};
+use mvcc::{Auth, Command, Identity, Lease, LeaseInstance, LeaseStep, Need};
 use tokio::task::JoinSet;
 use tonic::Status;
 
@@ -35,13 +35,13 @@ impl Gateway {
         let leases = self.catch_up_with_leases(&ids).await?;
         let (_, identity) = self.check_access(&needs)?;
         match command {
-            Command::LeaseRevoke(revoke) if self.context.member_list.level() >= Level::SEALED_LEASES => {
+            Command::LeaseRevoke(revoke) if self.context.member_list.level() >= ClusterVersion::SEALED_LEASES => {
                 let instance = leases.first().map_or(0, Lease::highest_number);
                 if let Some(lease) = leases.first().filter(|lease| !lease.is_closing) {
                     self.seal(lease).await?;
                 }
-                let checked = LeaseSpread::Revoke(LeaseInstance { id: revoke.id, instance });
-                Ok((self.check_access(&needs)?.1, Some(Command::LeaseSpread(checked))))
+                let checked = LeaseStep::Revoke(LeaseInstance { id: revoke.id, instance });
+                Ok((self.check_access(&needs)?.1, Some(Command::LeaseStep(checked))))
             }
             _ => Ok((identity, None)),
         }
@@ -61,7 +61,7 @@ impl Gateway {
     async fn seal(&self, lease: &Lease) -> Result<(), Status> {
         let mut seals = JoinSet::new();
         for &(partition, instance) in &lease.noted {
-            let seal = Command::LeaseSpread(LeaseSpread::Seal(LeaseInstance { id: lease.id, instance })).encode();
+            let seal = Command::LeaseStep(LeaseStep::Seal(LeaseInstance { id: lease.id, instance })).encode();
             let gateway = self.clone();
             seals.spawn(async move { gateway.decide(partition, seal).await });
         }

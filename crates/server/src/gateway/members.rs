@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use base::{Level, NodeId};
+use base::{ClusterVersion, NodeId};
 use kernel::{Refusal, Status as GroupStatus};
 use mvcc::{Command, MemberChange, MemberRecord, MemberStep};
 use node::{Reconfiguration, Response};
@@ -65,7 +65,7 @@ fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
 /// Refuses `https://` URLs while some member's version lacks peer TLS and so could not connect to them.
 fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Status> {
     let needs_tls = urls.iter().any(|url| Place::of(url).is_some_and(|place| place.is_secure()));
-    if needs_tls && member_list.level() < Level::QUESTIONS_AT_PEER_PORTS {
+    if needs_tls && member_list.level() < ClusterVersion::QUESTIONS_AT_PEER_PORTS {
         return Err(precondition("https:// peer URLs need all members upgraded first"));
     }
     Ok(())

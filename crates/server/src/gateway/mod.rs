@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::limits::{ANSWER_BYTES_MAX, ANSWERS_BYTES_MAX};
-use base::{GroupId, LeaseId, Level, Revision, limits};
+use base::{ClusterVersion, GroupId, LeaseId, Revision, limits};
 use bytes::Bytes;
 use mvcc::{
     Command, Limits, Need, Op, OpResult, Outcome, OutcomeResult, RangeRequest, RangeResponse, ReadError, Reject, Right,
@@ -157,7 +157,7 @@ impl Gateway {
     /// The answer to a request; `None` if the node stopped before it answered.
     async fn ask(&self, request: Request) -> Result<Option<Answer>, Status> {
         // As in etcd a learner refuses everything, but a read that names its level.
-        let is_read = matches!(request, Request::Read { .. } | Request::ReadAcross { .. });
+        let is_read = matches!(request, Request::Read { .. } | Request::ReadPartitions { .. });
         if self.context.node_status.is_learner() && !(is_read && self.options.consistency.is_some()) {
             return Err(errors::learner());
         }
@@ -170,7 +170,7 @@ impl Gateway {
     }
 
     /// Whether all members understand this cluster level, now or within a few seconds.
-    async fn reaches_cluster_level(&self, level: Level) -> bool {
+    async fn reaches_cluster_level(&self, level: ClusterVersion) -> bool {
         let reached = async {
             while self.context.member_list.level() < level {
                 tokio::time::sleep(LEVEL_LOOK).await;
@@ -253,7 +253,7 @@ impl Gateway {
             None => command.encode_routed(routing.known()),
         };
         let is_large = payload.len() > limits::ENTRY_BYTES_FIRST;
-        let members_know = self.context.member_list.level() >= Level::LARGE_ENTRIES;
+        let members_know = self.context.member_list.level() >= ClusterVersion::LARGE_ENTRIES;
         if payload.len() > self.context.max_request_bytes || (is_large && !members_know) {
             return Err(self.refused(Reason::TooLarge, errors::too_large()));
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::{Level, NodeId};
+use base::{ClusterVersion, NodeId};
 use prost::Message;
 use tokio::task::JoinSet;
 use tonic::client::Grpc;
@@ -38,7 +38,7 @@ impl OtherMember {
     pub(crate) async fn reach(context: &Context, id: NodeId) -> Result<Self, String> {
         let urls = context.member_list.client_urls(id);
         let mut failed = urls.join(",");
-        if context.member_list.level() >= Level::QUESTIONS_AT_PEER_PORTS {
+        if context.member_list.level() >= ClusterVersion::QUESTIONS_AT_PEER_PORTS {
             let (cluster, member) = (context.member_list.cluster(), context.member_list.member(id));
             let peer_urls = member.ok_or("it is no member any more")?.peer_urls;
             match Line::open(&context.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use base::{GroupId, Index, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, CompactResult, LeaseInstance, LeaseRevoke, LeaseSpread, OutcomeResult, Reject};
-use node::clock::authorized_at;
+use mvcc::{Command, CompactResult, LeaseInstance, LeaseRevoke, LeaseStep, OutcomeResult, Reject};
 use node::consistency::Ack;
+use node::revision_oracle::authorized_at;
 use node::routing::{LeaseCopies, Route, Routing};
 use node::{LeaseAsk, Response, Uncertainty};
 use placement::Reach;
@@ -42,13 +42,13 @@ impl Gateway {
     ) -> Result<(Revision, OutcomeResult), Status> {
         match route {
             Route::EveryPartition => self.compact_all(command, &payload).await,
-            Route::Together => self.transact(command, routing, authorized).await,
+            Route::CrossPartition => self.transact(command, routing, authorized).await,
             Route::Group(GROUP) => {
                 let any = routing.map().partitions_of(b"", b"");
                 let (now, decided) = match command {
                     // Read the revision afterwards, so that it covers the deletion of the lease's keys.
                     Command::LeaseRevoke(LeaseRevoke { id })
-                    | Command::LeaseSpread(LeaseSpread::Revoke(LeaseInstance { id, .. })) => {
+                    | Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id, .. })) => {
                         let decided = self.revoke_everywhere(*id, payload).await?;
                         let now = self.read_barrier(any).await;
                         if now.is_err() && self.options.ack == Ack::All {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the decoded request is checked with everything nested in it, against state at least as new as the
 //! request: before a member refuses, it catches up and checks again. Every member checks a write again when applying
-//! it; a partition refuses it if users have changed since (`node::clock::auth`). A read is returned only if users and
+//! it; a partition refuses it if users have changed since (`node::revision_oracle::auth`). A read is returned only if users and
 //! roles did not change while it ran, or still allow it. A service that does not set the caller is anonymous, and is
 //! refused while authentication is enabled.
 

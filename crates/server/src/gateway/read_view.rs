@@ -133,7 +133,7 @@ impl Gateway {
     /// Like [`Self::read_barrier`], for the partitions of these groups.
     pub(super) async fn read_barrier_in(&self, groups: Vec<GroupId>) -> Result<Revision, Status> {
         let stores = &self.context.stores;
-        let request = Request::ReadAcross { groups: groups.clone() };
+        let request = Request::ReadPartitions { groups: groups.clone() };
         match self.ask(request).await?.ok_or_else(errors::stopped)? {
             Answer::Node(Response::ReadReadyAt(revision)) => {
                 stores.completed(&groups, revision);

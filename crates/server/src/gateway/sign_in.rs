@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use base::Level;
+use base::ClusterVersion;
 use bytes::Bytes;
 use mvcc::{Auth, AuthChange, Command, Identity, Secret};
 use node::consistency::Consistency;
@@ -59,7 +59,7 @@ impl Gateway {
 
     /// Changes users or roles, on behalf of the caller.
     pub(crate) async fn change_auth(&self, change: AuthChange) -> Result<base::Revision, Status> {
-        if !self.reaches_cluster_level(Level::USERS).await {
+        if !self.reaches_cluster_level(ClusterVersion::USERS).await {
             return Err(errors::users_not_understood());
         }
         self.propose(&Command::Auth(change)).await.map(|(revision, _)| revision)

@@ -1,15 +1,15 @@
 //! Transactions whose keys lie in several partitions, and deletes of ranges there: one revision, all or nothing.
 //!
 //! Each partition gets its part of the transaction, and copies of the leases that the part names. The partitions'
-//! results are merged into the answer (`mvcc::across`). The commit protocol determines how the decision is recorded.
+//! results are merged into the answer (`mvcc::cross_partition`). The commit protocol determines how the decision is recorded.
 //! The member has a default (`--commit-protocol`), which each request may override (`options`).
 
 use std::collections::BTreeMap;
 
 use base::{GroupId, Index, Revision};
-use mvcc::across::{Evaluation, Part, answer, split};
+use mvcc::cross_partition::{Evaluation, Part, answer, split};
 use mvcc::{Command, OutcomeResult, Reject, Span};
-use node::clock::authorized_at;
+use node::revision_oracle::authorized_at;
 use node::routing::{LeaseCopies, Routing};
 use node::{Request, Response, Transact, TxnPart, TxnQuery, TxnView};
 use tonic::Status;

@@ -8,7 +8,7 @@ use api::etcdserverpb::AlarmType;
 use base::{NodeId, Revision, limits};
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
 use node::backup::Backup;
-use node::clock::WINDOW;
+use node::revision_oracle::WINDOW;
 use storage::{SnapshotFrames, SnapshotReader};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendTimeoutError;

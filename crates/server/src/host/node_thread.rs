@@ -144,7 +144,7 @@ impl NodeThread {
         self.transport.flush();
         self.outbox.flush();
         self.transport.follow_members();
-        self.applied.end_turn(self.node.heeds_applied(), events);
+        self.applied.end_turn(self.node.waits_for_apply(), events);
         self.publish(now)
     }
 

@@ -12,7 +12,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use base::codec::{put_bytes, put_varint};
-use base::{ClusterId, DecodeError, Level, NodeId, Reader};
+use base::{ClusterId, ClusterVersion, DecodeError, NodeId, Reader};
 use bytes::{Bytes, BytesMut};
 
 use crate::config::{Config, InitialMember};
@@ -40,7 +40,7 @@ pub(crate) struct JoinRequest {
     pub(crate) incarnation: u64,
     pub(crate) peer_urls: Vec<String>,
     /// The highest cluster level that the sender understands.
-    pub(crate) level: Level,
+    pub(crate) level: ClusterVersion,
 }
 
 /// The answer.
@@ -97,10 +97,10 @@ impl JoinRequest {
             texts(&mut reader, "peer url")?.into_iter().partition(|text| text.starts_with(LEVEL_SCHEME));
         let level = match levels.first() {
             Some(text) => text[LEVEL_SCHEME.len()..].parse().map_err(|_| reader.error("cluster level"))?,
-            None => Level::FIRST.0,
+            None => ClusterVersion::FIRST.0,
         };
         reader.finish("end of join request")?;
-        Ok(Self { incarnation, peer_urls, level: Level(level) })
+        Ok(Self { incarnation, peer_urls, level: ClusterVersion(level) })
     }
 }
 
@@ -183,7 +183,7 @@ fn text(reader: &mut Reader, what: &'static str) -> Result<String, DecodeError> 
 /// A text that says what to do.
 pub(crate) fn ask(config: &Config, certificates: &Certificates, incarnation: u64) -> Result<Joined, String> {
     let peer_urls = config.initial_advertise_peer_urls.clone();
-    let request = JoinRequest { incarnation, peer_urls, level: Level::LATEST };
+    let request = JoinRequest { incarnation, peer_urls, level: ClusterVersion::LATEST };
     let in_other_words = in_other_words(config, &request);
     let mine = |member: &&InitialMember| {
         member.name == config.name || peer_url::overlap(&member.peer_urls, &request.peer_urls)
@@ -315,12 +315,15 @@ mod tests {
 
     #[test]
     fn golden_bytes_and_no_prefix_is_accepted() {
-        let request = JoinRequest { incarnation: 9, peer_urls: vec!["u".into()], level: Level(2) };
+        let request = JoinRequest { incarnation: 9, peer_urls: vec!["u".into()], level: ClusterVersion(2) };
         let mut out = Vec::new();
         request.encode(&mut out);
         assert_eq!(out, b"SINEWJ\x01\x09\0\0\0\0\0\0\0\x02\x01u\x0dsinew-level:2");
         let first_release = Bytes::from_static(b"SINEWJ\x01\x09\0\0\0\0\0\0\0\x01\x01u");
-        assert_eq!(JoinRequest::decode(first_release), Ok(JoinRequest { level: Level::FIRST, ..request.clone() }));
+        assert_eq!(
+            JoinRequest::decode(first_release),
+            Ok(JoinRequest { level: ClusterVersion::FIRST, ..request.clone() })
+        );
         assert!(JoinRequest::is(&out) && JoinRequest::decode(out.clone().into()) == Ok(request));
         for cut in 0..out.len() {
             assert!(JoinRequest::decode(Bytes::copy_from_slice(&out[..cut])).is_err());

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base::{Fault, Level, NodeId};
+use base::{ClusterVersion, Fault, NodeId};
 use bytes::BytesMut;
 use node::{Event, PeerMessage};
 use storage::starts::Start;
@@ -240,7 +240,7 @@ async fn part(ended: Ended, writer: &mut WriteHalf<Socket>) -> String {
 /// Whether this message says that its sender reads answers on the connection it dialled. Other peers close the
 /// connection when they get one.
 fn hears_answers(said: &PeerMessage) -> bool {
-    matches!(said, PeerMessage::Understands(level) if *level >= Level::HEARS_ANSWERS)
+    matches!(said, PeerMessage::Understands(level) if *level >= ClusterVersion::HEARS_ANSWERS)
 }
 
 /// Sends to a peer on the connection that it made, whenever there is no other way; returns why that ended.
@@ -423,6 +423,6 @@ async fn on_introduction(shared: &Shared, id: NodeId, name: &str, said: HostMess
 
 /// Whether a forwarded payload may enter the log of this group.
 fn is_command(group: base::GroupId, payload: &bytes::Bytes) -> bool {
-    let (authorized, command) = node::clock::split_authorized(payload);
+    let (authorized, command) = node::revision_oracle::split_authorized(payload);
     (authorized.is_none() || group != crate::shared::GROUP) && mvcc::Command::decode(command).is_ok()
 }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Fault, Level, NodeId};
+use base::{ClusterVersion, Fault, NodeId};
 use bytes::BytesMut;
 use kernel::Protocol;
 use placement::Partitioning;
@@ -96,7 +96,7 @@ async fn members_according_to(shared: &Shared, url: &str) -> Result<Vec<Member>,
     let me = shared.member_list.member(shared.me.id).map_or_else(|| shared.me.peer_urls.clone(), |me| me.peer_urls);
     let (incarnation, peer_urls) = (shared.own.incarnation, me);
     let mut out = Vec::new();
-    frame::put(&mut out, |out| JoinRequest { incarnation, peer_urls, level: Level::LATEST }.encode(out));
+    frame::put(&mut out, |out| JoinRequest { incarnation, peer_urls, level: ClusterVersion::LATEST }.encode(out));
     socket::send(&mut stream, &out).await?;
     let body = read_frame(&mut stream, &mut BytesMut::new()).await?;
     match JoinAnswer::decode(body).map_err(|error| error.to_string())? {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use base::{ClusterId, Level, NodeId};
+use base::{ClusterId, ClusterVersion, NodeId};
 use mvcc::MemberRecord;
 
 use crate::config::{Config, InitialMember};
@@ -106,7 +106,7 @@ impl MemberList {
             is_founder,
             known: Mutex::new(known),
             version: AtomicU64::new(0),
-            level: AtomicU32::new(Level::FIRST.0),
+            level: AtomicU32::new(ClusterVersion::FIRST.0),
         }
     }
 
@@ -140,13 +140,13 @@ impl MemberList {
     }
 
     /// The log has raised the cluster to this level.
-    pub(crate) fn reached(&self, level: Level) {
+    pub(crate) fn reached(&self, level: ClusterVersion) {
         self.level.fetch_max(level.0, Ordering::AcqRel);
     }
 
     /// The cluster level in force.
-    pub(crate) fn level(&self) -> Level {
-        Level(self.level.load(Ordering::Acquire))
+    pub(crate) fn level(&self) -> ClusterVersion {
+        ClusterVersion(self.level.load(Ordering::Acquire))
     }
 
     /// Changes whenever the members change.

@@ -147,7 +147,7 @@ impl Stores {
     /// The same of whatever this member has, when no other can be asked.
     pub(crate) fn salvaged(&self) -> Result<Parts, Fault> {
         let shared: Arc<dyn View> = self.engine.view().into();
-        Ok((Space::FIRST.part_of(&shared), mvcc::across::salvage(&shared, &self.groups(Reach::All))?))
+        Ok((Space::FIRST.part_of(&shared), mvcc::cross_partition::salvage(&shared, &self.groups(Reach::All))?))
     }
 
     /// Whatever is here of these partitions, which may be less than what others have confirmed.
@@ -208,7 +208,7 @@ impl Stores {
         self.freshness.locked().applied(group, revisions, state);
     }
 
-    /// See [`node::clock::Frontier::gap`].
+    /// See [`node::revision_oracle::Frontier::gap`].
     pub(crate) fn gap(&self) -> Option<Revision> {
         self.freshness.locked().frontier().gap()
     }

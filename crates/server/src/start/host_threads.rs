@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use base::{Fault, Level, limits};
+use base::{ClusterVersion, Fault, limits};
 use node::{Event, Node, NodeConfig};
 use storage::{DirWatch, KnownPeers, Starts};
 use tokio::sync::mpsc;
@@ -138,7 +138,7 @@ impl HostThreads<'_> {
             request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
-            level: Level::LATEST,
+            level: ClusterVersion::LATEST,
         };
         let mut node = Node::new(node_config, groups, first_lsn, clock::now())?;
         if let Some(start) = clock_start {

@@ -13,7 +13,7 @@ use base::{ClusterId, Fault, GroupId, NodeId, ReplicaId, Revision, limits};
 use kernel::{Membership, Remains};
 use mvcc::{Engine as _, GroupEngine, Machine, MemberRecord, Space};
 use node::backup::Backup;
-use node::clock::WINDOW;
+use node::revision_oracle::WINDOW;
 use placement::Partitioning;
 use storage::disk::{SyncMode, UnchangedDisk};
 use storage::wal::WalOptions;

@@ -30,7 +30,7 @@ pub(crate) trait Partitions: Send + Sync {
     fn stores(&self, source: Source) -> Vec<Box<dyn View>>;
 
     /// Waits until this member has applied whatever will ever be at or below the present revision in these partitions,
-    /// and returns that revision, as [`node::Request::ReadAcross`] does. If `groups` is empty, the clock alone is
+    /// and returns that revision, as [`node::Request::ReadPartitions`] does. If `groups` is empty, the clock alone is
     /// asked.
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier;
 }
@@ -86,7 +86,7 @@ impl Partitions for HeldPartitions {
                 return stores.state().map(|state| state.revision).map_err(|fault| errors::fault(&fault));
             }
             match mailbox
-                .ask(Request::ReadAcross { groups: groups.clone() })
+                .ask(Request::ReadPartitions { groups: groups.clone() })
                 .answer()
                 .await
                 .ok_or_else(errors::stopped)?

@@ -79,7 +79,7 @@ impl World<'_> {
         let result = if self.config.has_clock() {
             let shared: Arc<dyn View> = self.machines[machine].engine.view().into();
             let partitions: Vec<_> = self.routes.partitions().collect();
-            let salvage = || mvcc::across::salvage(&shared, &partitions).map_err(|fault| fault.to_string());
+            let salvage = || mvcc::cross_partition::salvage(&shared, &partitions).map_err(|fault| fault.to_string());
             salvage().and_then(|saved| self.back_up(machine, Some(saved), &salvage()?))
         } else {
             self.back_up(machine, None, &*self.machines[machine].view(FIRST))

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Fault, GroupId, Index, Level, ReplicaId};
+use base::{ClusterVersion, Fault, GroupId, Index, ReplicaId};
 use mvcc::{Engine, EventKind, LeaseChange, OutcomeResult};
 use node::{Effect, Event, PeerMessage, Ticket};
 use storage::disk::is_full;
@@ -52,7 +52,7 @@ impl World<'_> {
     /// Word of what is applied: it waits for the next turn if the node does not wait for it, as in production.
     fn leave_word(&mut self, machine: usize, event: Event) {
         let Some(process) = &mut self.machines[machine].process else { return };
-        if process.node.heeds_applied() {
+        if process.node.waits_for_apply() {
             return self.tell(machine, event);
         }
         process.inbox.push(event);
@@ -598,7 +598,7 @@ impl World<'_> {
     }
 
     /// A member was raised to a level: it must understand it.
-    fn reach_level(&mut self, machine: usize, group: GroupId, level: Level, understood: Level) {
+    fn reach_level(&mut self, machine: usize, group: GroupId, level: ClusterVersion, understood: ClusterVersion) {
         self.counters.count(Counter::LevelsReached);
         if level > understood {
             let node = self.machines[machine].id;

@@ -3,7 +3,7 @@
 
 use base::{GroupId, LeaseId};
 use mvcc::Command;
-use mvcc::across::split;
+use mvcc::cross_partition::split;
 use node::routing::LeaseCopies;
 use node::{Event, LeaseAsk, Request, Response, Ticket};
 

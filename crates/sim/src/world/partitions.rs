@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use kernel::Record;
-use mvcc::across::{Evaluation, split};
+use mvcc::cross_partition::{Evaluation, split};
 use mvcc::{Command, Compact, Engine, Joined, Outcome, OutcomeResult, ReadError, Reject, Space};
 use node::{Event, Request, Ticket, Transact, TxnPart};
 use txn::CommitProtocol;
@@ -28,7 +28,7 @@ use crate::settled::unstamped;
 impl World<'_> {
     /// The request for a read as fresh as can be.
     pub(super) fn across(&self, read: &Reading) -> Request {
-        Request::ReadAcross { groups: self.groups_of(read) }
+        Request::ReadPartitions { groups: self.groups_of(read) }
     }
 
     pub(super) fn groups_of(&self, read: &Reading) -> Vec<GroupId> {
@@ -86,7 +86,7 @@ impl World<'_> {
         self.judge(FailureKind::Agreement, result);
         self.judge_read(machine, &groups, revision);
         let Some(joined) = self.stores_at(machine, &groups, revision) else {
-            self.tell(machine, Event::Request(ticket, Request::ReadAcross { groups }));
+            self.tell(machine, Event::Request(ticket, Request::ReadPartitions { groups }));
             return None;
         };
         self.maybe_back_up_at(machine, &groups, revision);
@@ -160,7 +160,7 @@ impl World<'_> {
         };
         let decoded = evaluations.iter().cloned().map(Evaluation::decode).collect::<Result<Vec<_>, _>>();
         let answer = decoded.map_err(|error| error.to_string()).and_then(|evaluations| {
-            mvcc::across::answer(&command, &evaluations, revision).map_err(|fault| fault.to_string())
+            mvcc::cross_partition::answer(&command, &evaluations, revision).map_err(|fault| fault.to_string())
         });
         let outcome = self.judge(FailureKind::Answers, answer)?;
         if !matches!(outcome.result, OutcomeResult::Rejected(_)) {

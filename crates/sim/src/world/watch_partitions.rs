@@ -98,7 +98,7 @@ impl World<'_> {
         self.revisions.ask_to_read(ticket);
         self.clients.calls.insert(ticket, Call { caller: Caller::Hub, machine, life, group: FIRST, read: None });
         self.hub_asks.insert(ticket, (ask, groups.clone()));
-        self.tell(machine, Event::Request(Ticket(ticket), Request::ReadAcross { groups }));
+        self.tell(machine, Event::Request(Ticket(ticket), Request::ReadPartitions { groups }));
     }
 
     /// The cluster's word, or that nobody could tell.

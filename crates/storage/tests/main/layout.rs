@@ -1,6 +1,6 @@
 //! A data directory opens only for the node it belongs to.
 
-use base::{ClusterId, Fault, GroupId, Level, NodeId, ReplicaId};
+use base::{ClusterId, ClusterVersion, Fault, GroupId, NodeId, ReplicaId};
 use kernel::Protocol;
 use storage::disk::SyncMode;
 use storage::layout::{DataDir, Identity};
@@ -98,11 +98,11 @@ fn the_format_grows_with_the_cluster_and_never_shrinks() {
     let mut data = open(root.path(), &identity()).expect("create");
     data.finish_creation().expect("finish");
     assert_eq!(format().as_deref(), Some("sinew-data 1"), "the first release reads it until the cluster is raised");
-    data.raise_format(Level(2)).expect("raise");
+    data.raise_format(ClusterVersion(2)).expect("raise");
     drop(data);
     let data = open(root.path(), &identity()).expect("open");
     assert!(!data.is_fresh());
-    data.raise_format(Level(1)).expect("nothing to do");
+    data.raise_format(ClusterVersion(1)).expect("nothing to do");
     assert_eq!(format().as_deref(), Some("sinew-data 2"));
 }
 

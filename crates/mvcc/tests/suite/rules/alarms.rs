@@ -1,7 +1,7 @@
 //! Alarms: what is refused while a member is out of space, and what is not.
 
 use base::limits::{RESERVED_BYTES, RESERVED_WRITE_BYTES_MAX};
-use base::{LeaseId, Level, NodeId, Revision};
+use base::{ClusterVersion, LeaseId, NodeId, Revision};
 use mvcc::{
     Alarm, AlarmChange, AlarmKind, Command, Engine, LeaseGrant, LeaseRevoke, Machine, Op, OutcomeResult, Reject, Txn,
 };
@@ -59,7 +59,7 @@ fn from_the_second_level_on_small_writes_come_out_of_a_reserve_until_it_is_used_
     let mut store = Store::new();
     store.apply(&change(2, true));
     assert_eq!(store.reject(&put("k", "v")), Reject::NoSpace, "members of the first level would refuse it");
-    assert_eq!(store.apply(&Command::Level(Level(2))).result, OutcomeResult::Level);
+    assert_eq!(store.apply(&Command::ClusterVersion(ClusterVersion(2))).result, OutcomeResult::ClusterVersion);
     store.put("k", "v");
     let (large, too_large) = ("v".repeat(1023), "v".repeat(1024));
     store.put("k", &large);

@@ -4,7 +4,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use base::{Fault, LeaseId, Level, NodeId, Revision};
+use base::{ClusterVersion, Fault, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Alarm, AlarmChange, AlarmKind, AuthChange, ByUser, Command, CompareResult, CompareTarget, Engine as _, Identity,
@@ -145,7 +145,7 @@ fn a_group_above_0_has_no_say_in_what_is_the_clusters() {
     let user = Command::Auth(AuthChange::UserAdd("root".into(), None));
     let record = MemberRecord { id: NodeId(9), ..MemberRecord::default() };
     let member = Command::Member(MemberChange { founders: vec![], step: MemberStep::Add(record) });
-    first.apply(&Command::Level(Level::RESERVED_SPACE));
+    first.apply(&Command::ClusterVersion(ClusterVersion::RESERVED_SPACE));
     assert_eq!(first.apply(&full).result, OutcomeResult::Alarm(true));
     assert!(matches!(first.apply(&user).result, OutcomeResult::Auth));
     let identity = Identity { user: "root".into(), revision: 9 };

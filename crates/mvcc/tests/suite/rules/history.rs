@@ -1,6 +1,6 @@
 //! Events, compaction as a watcher sees it, the fingerprint, and what a crash may cost.
 
-use base::{Fault, Level, Revision};
+use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
 use mvcc::{
     Batch, Command, Engine, Event, EventBudget, EventKind, EventQuery, KeyValue, Machine, MemEngine, Outcome, Reject,
@@ -292,7 +292,7 @@ fn from_the_second_level_on_the_fingerprint_covers_history_behind_the_floor() {
     let hash = |store: &Store, revision| mvcc::hash(&*store.engine.view(), Revision(revision)).unwrap().hash;
     let written = |values: &[&str]| {
         let mut store = Store::new();
-        store.apply(&Command::Level(Level(2)));
+        store.apply(&Command::ClusterVersion(ClusterVersion(2)));
         for value in values {
             store.put("a", value);
         }
@@ -326,7 +326,7 @@ fn a_revision_from_before_the_level_keeps_its_fingerprint() {
     store.put("a", "1");
     store.put("a", "2");
     let before = hash(&store, 3);
-    store.apply(&Command::Level(Level(2)));
+    store.apply(&Command::ClusterVersion(ClusterVersion(2)));
     assert_eq!(hash(&store, 3), before, "a member that has yet to apply the level tells the same");
 }
 
@@ -334,8 +334,8 @@ fn a_revision_from_before_the_level_keeps_its_fingerprint() {
 fn a_level_of_a_later_release_stops_the_member() {
     let mut store = Store::new();
     let mut apply = store.machine.begin(store.engine.view()).unwrap();
-    let later = Level(Level::LATEST.0 + 1);
-    let fault = apply.execute(&Command::Level(later), true).expect_err("unknown").to_string();
+    let later = ClusterVersion(ClusterVersion::LATEST.0 + 1);
+    let fault = apply.execute(&Command::ClusterVersion(later), true).expect_err("unknown").to_string();
     assert!(fault.contains("start this member with the version that the other members run"), "{fault}");
 }
 

@@ -6,7 +6,7 @@ use base::limits::{DELETE_BYTES_MAX, LEASE_EXPIRE_KEYS_MAX};
 use base::planted::{Defect, plant};
 use base::{GroupId, LeaseId};
 use mvcc::{
-    Command, Lease, LeaseChange, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseSpread,
+    Command, Lease, LeaseChange, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep,
     MemEngine, Outcome, OutcomeResult, Put, Reject,
 };
 
@@ -34,15 +34,15 @@ fn revoke(id: i64) -> Command {
 }
 
 fn note(lease: LeaseInstance) -> Command {
-    Command::LeaseSpread(LeaseSpread::Note(vec![(lease, PARTITION)]))
+    Command::LeaseStep(LeaseStep::Note(vec![(lease, PARTITION)]))
 }
 
 fn copy(lease: LeaseInstance) -> Command {
-    Command::LeaseSpread(LeaseSpread::Copy(vec![lease]))
+    Command::LeaseStep(LeaseStep::Copy(vec![lease]))
 }
 
 fn remove(lease: LeaseInstance) -> Command {
-    Command::LeaseSpread(LeaseSpread::Remove(vec![lease]))
+    Command::LeaseStep(LeaseStep::Remove(vec![lease]))
 }
 
 impl Groups {
@@ -66,7 +66,7 @@ impl Groups {
     }
 
     fn end(&mut self, leases: &[LeaseInstance]) -> OutcomeResult {
-        self.at_next(Command::LeaseSpread(LeaseSpread::End(leases.to_vec()))).result
+        self.at_next(Command::LeaseStep(LeaseStep::End(leases.to_vec()))).result
     }
 
     fn keys(&self) -> u64 {
@@ -88,8 +88,8 @@ impl Groups {
 
 #[test]
 fn a_key_attached_after_the_seal_stops_the_revocation() {
-    let seal = |number| Command::LeaseSpread(LeaseSpread::Seal(instance(7, number)));
-    let checked = |number| Command::LeaseSpread(LeaseSpread::Revoke(instance(7, number)));
+    let seal = |number| Command::LeaseStep(LeaseStep::Seal(instance(7, number)));
+    let checked = |number| Command::LeaseStep(LeaseStep::Revoke(instance(7, number)));
     let attach = |groups: &mut Groups| {
         let put = Put { key: "k".into(), lease: LeaseId(7), ..Put::default() };
         groups.at_next(Command::Put(put)).result
@@ -121,11 +121,10 @@ fn a_key_attached_after_the_seal_stops_the_revocation() {
 
 #[test]
 fn seals_and_checked_revocations_have_these_bytes() {
-    for (step, bytes) in [
-        (LeaseSpread::Seal(instance(7, 2)), [1, 16, 5, 14, 2]),
-        (LeaseSpread::Revoke(instance(7, 2)), [1, 16, 6, 14, 2]),
-    ] {
-        let command = Command::LeaseSpread(step);
+    for (step, bytes) in
+        [(LeaseStep::Seal(instance(7, 2)), [1, 16, 5, 14, 2]), (LeaseStep::Revoke(instance(7, 2)), [1, 16, 6, 14, 2])]
+    {
+        let command = Command::LeaseStep(step);
         assert_eq!(command.encode().as_ref(), bytes);
         assert_eq!(Command::decode(command.encode()), Ok(command));
     }
@@ -283,7 +282,7 @@ fn what_happens_to_copies_is_told() {
     let noted = Lease { id, instance: 1, ttl_s: 60, noted: vec![(PARTITION, 2)], ..Lease::default() };
     let closing = Lease { is_closing: true, ..noted.clone() };
     assert_eq!(first[1..], [LeaseChange::Noted(noted), LeaseChange::Closing(closing), LeaseChange::Gone(id)]);
-    let end = stamped(9, Command::LeaseSpread(LeaseSpread::End(vec![instance(7, 2)])));
+    let end = stamped(9, Command::LeaseStep(LeaseStep::End(vec![instance(7, 2)])));
     let late = copy(instance(7, 2));
     let changes = told(&mut groups.partition, &[copy(instance(7, 2)), copy(instance(7, 1)), end, late]);
     let copied = Lease { id, instance: 2, ..Lease::default() };
@@ -295,7 +294,7 @@ fn what_happens_to_copies_is_told() {
 fn steps_in_the_wrong_group_are_refused() {
     let mut groups = Groups::new();
     let refused = |reject| OutcomeResult::Rejected(reject);
-    let end = Command::LeaseSpread(LeaseSpread::End(vec![instance(7, 2)]));
+    let end = Command::LeaseStep(LeaseStep::End(vec![instance(7, 2)]));
     for command in [copy(instance(7, 2)), end] {
         assert_eq!(groups.first.apply(&command).result, refused(Reject::LeaseNotFound));
     }

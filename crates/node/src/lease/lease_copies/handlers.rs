@@ -6,17 +6,17 @@ use base::planted::{Defect, planted};
 use base::{GroupId, Instant};
 use bytes::Bytes;
 use kernel::Refusal;
-use mvcc::{Command, Lease, LeaseChange, LeaseInstance, LeaseSpread};
+use mvcc::{Command, Lease, LeaseChange, LeaseInstance, LeaseStep};
 
 use super::Spread;
 use super::home::Notes;
-use crate::clock::CLOCK_GROUP;
-use crate::clock::handlers::Write;
 use crate::effect::{Effect, ReplyTo, Response};
 use crate::event::LeaseAsk;
 use crate::forward::NOBODY;
 use crate::lease::Ask;
 use crate::node::Node;
+use crate::revision_oracle::CLOCK_GROUP;
+use crate::revision_oracle::handlers::Write;
 use crate::wire::{LeaseReply, PeerMessage};
 
 /// For how many election timeouts the end of a lease waits for a partition without a leader.
@@ -124,7 +124,7 @@ impl Node {
             }
         }
         if !wanted.asks.is_empty() {
-            let note = Command::LeaseSpread(LeaseSpread::Note(wanted.to_vec()));
+            let note = Command::LeaseStep(LeaseStep::Note(wanted.to_vec()));
             match group.propose(now, note.encode()) {
                 Some(index) => {
                     self.spread.home.noting(index, wanted.asks);
@@ -150,13 +150,13 @@ impl Node {
             let ends = carrier.due(now, partition, copies);
             copies.looked_at();
             if !ends.is_empty() {
-                self.tell_partition(now, partition, LeaseSpread::End(ends));
+                self.tell_partition(now, partition, LeaseStep::End(ends));
             }
         }
         let group = self.groups.get_mut(&CLOCK_GROUP).expect("looked for before");
         let complete = self.spread.carrier.take_complete(group.applied);
         if !complete.is_empty() {
-            let remove = Command::LeaseSpread(LeaseSpread::Remove(complete.clone()));
+            let remove = Command::LeaseStep(LeaseStep::Remove(complete.clone()));
             let index = group.propose(now, remove.encode());
             self.spread.carrier.removing(complete, index);
             // What the log does not take is proposed again in another turn: this one would never end.
@@ -187,14 +187,14 @@ impl Node {
                 self.dirty.insert(CLOCK_GROUP);
             }
             if !due.is_empty() {
-                self.tell_partition(now, partition, LeaseSpread::Copy(due));
+                self.tell_partition(now, partition, LeaseStep::Copy(due));
             }
         }
     }
 
     /// Has something done in a partition, if its leader is known. Nobody is told: it is seen in the state machine.
-    fn tell_partition(&mut self, now: Instant, partition: GroupId, step: LeaseSpread) {
-        let payload: Bytes = Command::LeaseSpread(step).encode();
+    fn tell_partition(&mut self, now: Instant, partition: GroupId, step: LeaseStep) {
+        let payload: Bytes = Command::LeaseStep(step).encode();
         let group = &self.groups[&partition];
         if group.leads() {
             self.write_in_partition(now, partition, Write::Own(payload));

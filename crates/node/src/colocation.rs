@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use base::{GroupId, Instant, NodeId, ReplicaId};
 use kernel::{Membership, Status};
 
-use crate::clock::CLOCK_GROUP;
 use crate::group::Group;
 use crate::node::Node;
 use crate::reconfigure::{self, Reconfiguration};
+use crate::revision_oracle::CLOCK_GROUP;
 
 /// A successor may lack this many entries: it gets them before it takes over, and nothing is written meanwhile.
 const LAG_MAX: u64 = 1000;

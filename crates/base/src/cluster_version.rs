@@ -9,9 +9,9 @@ use std::fmt;
 
 /// A cluster level. They only grow.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Level(pub u32);
+pub struct ClusterVersion(pub u32);
 
-impl Level {
+impl ClusterVersion {
     /// Where every cluster begins: what release `4e58c20` understands. Frozen.
     pub const FIRST: Self = Self(1);
     /// What release `b16d0fc` understands. Frozen: a new command, row, message or apply-time rule needs a higher level.
@@ -38,19 +38,19 @@ impl Level {
     pub const LATEST: Self = Self(3);
 }
 
-impl Default for Level {
+impl Default for ClusterVersion {
     fn default() -> Self {
         Self::FIRST
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for ClusterVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
 }
 
-impl fmt::Debug for Level {
+impl fmt::Debug for ClusterVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "level {}", self.0)
     }

@@ -1,10 +1,10 @@
-//! The cluster levels that the log has reached, and since when, see [`Level`].
+//! The cluster levels that the log has reached, and since when, see [`ClusterVersion`].
 //!
 //! Invariant: a rule that a release changed uses the level that was in force at the command, or revision, in question.
 //! So a log gives the same state and the same hashes whichever release applies it, and however far a member has come.
 
 use base::codec::{put_varint, put_varint_signed};
-use base::{DecodeError, Fault, Level, Reader, Revision};
+use base::{ClusterVersion, DecodeError, Fault, Reader, Revision};
 use bytes::Bytes;
 
 use crate::command_codec::read_level;
@@ -13,13 +13,13 @@ use crate::keys;
 
 /// The levels above the first, ascending, each with the revision at which it was reached.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Levels(Vec<(Level, Revision)>);
+pub(crate) struct Levels(Vec<(ClusterVersion, Revision)>);
 
 /// The cluster level in `view`.
 ///
 /// # Errors
-/// [`Fault::Refused`] for a level above [`Level::LATEST`].
-pub fn level(view: &dyn View) -> Result<Level, Fault> {
+/// [`Fault::Refused`] for a level above [`ClusterVersion::LATEST`].
+pub fn level(view: &dyn View) -> Result<ClusterVersion, Fault> {
     Levels::load(view).map(|levels| levels.now())
 }
 
@@ -33,20 +33,20 @@ impl Levels {
     }
 
     /// The level now.
-    pub(crate) fn now(&self) -> Level {
-        self.0.last().map_or(Level::FIRST, |(level, _)| *level)
+    pub(crate) fn now(&self) -> ClusterVersion {
+        self.0.last().map_or(ClusterVersion::FIRST, |(level, _)| *level)
     }
 
     /// The level in force when `revision` was written. Every member that has the revision knows it.
-    pub(crate) fn at(&self, revision: Revision) -> Level {
-        self.0.iter().rev().find(|(_, since)| *since < revision).map_or(Level::FIRST, |(level, _)| *level)
+    pub(crate) fn at(&self, revision: Revision) -> ClusterVersion {
+        self.0.iter().rev().find(|(_, since)| *since < revision).map_or(ClusterVersion::FIRST, |(level, _)| *level)
     }
 
     /// Whether `to` is news.
     ///
     /// # Errors
-    /// [`Fault::Refused`] for a level above [`Level::LATEST`].
-    pub(crate) fn raise(&mut self, to: Level, revision: Revision) -> Result<bool, Fault> {
+    /// [`Fault::Refused`] for a level above [`ClusterVersion::LATEST`].
+    pub(crate) fn raise(&mut self, to: ClusterVersion, revision: Revision) -> Result<bool, Fault> {
         refuse_unknown(to)?;
         let is_news = to > self.now();
         if is_news {
@@ -70,7 +70,7 @@ impl Levels {
         while reader.remaining() > 0 {
             let level = read_level(&mut reader)?;
             let since = Revision(reader.varint_signed("revision of a level")?);
-            if levels.last().map_or(Level::FIRST, |(level, _)| *level) >= level {
+            if levels.last().map_or(ClusterVersion::FIRST, |(level, _)| *level) >= level {
                 return Err(reader.error("order of levels"));
             }
             levels.push((level, since));
@@ -80,14 +80,14 @@ impl Levels {
 }
 
 /// A program must not apply a log whose rules it does not know.
-fn refuse_unknown(level: Level) -> Result<(), Fault> {
-    if level <= Level::LATEST {
+fn refuse_unknown(level: ClusterVersion) -> Result<(), Fault> {
+    if level <= ClusterVersion::LATEST {
         return Ok(());
     }
     Err(Fault::Refused(format!(
         "the cluster is at level {level}, this program understands levels up to {}: start this member with the version \
          that the other members run",
-        Level::LATEST
+        ClusterVersion::LATEST
     )))
 }
 
@@ -97,14 +97,14 @@ mod tests {
 
     #[test]
     fn levels_have_these_bytes_and_a_revision_tells_its_level() {
-        let levels = Levels(vec![(Level(2), Revision(300)), (Level(5), Revision(301))]);
+        let levels = Levels(vec![(ClusterVersion(2), Revision(300)), (ClusterVersion(5), Revision(301))]);
         assert_eq!(levels.encode().as_ref(), b"\x02\xd8\x04\x05\xda\x04");
         assert_eq!(Levels::decode(levels.encode()), Ok(levels.clone()));
         // What was written at revision 300 may have been applied by a member that has yet to apply the level.
         for (revision, level) in [(1, 1), (300, 1), (301, 2), (302, 5)] {
-            assert_eq!(levels.at(Revision(revision)), Level(level), "at {revision}");
+            assert_eq!(levels.at(Revision(revision)), ClusterVersion(level), "at {revision}");
         }
-        assert_eq!(Levels::default().now(), Level::FIRST);
+        assert_eq!(Levels::default().now(), ClusterVersion::FIRST);
         for bytes in [&b"\x02"[..], b"\x01\x02", b"\x03\x02\x03\x02", b"\xff\xff\xff\xff\xff\x01\x02"] {
             assert!(Levels::decode(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }

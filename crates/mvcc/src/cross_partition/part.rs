@@ -36,7 +36,7 @@ pub struct Part {
     /// The answer says nothing but how many keys are deleted.
     pub(super) counts_only: bool,
     /// Leases that end, with their keys here: in place of operations. See
-    /// [`LeaseSpread::End`](crate::LeaseSpread::End).
+    /// [`LeaseStep::End`](crate::LeaseStep::End).
     pub(super) ends: Vec<LeaseInstance>,
     /// How many [rules](crate::rules) said that these keys lie here.
     pub(super) rules: u32,

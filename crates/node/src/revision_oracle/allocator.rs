@@ -11,7 +11,7 @@
 //!   revisions                            [ 1 to 100 ]                                      [ 101 to 200 ]
 //! ```
 //!
-//! Below [`base::Level::RESERVED_REVISIONS`] some members do not know that entry. Until the first reservation each
+//! Below [`base::ClusterVersion::RESERVED_REVISIONS`] some members do not know that entry. Until the first reservation each
 //! index therefore stands for a *window* of revisions, whatever its entry does.
 //!
 //! ```text

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use base::{Ballot, GroupId, Index, Instant, Level, NodeId, Revision};
+use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, Revision};
 use bytes::Bytes;
 use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
-use mvcc::across::Part;
+use mvcc::cross_partition::Part;
 use mvcc::{Command, LeaseCheckpoint};
 
 use super::auth::AuthIndex;
@@ -161,7 +161,7 @@ impl ClockDriver {
         !self.clock.is_idle() || !self.settled.is_empty()
     }
 
-    pub(crate) fn heeds_applied(&self) -> bool {
+    pub(crate) fn waits_for_apply(&self) -> bool {
         self.clock.has_reads() || !self.settled.is_empty()
     }
 
@@ -511,7 +511,9 @@ impl Node {
     /// Makes room for more revisions.
     fn extend_clock(&mut self, now: Instant, clock: &mut ClockDriver) {
         let Some(group) = self.groups.get_mut(&CLOCK_GROUP) else { return };
-        let Some(extension) = clock.clock.wants_extension(group.level >= Level::RESERVED_REVISIONS) else { return };
+        let Some(extension) = clock.clock.wants_extension(group.level >= ClusterVersion::RESERVED_REVISIONS) else {
+            return;
+        };
         let command = match extension {
             // A command without effect: all releases know it.
             Extension::Window => Command::LeaseCheckpoint(LeaseCheckpoint::default()),

@@ -2,13 +2,13 @@
 //!
 //! Invariant: a level is proposed only when every member of the group, learners included, announced in the last few
 //! seconds that it understands it. So a member that is down keeps the level where it is: it may come back as the old
-//! release. See [`Level`].
+//! release. See [`ClusterVersion`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant, Level, NodeId};
+use base::{ClusterVersion, GroupId, Instant, NodeId};
 use mvcc::Command;
 
 use crate::effect::Effect;
@@ -28,13 +28,13 @@ pub(crate) struct Statements(BTreeMap<NodeId, Statement>);
 
 #[derive(Clone, Copy, Debug)]
 struct Statement {
-    level: Level,
+    level: ClusterVersion,
     first: Instant,
     last: Instant,
 }
 
 impl Statements {
-    fn said(&mut self, now: Instant, from: NodeId, level: Level) {
+    fn said(&mut self, now: Instant, from: NodeId, level: ClusterVersion) {
         let statement = self.0.entry(from).or_insert(Statement { level, first: now, last: now });
         *statement = Statement { level: level.min(statement.level), last: now, ..*statement };
     }
@@ -45,7 +45,7 @@ impl Statements {
     }
 
     /// What the member understands, if it counts.
-    fn of(&self, now: Instant, node: NodeId) -> Option<Level> {
+    fn of(&self, now: Instant, node: NodeId) -> Option<ClusterVersion> {
         let Statement { level, first, last } = *self.0.get(&node)?;
         (now.since(last) < STATEMENT_COUNTS_FOR && last.since(first) >= REPEATED_AFTER).then_some(level)
     }
@@ -55,16 +55,16 @@ impl Node {
     /// A connection stands. The first message on it says what this node understands.
     pub(crate) fn introduce(&mut self, to: NodeId) {
         // The first release says nothing.
-        if self.config.level > Level::FIRST {
+        if self.config.level > ClusterVersion::FIRST {
             self.effects.push(Effect::Send(to, PeerMessage::Understands(self.config.level)));
         }
     }
 
-    pub(crate) fn on_understands(&mut self, now: Instant, from: NodeId, level: Level) {
+    pub(crate) fn on_understands(&mut self, now: Instant, from: NodeId, level: ClusterVersion) {
         self.statements.said(now, from, level);
     }
 
-    pub(crate) fn on_level_reached(&mut self, group: GroupId, level: Level) {
+    pub(crate) fn on_level_reached(&mut self, group: GroupId, level: ClusterVersion) {
         if let Some(group) = self.groups.get_mut(&group) {
             group.level = level;
         }
@@ -93,11 +93,12 @@ impl Node {
                 continue;
             }
             let others = membership.nodes.values().filter(|node| **node != me);
-            let silent = if planted(Defect::SilentMembersAgree) { self.config.level } else { Level::FIRST };
-            let understood =
-                others.map(|node| statements.of(now, *node).unwrap_or(silent)).fold(self.config.level, Level::min);
+            let silent = if planted(Defect::SilentMembersAgree) { self.config.level } else { ClusterVersion::FIRST };
+            let understood = others
+                .map(|node| statements.of(now, *node).unwrap_or(silent))
+                .fold(self.config.level, ClusterVersion::min);
             if understood > group.level {
-                group.raising = group.propose(now, Command::Level(understood).encode());
+                group.raising = group.propose(now, Command::ClusterVersion(understood).encode());
                 self.dirty.insert(*id);
             }
         }

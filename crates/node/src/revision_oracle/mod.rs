@@ -304,7 +304,7 @@ impl<W, R> Clock<W, R> {
     }
 
     /// The entry that is to be appended to group 0, if any, for [`Clock::extending`]. `may_reserve`: the cluster has
-    /// reached [`base::Level::RESERVED_REVISIONS`].
+    /// reached [`base::ClusterVersion::RESERVED_REVISIONS`].
     #[must_use]
     pub fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
         self.allocator.wants_extension(may_reserve)
