@@ -34,6 +34,13 @@ id!(
     /// One replicated log and its replicas. Group 0 exists in every cluster.
     GroupId, u64, "g"
 );
+
+impl GroupId {
+    /// Group 0, which every cluster has. It stores members, users, leases and partition rules. With one partition it
+    /// also stores the keys; with several, its leader is the revision oracle.
+    pub const META: Self = Self(0);
+}
+
 id!(
     /// A group's copy on a node, unique for all time per (group, placement): a wiped disk gets a new one.
     ReplicaId, u64, "r"

@@ -11,7 +11,6 @@ use kernel::Role;
 
 use crate::group::Group;
 use crate::node::Node;
-use crate::revision_oracle::CLOCK_GROUP;
 
 /// Bytes of log entries that all groups together keep in memory for followers that lag.
 const RECENT_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -68,7 +67,7 @@ impl Node {
         let share = RECENT_BYTES_MAX / self.awake.groups.len().max(1);
         self.awake.groups.retain(|id| {
             let group = groups.get_mut(id).expect("a group of this node");
-            let stays = *id == CLOCK_GROUP || group.is_busy(highest);
+            let stays = *id == GroupId::META || group.is_busy(highest);
             group.replica.keep_recent(if stays { share } else { share.min(ASLEEP_BYTES_MAX) });
             if !stays {
                 *until = group.replica.next_deadline().min(*until);

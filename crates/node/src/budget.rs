@@ -6,7 +6,6 @@
 use base::{GroupId, Instant, limits};
 
 use crate::node::Node;
-use crate::revision_oracle::CLOCK_GROUP;
 
 /// Payload bytes that all partitions held at the end of the last turn.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,18 +19,18 @@ pub(crate) struct Load {
 impl Load {
     /// Whether a group has to refuse new writes.
     pub(crate) fn refuses_writes(self, group: GroupId) -> bool {
-        self.refuses_entries(group) || group != CLOCK_GROUP && self.pending_bytes > limits::UNCOMMITTED_BYTES_MAX
+        self.refuses_entries(group) || group != GroupId::META && self.pending_bytes > limits::UNCOMMITTED_BYTES_MAX
     }
 
     /// Whether a follower has to drop the entries of its leader, who repeats them.
     pub(crate) fn refuses_entries(self, group: GroupId) -> bool {
-        group != CLOCK_GROUP && self.backlog_bytes > limits::APPLY_BACKLOG_BYTES_MAX
+        group != GroupId::META && self.backlog_bytes > limits::APPLY_BACKLOG_BYTES_MAX
     }
 }
 
 impl Node {
     pub(crate) fn measure_load(&mut self) {
-        let partitions = self.awake().filter(|(id, _)| *id != CLOCK_GROUP).map(|(_, group)| group);
+        let partitions = self.awake().filter(|(id, _)| *id != GroupId::META).map(|(_, group)| group);
         self.load = Load {
             pending_bytes: partitions.clone().map(|group| group.replica.unapplied_bytes() + group.parked_bytes()).sum(),
             backlog_bytes: partitions.map(|group| group.backlog_bytes()).sum(),

@@ -13,7 +13,6 @@ use kernel::{Membership, Status};
 use crate::group::Group;
 use crate::node::Node;
 use crate::reconfigure::{self, Reconfiguration};
-use crate::revision_oracle::CLOCK_GROUP;
 
 /// A successor may lack this many entries: it gets them before it takes over, and nothing is written meanwhile.
 const LAG_MAX: u64 = 1000;
@@ -33,7 +32,7 @@ impl Node {
     /// Takes a step with each partition that this node leads, if one is due.
     pub(crate) fn follow_first_group(&mut self, now: Instant) {
         let is_wanted = self.clock.as_ref().is_some_and(|clock| clock.has_partitions_follow);
-        let Some(first) = self.groups.get(&CLOCK_GROUP).filter(|_| is_wanted) else { return };
+        let Some(first) = self.groups.get(&GroupId::META).filter(|_| is_wanted) else { return };
         let (me, leader) = (self.config.id, first.replica.leader());
         let members = first.replica.membership().clone();
         // Anything else is on its way.
@@ -42,7 +41,7 @@ impl Node {
         // After a restart only the membership says so: no leader talks to a removed replica.
         let is_outside = leader.is_none() && !members.nodes.values().any(|node| *node == me);
         let is_removed = first.replica.is_removed() || is_outside;
-        let leads = |id: &GroupId| *id != CLOCK_GROUP && self.groups[id].leading().is_some();
+        let leads = |id: &GroupId| *id != GroupId::META && self.groups[id].leading().is_some();
         let led: Vec<GroupId> = match leader {
             // The others have its members already.
             Some(leader) if leader == me && !is_removed => self.strays.iter().copied().filter(leads).collect(),
@@ -70,7 +69,7 @@ impl Node {
             return;
         }
         let delay_heartbeats = u32::from(leader != self.config.id);
-        for (id, group) in self.groups.iter_mut().filter(|(id, _)| **id != CLOCK_GROUP) {
+        for (id, group) in self.groups.iter_mut().filter(|(id, _)| **id != GroupId::META) {
             group.replica.campaign_early(now, delay_heartbeats);
             self.dirty.insert(*id);
         }
@@ -87,7 +86,7 @@ impl Node {
     pub(crate) fn is_in_partitions(&self, node: NodeId) -> bool {
         let is_wanted = self.clock.as_ref().is_some_and(|clock| clock.has_partitions_follow);
         !is_wanted
-            || self.groups.iter().filter(|(id, _)| **id != CLOCK_GROUP).all(|(_, group)| {
+            || self.groups.iter().filter(|(id, _)| **id != GroupId::META).all(|(_, group)| {
                 let members = group.replica.membership();
                 members.index <= group.applied && members.nodes.values().any(|at| *at == node)
             })
@@ -101,13 +100,15 @@ impl Node {
             let index = group.replica.membership().index;
             has_changed |= std::mem::replace(&mut group.members_at, index) != index;
         }
-        let Some(first) = self.groups.get(&CLOCK_GROUP).filter(|_| has_changed && self.clock.is_some()) else { return };
+        let Some(first) = self.groups.get(&GroupId::META).filter(|_| has_changed && self.clock.is_some()) else {
+            return;
+        };
         let members = first.replica.membership();
         let differs = |group: &Group| {
             let other = group.replica.membership();
             other.voters != members.voters || other.nodes != members.nodes
         };
-        let partitions = self.groups.iter().filter(|(id, _)| **id != CLOCK_GROUP);
+        let partitions = self.groups.iter().filter(|(id, _)| **id != GroupId::META);
         self.strays = partitions.filter(|(_, group)| differs(group)).map(|(id, _)| *id).collect();
     }
 
@@ -115,7 +116,7 @@ impl Node {
     /// replace nobody. So is whoever is still to leave some of them, which may need its vote for that.
     #[must_use]
     pub fn cluster_status(&self) -> Option<Status> {
-        let mut status = self.status(CLOCK_GROUP)?;
+        let mut status = self.status(GroupId::META)?;
         if self.clock.is_none() {
             return Some(status);
         }

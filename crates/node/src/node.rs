@@ -16,7 +16,6 @@ use crate::group::{Group, LocalWrite, Transfer};
 use crate::lease::{Ask, Spread};
 use crate::quiescence::Quiescence;
 use crate::reads::Reader;
-use crate::revision_oracle::CLOCK_GROUP;
 use crate::revision_oracle::handlers::ClockDriver;
 use crate::snapshot::{Incoming, Outgoing};
 use crate::transactions::Transactions;
@@ -306,7 +305,7 @@ impl Node {
         let waiters = if waiting { self.waiters_due } else { self.waiters_due + Duration::from_secs(1) };
         let writes = awake().filter_map(Group::write_deadline).min();
         let reads = awake().filter_map(Group::read_deadline).min();
-        let leases = self.groups.get(&CLOCK_GROUP).and_then(|group| group.leases.next_deadline());
+        let leases = self.groups.get(&GroupId::META).and_then(|group| group.leases.next_deadline());
         let clock = self.clock.as_ref().and_then(|clock| clock.deadline());
         let sleepers = (self.awake.groups.len() < self.groups.len()).then_some(self.awake.asleep_until);
         [replicas, sleepers, writes, reads, leases, clock, self.contact_deadline()]
@@ -428,7 +427,7 @@ impl Node {
 
     fn on_status_changed(&mut self, now: Instant, id: GroupId) {
         self.leader_changes += 1;
-        if id == CLOCK_GROUP {
+        if id == GroupId::META {
             self.check_contact(now);
         }
         let me = self.config.id;

@@ -13,7 +13,6 @@ use base::{Ballot, GroupId, Index, Instant, NodeId};
 
 use crate::effect::Effect;
 use crate::node::Node;
-use crate::revision_oracle::CLOCK_GROUP;
 use crate::wire::PeerMessage;
 
 /// The state in which a group is to quiesce.
@@ -87,14 +86,14 @@ impl Node {
         }
         replica.tick(now);
         let Quiescence { contact, awake } = &mut self.quiescence;
-        if id != CLOCK_GROUP && contact.leader() == Some(self.config.id) {
+        if id != GroupId::META && contact.leader() == Some(self.config.id) {
             let idle = Idle { group: id, round: replica.ballot().round, commit: replica.commit_index() };
             for node in replica.take_idle_followers().into_iter().filter_map(|follower| replica.node_of(follower)) {
                 offers.entry(node).or_default().push(idle);
             }
             // A leader without followers gets no answer.
             replica.maybe_quiesce_leader(|node| !contact.alive.contains(&node));
-        } else if id != CLOCK_GROUP && replica.leader().is_none() {
+        } else if id != GroupId::META && replica.leader().is_none() {
             // A learner asks for no votes, which would wake its leader.
             awake.push(id);
         }
@@ -105,7 +104,7 @@ impl Node {
 
     /// Wakes all replicas if group 0 has another leader, or a node has fallen silent or returned.
     pub(crate) fn check_contact(&mut self, now: Instant) {
-        let Some(first) = self.replica(CLOCK_GROUP).filter(|_| self.clock.is_some()) else { return };
+        let Some(first) = self.replica(GroupId::META).filter(|_| self.clock.is_some()) else { return };
         let heard = self.connected.iter().filter(|(_, connection)| now < connection.heard + self.silence_max);
         let alive = heard.map(|(node, _)| *node).filter(|node| first.is_leader() || first.leader() == Some(*node));
         let ballot = first.leader().filter(|_| !first.is_removed()).map(|_| first.ballot());
@@ -118,7 +117,7 @@ impl Node {
                 self.elect_partition_leaders(now, leader);
             }
             self.quiescence.contact = contact;
-            self.quiescence.awake = self.groups.keys().copied().filter(|id| *id != CLOCK_GROUP).collect();
+            self.quiescence.awake = self.groups.keys().copied().filter(|id| *id != GroupId::META).collect();
         }
     }
 
@@ -173,7 +172,7 @@ impl Node {
         self.check_contact(now);
         let is_monitored = self.quiescence.contact.remote_leader() == Some(from);
         let (accepted, refused): (Vec<_>, Vec<_>) = offers.into_iter().partition(|idle| {
-            let group = self.groups.get_mut(&idle.group).filter(|_| is_monitored && idle.group != CLOCK_GROUP);
+            let group = self.groups.get_mut(&idle.group).filter(|_| is_monitored && idle.group != GroupId::META);
             group.is_some_and(|group| group.replica.quiesce(now, Ballot::new(idle.round, from), idle.commit))
         });
         let awake = refused.iter().map(|idle| idle.group).collect();
@@ -183,7 +182,7 @@ impl Node {
     pub(crate) fn on_quiesced(&mut self, now: Instant, from: NodeId, accepted: &[Idle], awake: &[GroupId]) {
         self.check_contact(now);
         let (me, contact) = (self.config.id, &self.quiescence.contact);
-        for idle in accepted.iter().filter(|idle| idle.group != CLOCK_GROUP && contact.leader() == Some(me)) {
+        for idle in accepted.iter().filter(|idle| idle.group != GroupId::META && contact.leader() == Some(me)) {
             let Some(group) = self.groups.get_mut(&idle.group) else { continue };
             group.replica.follower_quiesced(now, from, Ballot::new(idle.round, me), idle.commit);
             group.replica.maybe_quiesce_leader(|node| !contact.alive.contains(&node));

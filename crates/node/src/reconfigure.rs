@@ -12,7 +12,6 @@ use crate::effect::{Effect, Response};
 use crate::event::Ticket;
 use crate::group::Group;
 use crate::node::Node;
-use crate::revision_oracle::CLOCK_GROUP;
 
 /// A change of the members of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,7 +29,7 @@ impl Node {
     /// status shows it.
     pub(crate) fn reconfigure(&mut self, now: Instant, ticket: Ticket, id: GroupId, change: Reconfiguration) {
         let me = self.config.id;
-        let is_early = |node| id == CLOCK_GROUP && !self.is_in_partitions(node);
+        let is_early = |node| id == GroupId::META && !self.is_in_partitions(node);
         let is_early = matches!(change, Reconfiguration::Promote(node) if is_early(node));
         let started = match self.touch(id) {
             Some(_) if is_early => Err(Refusal::MembershipBusy),

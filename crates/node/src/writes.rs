@@ -10,7 +10,6 @@ use crate::effect::{Effect, ReplyTo, Response, Uncertainty};
 use crate::forward::Forwarded;
 use crate::group::{self, Group, LocalWrite, Queued};
 use crate::node::Node;
-use crate::revision_oracle::CLOCK_GROUP;
 use crate::revision_oracle::handlers::Write;
 use crate::wire::{ForwardAnswer, PeerMessage};
 
@@ -59,7 +58,7 @@ impl Node {
         }
         if group.leads() {
             let queued = Queued { reply, payload, deadline };
-            if id == CLOCK_GROUP || !has_clock {
+            if id == GroupId::META || !has_clock {
                 return group.enqueue(now, queued);
             }
             // Without a clock the command is safer where its client is.

@@ -18,7 +18,7 @@ use node::{Effect, Event, GroupStart, Node, NodeConfig, Request, Ticket};
 use placement::{PartitionCount, PartitionId, PartitionMap};
 use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 
-use crate::machine::{FIRST, encode_mark, membership, store};
+use crate::machine::{encode_mark, membership, store};
 
 const STEP: Duration = Duration::from_millis(100);
 /// A restored member must accept a write within so many steps.
@@ -117,7 +117,7 @@ impl Restored {
 
     /// Every key is where the restored rules look for it, and is attached there to its lease, which exists.
     fn check_places_and_leases(&self, keys: &RangeResult) -> Result<(), Fault> {
-        let cluster = self.view(FIRST);
+        let cluster = self.view(GroupId::META);
         let routing = Routing::new(&self.layout.partitioning(Revision(1)).map, &AddedRules::load(&*cluster)?)?;
         for pair in &keys.kvs {
             let partition = self.view(routing.map().partition_of(&pair.key).group());
@@ -136,12 +136,13 @@ impl Restored {
     /// Opens the state machines and runs a node on them until it has applied a put. Returns the revision of that put.
     fn start_and_write(&self, start: Revision) -> Result<Revision, Fault> {
         let open = |group| Ok((group, Machine::open(&store(&self.engine, group))?));
-        let mut machines = self.partitions().chain([FIRST]).map(open).collect::<Result<BTreeMap<_, _>, Fault>>()?;
+        let mut machines =
+            self.partitions().chain([GroupId::META]).map(open).collect::<Result<BTreeMap<_, _>, Fault>>()?;
         let mut now = Instant::default();
         let mut node = self.node(machines.keys().copied(), start, now)?;
         let put = Put { key: Bytes::from_static(b"restored"), ..Put::default() };
         let group = self.layout.map().partition_of(&put.key).group();
-        let payload = Command::Put(put).encode_routed(machines[&FIRST].rules().count());
+        let payload = Command::Put(put).encode_routed(machines[&GroupId::META].rules().count());
         let mut events = vec![Event::Request(Ticket(1), Request::Propose { group, payload })];
         for _ in 0..STEPS_MAX {
             now = now + STEP;

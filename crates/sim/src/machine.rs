@@ -26,8 +26,6 @@ use crate::members::Directory;
 use crate::plan::Shape;
 use crate::watches::LocalHub;
 
-/// The group that every cluster has. Where there is no other it has the clients' keys, else the clock.
-pub(crate) const FIRST: GroupId = GroupId(0);
 const CLUSTER: ClusterId = ClusterId(0xC1);
 const IDENTITY: &str = "IDENTITY";
 
@@ -322,7 +320,7 @@ impl Machine {
                 (random, false)
             }
         };
-        self.directory.load(&*self.view(FIRST))?;
+        self.directory.load(&*self.view(GroupId::META))?;
         let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: !finished };
         let (mut wal, log) = Wal::open(Arc::clone(&disk), identity(self.id, incarnation), options)?;
         let recover = |group| Ok((group, log.group(&mut wal, group, self.mark(&self.engine, group, config)?)?));
@@ -485,7 +483,7 @@ impl Machine {
             let mark = mvcc::mark(&*self.view(group))?.map(decode_mark).transpose()?;
             self.checkpoints.insert(group, mark.unwrap_or_default().position.index);
         }
-        self.directory.flushed(&*self.view(FIRST))
+        self.directory.flushed(&*self.view(GroupId::META))
     }
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: the history is complete: every change of the store was requested by a client in the history. With one
 //! partition revisions are dense, too.
 
-use base::{NodeId, Revision};
+use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 use check::history::{self as record, Header, Numbering, Workload};
 use check::{History, Options, Outcome, Request, Response, Verdict};
@@ -14,7 +14,6 @@ use crate::config::Config;
 use crate::groups::ByGroup;
 use crate::history::{Asked, Operation, Told};
 use crate::leases::{Deletion, Leases};
-use crate::machine::FIRST;
 use crate::routes::Routes;
 use crate::settled::{LeaseEnd, Moment, Settled, resolve};
 use crate::transactions::Transactions;
@@ -36,7 +35,7 @@ pub(crate) fn judge(
         Ok(mut resolved) => {
             leases.date_revocations(&mut resolved);
             let mut recorded = recorded(config, &resolved, watches);
-            let mut ends = settled[FIRST].lease_ends();
+            let mut ends = settled[GroupId::META].lease_ends();
             leases.date_ends(&mut ends);
             recorded.operations.extend(ends.iter().zip(recorded.operations.len() as u64..).map(expired));
             let deletions = leases.deletions();

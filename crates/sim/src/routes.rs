@@ -10,7 +10,6 @@ use placement::Reach;
 
 use crate::config::Config;
 use crate::history::Asked;
-use crate::machine::FIRST;
 
 /// See the module.
 pub(crate) struct Routes {
@@ -34,14 +33,14 @@ impl Routes {
         match asked {
             Asked::Write(command) => match routing::of_command(&self.routing, command) {
                 Route::Group(group) => Some(group),
-                Route::EveryPartition => Some(FIRST),
+                Route::EveryPartition => Some(GroupId::META),
                 Route::CrossPartition => None,
             },
             Asked::Read(read) | Asked::ReadAt(_, read) => {
                 only(self.routing.reach(&read.key, &read.range_end, read.revision))
             }
             Asked::ReadTxn(txn) => only(routing::of_txn(&self.routing, txn)),
-            Asked::KeepAlive(_) | Asked::Lock { .. } | Asked::Unlock { .. } => Some(FIRST),
+            Asked::KeepAlive(_) | Asked::Lock { .. } | Asked::Unlock { .. } => Some(GroupId::META),
         }
     }
 
@@ -125,10 +124,10 @@ mod tests {
             Asked::Write(Command::Txn(Txn { success, ..Txn::default() }))
         };
         let one = Routes::new(&Config::new(1));
-        assert_eq!(one.group_of(&both("k01", "k02")), Some(FIRST));
+        assert_eq!(one.group_of(&both("k01", "k02")), Some(GroupId::META));
         let many = Routes::new(&Config { spread: false, ..Config::new(1) }.with_partitions(16));
         let place = many.group_of(&Asked::Write(Command::Put(put("k01")))).expect("one key");
-        assert!(place > FIRST);
+        assert!(place > GroupId::META);
         assert_eq!(many.group_of(&both("k01", "k01")), Some(place));
         assert_eq!(many.group_of(&both("k01", "k02")), None);
         assert!(many.group_of(&both("bank/1", "bank/2")).is_some(), "a directory stays together");

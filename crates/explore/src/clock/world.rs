@@ -5,7 +5,7 @@
 
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
-use node::revision_oracle::{Action, Allocator, CLOCK_GROUP, Clock, End, Extension, Leadership, Message, To};
+use node::revision_oracle::{Action, Allocator, Clock, End, Extension, Leadership, Message, To};
 
 use super::Config;
 use super::ledger::Ledger;
@@ -468,7 +468,7 @@ impl State {
             Message::Ask { number, count } => self.ledger.ask(number, count),
             Message::Time { number, before } => {
                 self.ledger.give(number, before)?;
-                let leader = self.groups[CLOCK_GROUP.0 as usize].led_on_by(id_of(at)).map(|leader| leader.ballot);
+                let leader = self.groups[GroupId::META.0 as usize].led_on_by(id_of(at)).map(|leader| leader.ballot);
                 let last = self.groups[0].ballot();
                 if leader == Some(last) && last.round > 1 {
                     self.see(Sight::NewClock);

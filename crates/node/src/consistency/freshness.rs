@@ -13,7 +13,7 @@ use base::{GroupId, Instant, Revision};
 use mvcc::State;
 
 use super::Consistency;
-use crate::revision_oracle::{CLOCK_GROUP, Frontier};
+use crate::revision_oracle::Frontier;
 
 /// How a read is served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,7 +69,7 @@ impl Freshness {
     /// A group has applied commands with these revisions, or a snapshot, and readers see `state` now.
     pub fn applied(&mut self, group: GroupId, revisions: &[Revision], state: &State) {
         self.raise(&[group], |partition| &mut partition.complete_to, state.revision);
-        if group != CLOCK_GROUP {
+        if group != GroupId::META {
             self.frontier.applied(group, revisions, state);
         }
     }

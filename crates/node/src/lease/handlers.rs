@@ -13,7 +13,6 @@ use crate::effect::{Effect, ReplyTo, Response, Uncertainty};
 use crate::event::LeaseAsk;
 use crate::forward::{Forwarded, NOBODY};
 use crate::node::Node;
-use crate::revision_oracle::CLOCK_GROUP;
 use crate::wire::{LeaseReply, PeerMessage};
 
 impl Node {
@@ -28,7 +27,7 @@ impl Node {
             return;
         }
         self.spread.load(group, &leases);
-        if let Some(home) = self.groups.get_mut(&CLOCK_GROUP).filter(|_| group == CLOCK_GROUP) {
+        if let Some(home) = self.groups.get_mut(&GroupId::META).filter(|_| group == GroupId::META) {
             home.leases.load(now, leases);
         }
     }
@@ -38,7 +37,7 @@ impl Node {
             return;
         }
         changes.iter().for_each(|change| self.spread.change(group, change));
-        if let Some(home) = self.groups.get_mut(&CLOCK_GROUP).filter(|_| group == CLOCK_GROUP) {
+        if let Some(home) = self.groups.get_mut(&GroupId::META).filter(|_| group == GroupId::META) {
             home.leases.change(now, changes);
         }
     }
@@ -48,7 +47,7 @@ impl Node {
             LeaseAsk::EnsureCopy { partition, .. } => self.spread.has(partition),
             LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => true,
         };
-        let home = self.groups.get_mut(&group).filter(|_| group == CLOCK_GROUP && is_known);
+        let home = self.groups.get_mut(&group).filter(|_| group == GroupId::META && is_known);
         let taken = home.map(|home| home.leases.arrive(ask));
         match taken {
             Some(true) => {}
@@ -103,16 +102,16 @@ impl Node {
 
     /// Everything that this turn made possible for leases.
     pub(crate) fn turn_leases(&mut self, now: Instant) {
-        let Some(group) = self.groups.get_mut(&CLOCK_GROUP) else { return };
+        let Some(group) = self.groups.get_mut(&GroupId::META) else { return };
         if planted(Defect::StaleExpiry) && group.leading().is_none() && group.leases.leads() {
-            return self.expire_as_a_leader_of_the_past(now, CLOCK_GROUP);
+            return self.expire_as_a_leader_of_the_past(now, GroupId::META);
         }
         group.leases.lead(now, group.leading());
         match group.replica.role() {
-            Role::Leader => self.lead_leases(now, CLOCK_GROUP),
+            Role::Leader => self.lead_leases(now, GroupId::META),
             // Its epoch start is on the way: until then it can neither answer nor refuse.
             Role::LeaderElect => {}
-            Role::Follower | Role::PreCandidate | Role::Candidate => self.forward_asks(CLOCK_GROUP),
+            Role::Follower | Role::PreCandidate | Role::Candidate => self.forward_asks(GroupId::META),
         }
         self.turn_spread(now);
     }

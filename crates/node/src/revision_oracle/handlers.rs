@@ -13,7 +13,7 @@ use mvcc::cross_partition::Part;
 use mvcc::{Command, LeaseCheckpoint};
 
 use super::auth::AuthIndex;
-use super::{Action, Allocator, CLOCK_GROUP, Clock, End, Extension, Leadership, Message, To, WINDOW};
+use super::{Action, Allocator, Clock, End, Extension, Leadership, Message, To, WINDOW};
 use crate::effect::{Effect, ReplyTo, Response};
 use crate::group::{Queued, refused};
 use crate::lease::Spread;
@@ -126,7 +126,7 @@ impl ClockDriver {
 
     /// Entries are decided here, and handed out to be applied.
     pub(crate) fn decided(&mut self, group: GroupId, committed: &[Committed], mark: &Mark) {
-        if group == CLOCK_GROUP {
+        if group == GroupId::META {
             let effective = committed.iter().filter(|committed| committed.effective);
             for entry in effective.flat_map(|committed| committed.entries.iter()) {
                 let reserved = mvcc::reserves(&entry.payload).filter(|_| entry.kind == EntryKind::Command);
@@ -212,28 +212,28 @@ impl Node {
     /// the next one soon.
     #[must_use]
     pub fn with_clock_of_windows(mut self, start: Revision, window: u64) -> Self {
-        let partitions = self.groups.keys().copied().filter(|group| *group != CLOCK_GROUP).collect();
+        let partitions = self.groups.keys().copied().filter(|group| *group != GroupId::META).collect();
         let mut clock = ClockDriver::new(start, window, partitions, self.config.seed);
         for (id, group) in &self.groups {
             clock.installed(*id, group.replica.mark());
         }
         self.clock = Some(Box::new(clock));
-        let partitions = self.groups.keys().copied().filter(|group| *group != CLOCK_GROUP);
+        let partitions = self.groups.keys().copied().filter(|group| *group != GroupId::META);
         let numbers = self.config.seed >> 1;
         self.transactions = Some(Box::new(Transactions::new(self.config.id, partitions, numbers, Instant::default())));
-        self.spread = Spread::new(self.groups.keys().copied().filter(|group| *group != CLOCK_GROUP));
+        self.spread = Spread::new(self.groups.keys().copied().filter(|group| *group != GroupId::META));
         self
     }
 
     pub(crate) fn on_clock_loaded(&mut self, group: GroupId, reserved: Option<Revision>) {
-        if let Some(clock) = self.clock.as_mut().filter(|_| group == CLOCK_GROUP) {
+        if let Some(clock) = self.clock.as_mut().filter(|_| group == GroupId::META) {
             clock.clock.loaded(reserved);
         }
     }
 
     /// Whether it is known who has the clock, and this node can talk to it.
     pub(crate) fn can_ask_clock(&self) -> bool {
-        let leader = self.groups.get(&CLOCK_GROUP).and_then(|group| group.replica.leader());
+        let leader = self.groups.get(&GroupId::META).and_then(|group| group.replica.leader());
         leader.is_some_and(|leader| leader == self.config.id || self.connected.contains_key(&leader))
     }
 
@@ -243,7 +243,7 @@ impl Node {
     }
 
     pub(crate) fn read_across(&mut self, now: Instant, reader: Reader, groups: Vec<GroupId>) {
-        let is_partition = |group: &GroupId| *group != CLOCK_GROUP && self.groups.contains_key(group);
+        let is_partition = |group: &GroupId| *group != GroupId::META && self.groups.contains_key(group);
         match &mut self.clock {
             Some(clock) if groups.iter().all(is_partition) => {
                 clock.pace.wait(now);
@@ -335,7 +335,7 @@ impl Node {
     pub(crate) fn turn_clock(&mut self, now: Instant) {
         let Some(mut clock) = self.clock.take() else { return };
         let mut returned = self.tell_leaderships(&mut clock);
-        clock.auth.follow(&self.groups[&CLOCK_GROUP]);
+        clock.auth.follow(&self.groups[&GroupId::META]);
         if std::mem::take(&mut clock.is_interrupted) {
             clock.clock.repeat(&mut clock.actions);
         }
@@ -346,7 +346,7 @@ impl Node {
         returned.extend(self.advance_clock(now, &mut clock));
         self.confirm_leaderships(now, &mut clock);
         self.extend_clock(now, &mut clock);
-        let applied = self.groups[&CLOCK_GROUP].applied;
+        let applied = self.groups[&GroupId::META].applied;
         while let Some((_, reader, revision)) = clock.settled.pop_front_if(|(needed, ..)| *needed <= applied) {
             self.effects.push(Effect::Reply(reader.ticket, Response::ReadReadyAt(revision)));
         }
@@ -390,7 +390,7 @@ impl Node {
 
     /// Asks for the revisions of everything that waits, if it is time and there is somebody to ask.
     fn ask_for_revisions(&self, now: Instant, clock: &mut ClockDriver) {
-        let is_decided = || self.awake().all(|(id, group)| id == CLOCK_GROUP || group.is_decided());
+        let is_decided = || self.awake().all(|(id, group)| id == GroupId::META || group.is_decided());
         if !clock.clock.is_asking() && is_decided() {
             clock.pace.finish(now);
         }
@@ -510,7 +510,7 @@ impl Node {
 
     /// Makes room for more revisions.
     fn extend_clock(&mut self, now: Instant, clock: &mut ClockDriver) {
-        let Some(group) = self.groups.get_mut(&CLOCK_GROUP) else { return };
+        let Some(group) = self.groups.get_mut(&GroupId::META) else { return };
         let Some(extension) = clock.clock.wants_extension(group.level >= ClusterVersion::RESERVED_REVISIONS) else {
             return;
         };
@@ -521,7 +521,7 @@ impl Node {
         };
         if let Some(index) = group.propose(now, command.encode()) {
             clock.clock.extending(index, extension);
-            self.dirty.insert(CLOCK_GROUP);
+            self.dirty.insert(GroupId::META);
         }
     }
 }

@@ -51,7 +51,7 @@ impl Message {
     #[must_use]
     pub const fn group(&self) -> GroupId {
         match self {
-            Self::Ask { .. } | Self::Time { .. } => super::CLOCK_GROUP,
+            Self::Ask { .. } | Self::Time { .. } => GroupId::META,
             Self::Settle { group, .. } | Self::Settled { group, .. } => *group,
         }
     }

@@ -47,9 +47,6 @@ pub use partition::End;
 use partition::Partition;
 use reads::{Read, Round};
 
-/// The group whose leader has the clock.
-pub const CLOCK_GROUP: GroupId = GroupId(0);
-
 /// This node leads a group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Leadership {
@@ -122,7 +119,7 @@ impl<W, R> Clock<W, R> {
     /// This node leads a group, or does not. Returns the commands that it cannot append any more: they are surely not
     /// in the log.
     pub fn lead(&mut self, group: GroupId, leads: Option<Leadership>) -> Vec<W> {
-        if group == CLOCK_GROUP {
+        if group == GroupId::META {
             self.allocator.lead(leads);
         }
         self.partitions.get_mut(&group).map_or_else(Vec::new, |partition| partition.lead(leads))
@@ -229,7 +226,7 @@ impl<W, R> Clock<W, R> {
             }
             self.rounds.insert(number, round);
         }
-        actions.push(Action::Send(To::Leader(CLOCK_GROUP), Message::Ask { number, count }));
+        actions.push(Action::Send(To::Leader(GroupId::META), Message::Ask { number, count }));
         carried
     }
 
@@ -282,7 +279,7 @@ impl<W, R> Clock<W, R> {
 
     /// The groups whose leadership is to be confirmed by a quorum, for [`Clock::confirming`].
     pub fn unconfirmed(&self) -> impl Iterator<Item = GroupId> {
-        let clock = self.allocator.wants_confirmation().then_some(CLOCK_GROUP);
+        let clock = self.allocator.wants_confirmation().then_some(GroupId::META);
         let partitions = self.busy().filter(|(_, partition)| partition.wants_confirmation());
         clock.into_iter().chain(partitions.map(|(group, _)| group))
     }

@@ -7,7 +7,6 @@ use mvcc::{Command, Op, Span, Txn};
 use placement::Reach;
 
 use super::table::Routing;
-use crate::revision_oracle::CLOCK_GROUP;
 
 const LATEST: Revision = Revision(0);
 
@@ -25,7 +24,7 @@ pub enum Route {
 /// Where a command is decided.
 pub fn of_command(routing: &Routing, command: &Command) -> Route {
     if !routing.map().has_several() {
-        return Route::Group(CLOCK_GROUP);
+        return Route::Group(GroupId::META);
     }
     let reach = match command {
         Command::Put(put) => routing.reach(&put.key, b"", LATEST),
@@ -45,7 +44,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
         | Command::Rule(_)
-        | Command::Auth(_) => return Route::Group(CLOCK_GROUP),
+        | Command::Auth(_) => return Route::Group(GroupId::META),
     };
     match reach {
         Reach::One(partition) => Route::Group(partition.group()),
@@ -117,10 +116,10 @@ mod tests {
             (Command::Txn(Txn { compares: vec![compare], ..txn(vec![put("a/1")], vec![]) }), Route::CrossPartition),
             (Command::DeleteRange(all), Route::CrossPartition),
             (Command::Compact(Compact::default()), Route::EveryPartition),
-            (Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl_s: 1 }), Route::Group(CLOCK_GROUP)),
+            (Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl_s: 1 }), Route::Group(GroupId::META)),
         ] {
             assert_eq!(of_command(&routing(&map), &command), expected, "{command:?}");
-            assert_eq!(of_command(&routing(&PartitionMap::default()), &command), Route::Group(CLOCK_GROUP));
+            assert_eq!(of_command(&routing(&PartitionMap::default()), &command), Route::Group(GroupId::META));
         }
     }
 }

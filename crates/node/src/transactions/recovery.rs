@@ -14,7 +14,6 @@ use super::Transactions;
 use super::coordinators::Due;
 use crate::effect::Response;
 use crate::node::Node;
-use crate::revision_oracle::CLOCK_GROUP;
 
 /// For how long a leader trusts a coordinator that has asked it to prepare: longer than its client waits.
 const OPEN: Duration = Duration::from_secs(12);
@@ -135,7 +134,7 @@ impl Node {
         let (groups, response_timeout) = (&self.groups, silence_max / 2);
         let is_unresponsive = |partition: GroupId, id: TxnId| {
             // Under the leader of group 0 a partition may be quiesced, and then gets no responses of its own.
-            let last = [CLOCK_GROUP, partition].iter().find_map(|group| groups[group].replica.last_response(id.node));
+            let last = [GroupId::META, partition].iter().find_map(|group| groups[group].replica.last_response(id.node));
             last.is_some_and(|last| now >= last + response_timeout) && !planted(Defect::DeafCoordinatorTrusted)
         };
         let abandoned_after = ABANDONED.min(response_timeout);

@@ -9,7 +9,7 @@ use kernel::Protocol;
 use mvcc::{Command, LeaseGrant, LeaseRevoke, OutcomeResult, Reject};
 use node::{LeaseAsk, Request, Response, Ticket};
 
-use super::world::{Answer, Cluster, HOME, put};
+use super::world::{Answer, Cluster, put};
 
 /// What a client does with its lease now.
 enum Stage {
@@ -126,11 +126,11 @@ impl Putting {
 }
 
 fn grant(cluster: &mut Cluster, on: NodeId, id: LeaseId) -> Ticket {
-    cluster.propose(on, HOME, &Command::LeaseGrant(LeaseGrant { id, ttl_s: 100_000 }))
+    cluster.propose(on, GroupId::META, &Command::LeaseGrant(LeaseGrant { id, ttl_s: 100_000 }))
 }
 
 fn revoke(cluster: &mut Cluster, on: NodeId, id: LeaseId) -> Ticket {
-    cluster.propose(on, HOME, &Command::LeaseRevoke(LeaseRevoke { id }))
+    cluster.propose(on, GroupId::META, &Command::LeaseRevoke(LeaseRevoke { id }))
 }
 
 /// Runs the clients through faults. How many leases they saw end.

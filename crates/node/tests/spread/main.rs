@@ -16,7 +16,7 @@ use base::{GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::{LeaseStep, OutcomeResult, Reject};
 use node::{LeaseAsk, LeaseTimes, Response};
-use world::{Answer, Cluster, HOME};
+use world::{Answer, Cluster};
 
 const LEASE: LeaseId = LeaseId(7);
 const NOT_FOUND: OutcomeResult = OutcomeResult::Rejected(Reject::LeaseNotFound);
@@ -32,7 +32,7 @@ fn seconds(count: u64) -> Duration {
 /// A cluster in which the leases and the partitions are led by different nodes, with a granted lease.
 fn granted(partitions: u64) -> Cluster {
     let mut cluster = Cluster::new(Protocol::Raft, 3, partitions);
-    cluster.leads_at(HOME, NodeId(1));
+    cluster.leads_at(GroupId::META, NodeId(1));
     for number in 1..=partitions {
         cluster.leads_at(partition(number), NodeId(2 + number % 2));
     }
@@ -55,7 +55,7 @@ fn a_revocation_is_answered_when_the_keys_are_gone_in_all_partitions() {
             assert_eq!(cluster.all_keys().len(), 8, "{protocol}");
             assert_eq!(cluster.revoke(NodeId(1 + round), LEASE), OutcomeResult::LeaseRevoke);
             assert_eq!(cluster.all_keys(), [] as [&str; 0], "{protocol}");
-            assert_eq!(cluster.leases(HOME), [], "{protocol}");
+            assert_eq!(cluster.leases(GroupId::META), [], "{protocol}");
             assert_eq!(cluster.put(NodeId(1), partition(1), "late", LEASE), Err(Reject::LeaseNotFound));
         }
         assert_eq!(cluster.deleted_at(partition(1)).len(), 3, "{protocol}: the keys of a lease go at one revision");
@@ -85,7 +85,7 @@ fn a_lease_that_nobody_renews_ends_in_all_partitions_and_its_id_is_free() {
     assert!((seconds(4)..seconds(6)).contains(&took), "{took:?}");
     let revisions: BTreeSet<_> = (1..=3).flat_map(|number| cluster.deleted_at(partition(number))).collect();
     assert_eq!(revisions.len(), 1, "its keys go at one revision, wherever they are");
-    cluster.run_until("its id to be free", |c| c.leases(HOME).len() == 1);
+    cluster.run_until("its id to be free", |c| c.leases(GroupId::META).len() == 1);
     assert!(matches!(cluster.grant(NodeId(1), short, 5), OutcomeResult::LeaseGrant(_)));
     cluster.agree();
 }
@@ -97,10 +97,10 @@ fn the_keys_of_a_lease_go_at_one_revision_however_slow_the_partitions_are() {
         cluster.put(NodeId(1), partition(number), "k", LEASE).unwrap();
     }
     cluster.holds = |step| matches!(step, LeaseStep::End(_));
-    cluster.propose(NodeId(1), HOME, &mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE }));
+    cluster.propose(NodeId(1), GroupId::META, &mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE }));
     cluster.run_for(seconds(10));
     cluster.release();
-    cluster.run_until("the end of the lease", |c| c.leases(HOME).is_empty());
+    cluster.run_until("the end of the lease", |c| c.leases(GroupId::META).is_empty());
     let revisions: BTreeSet<_> = (1..=3).flat_map(|number| cluster.deleted_at(partition(number))).collect();
     assert_eq!((cluster.all_keys().len(), revisions.len()), (0, 1));
 }
@@ -110,7 +110,7 @@ fn a_lease_that_does_not_exist_can_be_used_nowhere() {
     let mut cluster = granted(2);
     assert_eq!(cluster.put(NodeId(3), partition(1), "k", LeaseId(99)), Err(Reject::LeaseNotFound));
     assert_eq!(cluster.revoke(NodeId(3), LeaseId(99)), NOT_FOUND);
-    for unknown in [HOME, partition(3)] {
+    for unknown in [GroupId::META, partition(3)] {
         let ticket = cluster.ask(NodeId(1), LEASE, LeaseAsk::EnsureCopy { partition: unknown, newer_than: 0 });
         assert!(matches!(cluster.answered(ticket), Answer::Node(Response::Refused(_))), "{unknown} holds no keys");
     }
@@ -124,7 +124,7 @@ fn is_told_while_a_partition_stands_still() -> bool {
     }
     cluster.deaf = Some(partition(2));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
-    let revoked = cluster.propose(NodeId(3), HOME, &revoke);
+    let revoked = cluster.propose(NodeId(3), GroupId::META, &revoke);
     assert!(matches!(cluster.answered(revoked), Answer::Applied(_)));
     let ended = cluster.ask(NodeId(3), LEASE, LeaseAsk::WaitUntilEnded);
     let times = cluster.ask(NodeId(3), LEASE, LeaseAsk::TimeToLive);
@@ -156,7 +156,7 @@ fn late_copies() -> usize {
     let mut cluster = granted(1);
     cluster.holds = |step| matches!(step, LeaseStep::Copy(_));
     let asked = cluster.ask(NodeId(1), LEASE, LeaseAsk::EnsureCopy { partition: partition(1), newer_than: 0 });
-    cluster.run_until("the note", |c| !c.leases(HOME)[0].noted.is_empty());
+    cluster.run_until("the note", |c| !c.leases(GroupId::META)[0].noted.is_empty());
     assert_eq!(cluster.revoke(NodeId(2), LEASE), OutcomeResult::LeaseRevoke);
     cluster.release();
     assert_eq!(cluster.answered(asked), Answer::Node(Response::Lease(None)), "it ended before it was used");
@@ -225,7 +225,7 @@ fn a_new_leader_goes_on_with_what_the_last_one_has_begun() {
     }
     cluster.holds = |step| matches!(step, LeaseStep::End(_));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
-    let revoked = cluster.propose(NodeId(2), HOME, &revoke);
+    let revoked = cluster.propose(NodeId(2), GroupId::META, &revoke);
     cluster.answered(revoked);
     let ended = cluster.ask(NodeId(2), LEASE, LeaseAsk::WaitUntilEnded);
     cluster.run_for(seconds(1));
@@ -247,12 +247,12 @@ fn a_node_that_starts_knows_what_is_noted_and_what_is_closing() {
     cluster.reload(NodeId(1));
     cluster.holds = |step| matches!(step, LeaseStep::End(_));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
-    let revoked = cluster.propose(NodeId(2), HOME, &revoke);
+    let revoked = cluster.propose(NodeId(2), GroupId::META, &revoke);
     cluster.answered(revoked);
     cluster.run_for(seconds(1));
     cluster.holds = |_| false;
     cluster.reload(NodeId(1));
-    cluster.run_until("the end", |c| c.leases(HOME).is_empty());
+    cluster.run_until("the end", |c| c.leases(GroupId::META).is_empty());
     assert_eq!(cluster.all_keys(), [] as [&str; 0]);
 }
 
@@ -262,7 +262,7 @@ fn thousands_of_leases_end_together_and_soon() {
     let count = 2_000;
     let ids = || (100..100 + count).map(LeaseId);
     let grants = ids().map(|id| mvcc::Command::LeaseGrant(mvcc::LeaseGrant { id, ttl_s: 20 }));
-    let grants: Vec<_> = grants.map(|grant| cluster.propose(NodeId(1), HOME, &grant)).collect();
+    let grants: Vec<_> = grants.map(|grant| cluster.propose(NodeId(1), GroupId::META, &grant)).collect();
     cluster.run_until("all grants", |c| grants.iter().all(|ticket| c.answer(*ticket).is_some()));
     let uses =
         |id: LeaseId| [1, 2].map(|number| (id, LeaseAsk::EnsureCopy { partition: partition(number), newer_than: 0 }));
@@ -271,7 +271,7 @@ fn thousands_of_leases_end_together_and_soon() {
     assert!(uses.iter().all(|ticket| cluster.answer(*ticket) == Some(&Answer::Node(Response::Done))));
     assert_eq!(cluster.leases(partition(1)).len(), count as usize);
     let before = cluster.now;
-    cluster.run_until("all to end", |c| c.leases(HOME).len() == 1);
+    cluster.run_until("all to end", |c| c.leases(GroupId::META).len() == 1);
     let took = cluster.now.since(before);
     assert!(took < seconds(23), "{took:?}");
     assert_eq!(cluster.leases(partition(1)), []);
@@ -283,7 +283,7 @@ fn a_number_from_nowhere_costs_one_note() {
     let above = u64::MAX;
     let ticket = cluster.ask(NodeId(3), LEASE, LeaseAsk::EnsureCopy { partition: partition(1), newer_than: above });
     assert_eq!(cluster.answered(ticket), Answer::Node(Response::Done));
-    assert_eq!(cluster.leases(HOME)[0].noted, [(partition(1), 2)]);
+    assert_eq!(cluster.leases(GroupId::META)[0].noted, [(partition(1), 2)]);
 }
 
 #[test]

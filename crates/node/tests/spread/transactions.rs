@@ -1,13 +1,13 @@
 //! Writes and transactions in partitions, on the same nodes with real state machines.
 
-use base::{Index, LeaseId, NodeId, Revision};
+use base::{GroupId, Index, LeaseId, NodeId, Revision};
 use mvcc::cross_partition::{Evaluation, judge, split};
 use mvcc::{AuthChange, Command, Reject};
 use node::revision_oracle::authorized_at;
 use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
 use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
 
-use crate::world::{Answer, HOME, put};
+use crate::world::{Answer, put};
 use crate::{granted, partition, seconds};
 
 /// Puts the key into partitions 1 and 2 at once.
@@ -26,9 +26,9 @@ fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
     for clock_moves_to in [NodeId(1), NodeId(3)] {
         let mut cluster = granted(2);
         let before = cluster.home_applied(NodeId(1));
-        let changed = cluster.propose(NodeId(2), HOME, &Command::Auth(AuthChange::Disable));
+        let changed = cluster.propose(NodeId(2), GroupId::META, &Command::Auth(AuthChange::Disable));
         cluster.answered(changed);
-        cluster.leads_at(HOME, clock_moves_to);
+        cluster.leads_at(GroupId::META, clock_moves_to);
         for on in cluster.ids() {
             let (single, joint) = (cluster.request(on, write(before)), cluster.request(on, both("j", before)));
             assert_eq!(cluster.answered(single), Answer::Node(Response::UsersChanged));

@@ -11,9 +11,6 @@ use node::{Event, LeaseAsk, Request, Response, Ticket};
 pub(crate) use crate::harness::{Answer, Cluster};
 use crate::harness::{Host, Setup};
 
-/// The group that has the leases.
-pub(crate) const HOME: GroupId = GroupId(0);
-
 impl Host {
     fn applied(&self, group: GroupId) -> Index {
         self.node.status(group).unwrap().applied
@@ -39,7 +36,7 @@ impl Cluster {
     }
 
     pub(crate) fn ask(&mut self, on: NodeId, lease: LeaseId, ask: LeaseAsk) -> Ticket {
-        self.request(on, Request::Lease { group: HOME, lease, ask })
+        self.request(on, Request::Lease { group: GroupId::META, lease, ask })
     }
 
     fn done(&mut self, ticket: Ticket) -> OutcomeResult {
@@ -50,7 +47,7 @@ impl Cluster {
     }
 
     pub(crate) fn grant(&mut self, on: NodeId, id: LeaseId, ttl_s: i64) -> OutcomeResult {
-        let ticket = self.propose(on, HOME, &Command::LeaseGrant(LeaseGrant { id, ttl_s }));
+        let ticket = self.propose(on, GroupId::META, &Command::LeaseGrant(LeaseGrant { id, ttl_s }));
         self.done(ticket)
     }
 
@@ -76,7 +73,7 @@ impl Cluster {
 
     /// Revokes a lease, as a gateway does: the client hears of it when it is over everywhere.
     pub(crate) fn revoke(&mut self, on: NodeId, id: LeaseId) -> OutcomeResult {
-        let ticket = self.propose(on, HOME, &Command::LeaseRevoke(LeaseRevoke { id }));
+        let ticket = self.propose(on, GroupId::META, &Command::LeaseRevoke(LeaseRevoke { id }));
         let result = self.done(ticket);
         let ticket = self.ask(on, id, LeaseAsk::WaitUntilEnded);
         assert!(matches!(self.answered(ticket), Answer::Node(Response::Lease(_))));
@@ -91,7 +88,7 @@ impl Cluster {
 
     /// How far a node has applied group 0.
     pub(crate) fn home_applied(&self, on: NodeId) -> Index {
-        self.hosts[&on].applied(HOME)
+        self.hosts[&on].applied(GroupId::META)
     }
 
     /// How many transactions a partition remembers.

@@ -4,6 +4,7 @@
 //! voter, unless it is to stay a learner. What happens to the member later is reported by `/readyz`, which checks each
 //! time.
 
+use base::GroupId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,6 @@ use tokio::sync::watch;
 
 use super::read_barrier;
 use crate::gateway::Gateway;
-use crate::shared::GROUP;
 use crate::shared::mailbox::Answer;
 use crate::shared::node_status::{learns, votes};
 use crate::shared::readiness::Readiness;
@@ -63,7 +63,7 @@ async fn reach(gateway: &Gateway) -> Readiness {
 /// Waits until the member has applied everything committed before the call. Not through the gateway, which refuses a
 /// learner's reads: a learner must have the data before it may vote.
 async fn has_caught_up(gateway: &Gateway) -> bool {
-    let answer = gateway.mailbox.ask(Request::Read { group: GROUP }).answer().await;
+    let answer = gateway.mailbox.ask(Request::Read { group: GroupId::META }).answer().await;
     matches!(answer, Some(Answer::Node(Response::ReadReady)))
         && (!gateway.context.stores.has_several() || read_barrier::pass(gateway).await)
 }

@@ -73,10 +73,8 @@ mod tests {
 
     use super::*;
 
-    const GROUP: GroupId = GroupId(0);
-
     fn write(bytes: usize) -> Request {
-        Request::Propose { group: GROUP, payload: vec![0; bytes].into() }
+        Request::Propose { group: GroupId::META, payload: vec![0; bytes].into() }
     }
 
     #[test]
@@ -89,7 +87,7 @@ mod tests {
         }
         let bytes = under_way.len() * 1_000_000;
         assert!((128 << 20..=256 << 20).contains(&bytes), "{bytes} bytes under way");
-        let read = admission.admit(&Request::Read { group: GROUP });
+        let read = admission.admit(&Request::Read { group: GroupId::META });
         assert_eq!(admission.proposals(), under_way.len(), "reads are none");
         drop(read);
         drop(under_way);
@@ -101,8 +99,8 @@ mod tests {
         let admission = Admission::default();
         let small = write(10);
         let flood: Vec<_> = std::iter::from_fn(|| admission.admit(&small)).collect();
-        assert!(admission.admit(&Request::Read { group: GROUP }).is_none());
-        let renewal = Request::Lease { group: GROUP, lease: LeaseId(7), ask: LeaseAsk::KeepAlive };
+        assert!(admission.admit(&Request::Read { group: GroupId::META }).is_none());
+        let renewal = Request::Lease { group: GroupId::META, lease: LeaseId(7), ask: LeaseAsk::KeepAlive };
         let renewals: Vec<_> = std::iter::from_fn(|| admission.admit(&renewal)).collect();
         assert_eq!(renewals.len(), REQUESTS_IN_FLIGHT_RESERVED);
         drop(flood);

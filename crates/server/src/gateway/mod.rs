@@ -52,7 +52,6 @@ use crate::gateway::permission::Authorized;
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
-use crate::shared::GROUP;
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::certificates::Certificates;
 use crate::shared::clients::Clients;
@@ -248,7 +247,7 @@ impl Gateway {
     ) -> Result<(Revision, OutcomeResult), Status> {
         let route = routing::of_command(routing, command);
         // Users are stored in group 0, so no other group can check an identity.
-        let payload = match authorized.who.as_ref().filter(|_| route == Route::Group(GROUP)) {
+        let payload = match authorized.who.as_ref().filter(|_| route == Route::Group(GroupId::META)) {
             Some(who) => command.encode_by(Some(who)),
             None => command.encode_routed(routing.known()),
         };
@@ -378,7 +377,7 @@ impl Gateway {
 
     /// Changes the members of the group; returns when the change has begun.
     pub(crate) async fn reconfigure(&self, change: Reconfiguration) -> Result<(), Response> {
-        let request = Request::Reconfigure { group: GROUP, change };
+        let request = Request::Reconfigure { group: GroupId::META, change };
         match self.ask(request).await {
             Ok(Some(Answer::Node(Response::Done))) => Ok(()),
             Ok(Some(Answer::Node(response))) => Err(response),
@@ -398,7 +397,7 @@ impl Gateway {
 
     /// Hands leadership to the given node, or to the most suitable one.
     pub(crate) async fn move_leader(&self, to: Option<base::NodeId>) -> Result<(), Status> {
-        match self.ask(Request::TransferLeadership { group: GROUP, to }).await?.ok_or_else(errors::stopped)? {
+        match self.ask(Request::TransferLeadership { group: GroupId::META, to }).await?.ok_or_else(errors::stopped)? {
             Answer::Node(Response::Done) => Ok(()),
             Answer::Node(response) => Err(errors::refused(&response)),
             Answer::Applied(..) => Err(Status::internal("a transfer was answered like a write")),

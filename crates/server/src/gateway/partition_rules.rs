@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use base::Revision;
+use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{AddedRules, Command, RangeRequest, Reject, RuleStep};
 use node::routing::Routing;
@@ -17,7 +17,6 @@ use tonic::Status;
 
 use super::{Gateway, ReadView, read_error};
 use crate::errors;
-use crate::shared::GROUP;
 
 /// How long a request waits before it looks again whether a rule is decided.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -84,7 +83,7 @@ impl Gateway {
         }
         let (number, text) = (routing.known() + 1, Bytes::from(rule.to_string()));
         let step = RuleStep::Add { number, prefix, text: text.clone() };
-        self.decide(GROUP, Command::Rule(step).encode()).await?;
+        self.decide(GroupId::META, Command::Rule(step).encode()).await?;
         self.complete_rule().await?;
         let added = self.added_rules()?;
         match usize::try_from(number - 1).ok().and_then(|at| added.all().get(at)) {
@@ -110,7 +109,7 @@ impl Gateway {
         // The keys below the prefix cannot change any more.
         let (revision, keys) = self.keys_below(&prefix).await?;
         let step = RuleStep::Decide { number, since: (keys == 0).then_some(revision) };
-        self.decide(GROUP, Command::Rule(step).encode()).await?;
+        self.decide(GroupId::META, Command::Rule(step).encode()).await?;
         // Wait until this member has applied the decision.
         self.read_point().await
     }

@@ -20,7 +20,6 @@ use tonic::{Code, Status};
 
 use super::Gateway;
 use crate::errors;
-use crate::shared::GROUP;
 use crate::shared::mailbox::Answer;
 
 /// How often a write is proposed because a partition did not know one of its leases, if another one does not exist.
@@ -43,7 +42,7 @@ impl Gateway {
         match route {
             Route::EveryPartition => self.compact_all(command, &payload).await,
             Route::CrossPartition => self.transact(command, routing, authorized).await,
-            Route::Group(GROUP) => {
+            Route::Group(GroupId::META) => {
                 let any = routing.map().partitions_of(b"", b"");
                 let (now, decided) = match command {
                     // Read the revision afterwards, so that it covers the deletion of the lease's keys.
@@ -57,7 +56,7 @@ impl Gateway {
                         }
                         (now, Ok(decided))
                     }
-                    _ => tokio::join!(self.read_barrier(any), self.decide(GROUP, payload)),
+                    _ => tokio::join!(self.read_barrier(any), self.decide(GroupId::META, payload)),
                 };
                 let now = now.unwrap_or_else(|_| self.context.stores.complete_to());
                 decided.map(|(_, result)| (now, result))
@@ -70,7 +69,7 @@ impl Gateway {
 
     /// Revokes a lease, and waits until its keys are gone. "Not found" implies that too, so it waits as well.
     async fn revoke_everywhere(&self, lease: LeaseId, payload: Bytes) -> Result<(Revision, OutcomeResult), Status> {
-        let decided = self.decide(GROUP, payload).await;
+        let decided = self.decide(GroupId::META, payload).await;
         if decided.as_ref().err().is_none_or(|status| status.code() == Code::NotFound) {
             let ended = self.ask_about_lease(lease, LeaseAsk::WaitUntilEnded).await;
             ended.map_err(|_| errors::refused(&Response::Unknown(Uncertainty::Timeout)))?;
@@ -173,7 +172,7 @@ impl Gateway {
 
     /// Sends a lease request to the leader of group 0; a refusal becomes an error.
     pub(super) async fn ask_about_lease(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Response, Status> {
-        let request = node::Request::Lease { group: GROUP, lease, ask };
+        let request = node::Request::Lease { group: GroupId::META, lease, ask };
         match self.ask(request).await?.ok_or_else(errors::stopped)? {
             Answer::Node(response @ (Response::Lease(_) | Response::Done)) => Ok(response),
             Answer::Node(response) => Err(errors::refused(&response)),

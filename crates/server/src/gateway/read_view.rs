@@ -146,7 +146,7 @@ impl Gateway {
     /// Returns when the store of group 0 contains everything acknowledged, anywhere, before the call: all data with one
     /// partition, otherwise the cluster-wide state.
     pub(crate) async fn read_point(&self) -> Result<(), Status> {
-        match self.ask(Request::Read { group: crate::shared::GROUP }).await?.ok_or_else(errors::stopped)? {
+        match self.ask(Request::Read { group: GroupId::META }).await?.ok_or_else(errors::stopped)? {
             Answer::Node(Response::ReadReady) => Ok(()),
             answer => Err(self.read_failure(answer)),
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use base::NodeId;
+use base::{GroupId, NodeId};
 use placement::{BadRule, Reach};
 use tonic::{Request, Response, Status};
 
@@ -13,7 +13,6 @@ use crate::access::caller::FromMember;
 use crate::errors;
 use crate::gateway::other_member::ask_each;
 use crate::gateway::{Gateway, run_to_completion};
-use crate::shared::GROUP;
 
 #[derive(Clone)]
 pub(crate) struct PartitionsService {
@@ -54,7 +53,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
             member_id: me.0,
             rules: stores.routing().map().rules().map(ToString::to_string).collect(),
             partitions,
-            clock: leader(GROUP),
+            clock: leader(GroupId::META),
         }))
     }
 

@@ -18,7 +18,6 @@ use crate::host::applied_events::AppliedEvents;
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::mutex::Locked;
-use crate::shared::GROUP;
 use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::member_list::MemberList;
@@ -95,7 +94,7 @@ impl Applier {
             dependencies.stores.learn_rules(group, machine.rules())?;
             dependencies.stores.applied(group, &[], &machine.state());
             // Only group 0 decides alarms, users, members and the cluster level.
-            if group == GROUP {
+            if group == GroupId::META {
                 dependencies.quota.alarmed(machine.alarms());
                 dependencies.auth.publish(machine.auth());
                 dependencies.auth.reached(position(&machine)?);
@@ -135,7 +134,7 @@ impl Applier {
         self.dependencies.stores.applied(group, &[], &machine.state());
         self.dependencies.stores.report_applied();
         let level = machine.level();
-        if group == GROUP {
+        if group == GroupId::META {
             self.dependencies.quota.alarmed(machine.alarms());
             self.dependencies.member_list.load(mvcc::members(&*store.view())?);
             self.dependencies.data.raise_format(level)?;
@@ -205,7 +204,7 @@ impl Applier {
         let (after, compacted) = (apply.state().revision, apply.state().compacted);
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
         let (members_changed, level) = (apply.members_changed(), apply.level());
-        if level > level_before && group == GROUP {
+        if level > level_before && group == GroupId::META {
             self.dependencies.data.raise_format(level)?;
             self.dependencies.member_list.reached(level);
             info!(%level, "all members understand this cluster level: it holds from now on");
@@ -225,7 +224,7 @@ impl Applier {
             false => {}
         }
         self.dependencies.publisher.publish(group, before, after, is_kept.then_some(changes));
-        if group == GROUP {
+        if group == GroupId::META {
             self.dependencies.quota.alarmed(machine.alarms());
         }
         self.dependencies.maintenance.compacted(compacted);
@@ -255,7 +254,7 @@ impl Applier {
 
     /// Watches that are not allowed any more end before they hear of later changes.
     fn publish_auth(&self, group: GroupId, auth: &Arc<Auth>, index: Index) {
-        if group != GROUP {
+        if group != GroupId::META {
             return;
         }
         if self.dependencies.auth.publish(auth) {

@@ -1,6 +1,7 @@
 //! Measures the traffic with peers for the metrics: which ones are connected, how long a heartbeat's answer takes, and
 //! whether heartbeats leave in time. It reads no clock: the times are those of the node's turns.
 
+use base::GroupId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,6 @@ use node::{Event, PeerMessage};
 
 use crate::metrics::Metrics;
 use crate::metrics::peers::Link;
-use crate::shared::GROUP;
 
 /// A heartbeat that is not answered within this time is given up, and the next one is timed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +89,10 @@ impl Pulse {
     /// Notes a message that is to be sent. Returns how long the leader had sent nothing before it.
     fn sends(&mut self, message: &PeerMessage, now: Instant) -> Option<Duration> {
         let PeerMessage::Group(Message {
-            group: GROUP, ballot, body: Body::Append { entries, confirm_seq, .. }, ..
+            group: GroupId::META,
+            ballot,
+            body: Body::Append { entries, confirm_seq, .. },
+            ..
         }) = message
         else {
             return None;
@@ -107,8 +110,12 @@ impl Pulse {
 
     /// Notes a message that arrived. Returns the round-trip time if it answers the timed heartbeat.
     fn receives(&mut self, message: &PeerMessage, now: Instant) -> Option<Duration> {
-        let PeerMessage::Group(Message { group: GROUP, ballot, body: Body::AppendReply { confirm_seq, .. }, .. }) =
-            message
+        let PeerMessage::Group(Message {
+            group: GroupId::META,
+            ballot,
+            body: Body::AppendReply { confirm_seq, .. },
+            ..
+        }) = message
         else {
             return None;
         };

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base::{ClusterVersion, Fault, NodeId};
+use base::{ClusterVersion, Fault, GroupId, NodeId};
 use bytes::BytesMut;
 use node::{Event, PeerMessage};
 use storage::starts::Start;
@@ -422,7 +422,7 @@ async fn on_introduction(shared: &Shared, id: NodeId, name: &str, said: HostMess
 }
 
 /// Whether a forwarded payload may enter the log of this group.
-fn is_command(group: base::GroupId, payload: &bytes::Bytes) -> bool {
+fn is_command(group: GroupId, payload: &bytes::Bytes) -> bool {
     let (authorized, command) = node::revision_oracle::split_authorized(payload);
-    (authorized.is_none() || group != crate::shared::GROUP) && mvcc::Command::decode(command).is_ok()
+    (authorized.is_none() || group != GroupId::META) && mvcc::Command::decode(command).is_ok()
 }

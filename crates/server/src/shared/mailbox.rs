@@ -162,6 +162,8 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
+    use base::GroupId;
+
     use super::*;
 
     #[tokio::test]
@@ -188,7 +190,7 @@ mod tests {
         let mailbox = Mailbox::new(0);
         let (sender, mut node) = mpsc::unbounded_channel();
         tokio::spawn(Arc::clone(&mailbox).hand_over(sender));
-        let request = || Request::Read { group: crate::shared::GROUP };
+        let request = || Request::Read { group: GroupId::META };
         let handlers: Vec<_> = (0..5)
             .map(|_| {
                 let mailbox = Arc::clone(&mailbox);

@@ -1,8 +1,6 @@
 //! State that several threads read, each piece behind a lock of its own; and helpers that several modules use: [`port`]
 //! (TLS or plain text on a listener), [`peer_url`] and [`mailbox`] (matches answers with requests).
 
-use base::GroupId;
-
 pub(crate) mod call_timing;
 pub(crate) mod certificates;
 pub(crate) mod clients;
@@ -20,6 +18,3 @@ pub(crate) mod quota;
 pub(crate) mod readiness;
 mod sliding;
 pub(crate) mod stores;
-
-/// The group that every cluster has: the only one, or the one with the clock and all that is about the cluster.
-pub(crate) const GROUP: GroupId = GroupId(0);

@@ -9,7 +9,6 @@ use kernel::Status;
 use node::TxnCounts;
 
 use crate::mutex::Locked;
-use crate::shared::GROUP;
 use crate::shared::leadership::Leadership;
 
 /// The latest published status of group 0.
@@ -66,7 +65,11 @@ impl NodeStatus {
     /// The partitions of which no leader is known.
     pub(crate) fn leaderless(&self) -> BTreeSet<GroupId> {
         let leaders = self.leaders.locked();
-        leaders.iter().filter(|(group, leader)| *group != GROUP && leader.is_none()).map(|(group, _)| *group).collect()
+        leaders
+            .iter()
+            .filter(|(group, leader)| *group != GroupId::META && leader.is_none())
+            .map(|(group, _)| *group)
+            .collect()
     }
 
     pub(crate) fn publish_missing(&self, missing: Vec<(GroupId, NodeId)>) {
@@ -80,13 +83,13 @@ impl NodeStatus {
 
     /// The partitions led here that lack a replica.
     pub(crate) fn under_replicated(&self) -> BTreeSet<GroupId> {
-        self.missing.locked().iter().map(|(group, _)| *group).filter(|group| *group != GROUP).collect()
+        self.missing.locked().iter().map(|(group, _)| *group).filter(|group| *group != GroupId::META).collect()
     }
 
     /// The same without those that lack only members which group 0 lacks, too.
     pub(crate) fn under_replicated_alone(&self) -> BTreeSet<GroupId> {
         let missing = self.missing.locked();
-        missing.iter().filter(|(_, node)| !missing.contains(&(GROUP, *node))).map(|(group, _)| *group).collect()
+        missing.iter().filter(|(_, node)| !missing.contains(&(GroupId::META, *node))).map(|(group, _)| *group).collect()
     }
 
     pub(crate) fn publish_transactions(&self, counts: Option<TxnCounts>) {

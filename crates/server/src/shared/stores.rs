@@ -21,7 +21,6 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::mutex::Locked;
-use crate::shared::GROUP;
 
 /// The store of group 0, and the others at one revision: what [`mvcc::Saved`] makes one store of.
 pub(crate) type Parts = (Box<dyn View>, Joined);
@@ -48,7 +47,7 @@ impl Stores {
             Ok((group, Arc::new(GroupEngine::new(Arc::clone(&engine), space))))
         };
         let each = match partitioning.map.has_several() {
-            false => BTreeMap::from([(GROUP, Arc::clone(&engine) as Arc<dyn Engine>)]),
+            false => BTreeMap::from([(GroupId::META, Arc::clone(&engine) as Arc<dyn Engine>)]),
             true => groups(&partitioning.map).into_iter().map(store).collect::<Result<_, _>>()?,
         };
         let freshness = Freshness::new(partitioning.map.count().partitions().map(PartitionId::group));
@@ -83,7 +82,7 @@ impl Stores {
     /// The store of a group has these rules. What they say is decided in group 0.
     pub(crate) fn learn_rules(&self, group: GroupId, added: &AddedRules) -> Result<(), Fault> {
         self.newest_rule.fetch_max(added.count(), Ordering::AcqRel);
-        if group == GROUP && self.has_several() {
+        if group == GroupId::META && self.has_several() {
             let routing = Routing::new(&self.partitioning.map, added)?;
             *self.routing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(routing);
         }
@@ -112,7 +111,7 @@ impl Stores {
 
     /// What is stored about the cluster.
     pub(crate) fn cluster(&self) -> Box<dyn View> {
-        self.each[&GROUP].view()
+        self.each[&GroupId::META].view()
     }
 
     /// The groups that may hold some of these keys.
@@ -239,6 +238,6 @@ impl Stores {
 /// All groups of a cluster with these partitions: group 0, and that of each partition.
 pub(crate) fn groups(map: &PartitionMap) -> Vec<GroupId> {
     let partitions = map.count().partitions().map(PartitionId::group);
-    let first = map.has_several().then_some(GROUP);
+    let first = map.has_several().then_some(GroupId::META);
     first.into_iter().chain(partitions).collect()
 }

@@ -31,7 +31,6 @@ use crate::gateway::{AckLinks, Admission, Context, Gateway, LastStored, LeaseIds
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::peer::call::QUESTIONS_MAX;
-use crate::shared::GROUP;
 use crate::shared::certificates::Certificates;
 use crate::shared::clients::Clients;
 use crate::shared::disk_space::DiskSpace;
@@ -257,14 +256,14 @@ impl Server {
     /// Hands leadership over, so that clients need not wait for an election when this node stops.
     fn hand_over(&self) {
         let until = Instant::now() + HANDOVER_TIMEOUT;
-        self.transfer([GROUP], None, until);
+        self.transfer([GroupId::META], None, until);
         let Control { context, .. } = &self.control;
         if context.stores.has_several() {
             // Partition leaders belong on the leader of group 0, the clock. They would move there in time, but this
             // node is stopping.
             let (me, leaders) = (context.member_list.me().id, context.node_status.leaders());
-            let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GROUP));
-            let led = leaders.iter().filter(|(group, leader)| *group != GROUP && *leader == Some(me));
+            let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
+            let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));
             self.transfer(led.map(|(group, _)| *group), next.filter(|next| *next != me), until);
         }
     }

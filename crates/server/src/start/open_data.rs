@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::ReplicaId;
+use base::{GroupId, ReplicaId};
 use kernel::{Member, Membership, Protocol};
 use node::GroupStart;
 use storage::disk::SyncMode;
@@ -14,7 +14,6 @@ use super::error::StartError;
 use super::identity::{self, MemberIdentity};
 use crate::clock::random;
 use crate::config::Config;
-use crate::shared::GROUP;
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::MemberList;
 use crate::shared::stores::{self, Stores};
@@ -44,7 +43,7 @@ pub(super) fn open(
             return Err(StartError::Config(advice));
         }
         (Some(protocol), _) | (None, Some(protocol)) => protocol,
-        (None, None) => DataDir::protocol_of(&config.data_dir, GROUP)?.unwrap_or(Protocol::Raft),
+        (None, None) => DataDir::protocol_of(&config.data_dir, GroupId::META)?.unwrap_or(Protocol::Raft),
     };
     let expected = Identity {
         cluster: member_list.cluster(),

@@ -27,7 +27,6 @@ use super::founder::Founder;
 use super::identity::understood;
 use crate::clock::random;
 use crate::config::{Config, INITIAL_CLUSTER_TOKEN};
-use crate::shared::GROUP;
 use crate::shared::stores::{Stores, groups};
 
 /// By how much the revision grows at a start with `--force-new-cluster`, as by `sinew recover`.
@@ -250,7 +249,7 @@ impl Survivor {
             cluster: ClusterId(random()),
             node,
             name: self.identity.name.clone(),
-            protocol: replica(&self.identity, GROUP)?.protocol,
+            protocol: replica(&self.identity, GroupId::META)?.protocol,
             layout: backup.origin.layout.clone(),
             membership: Membership::initial(&[kernel::Member { replica: ReplicaId(node.0), node }]),
             first: FirstMembers {

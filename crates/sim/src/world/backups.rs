@@ -12,7 +12,6 @@ use placement::Partitioning;
 use super::{START_US, World};
 use crate::backup::check;
 use crate::counters::Counter;
-use crate::machine::FIRST;
 use crate::report::FailureKind;
 
 /// The least time between two snapshots that are saved for the same reason.
@@ -82,7 +81,7 @@ impl World<'_> {
             let salvage = || mvcc::cross_partition::salvage(&shared, &partitions).map_err(|fault| fault.to_string());
             salvage().and_then(|saved| self.back_up(machine, Some(saved), &salvage()?))
         } else {
-            self.back_up(machine, None, &*self.machines[machine].view(FIRST))
+            self.back_up(machine, None, &*self.machines[machine].view(GroupId::META))
         };
         self.judge(FailureKind::Backup, result);
     }
@@ -91,7 +90,7 @@ impl World<'_> {
         self.counters.count(Counter::Backups);
         let founded = Partitioning { map: self.config.map(), start: State::FRESH.revision };
         let machine = &self.machines[machine];
-        let backup = Backup::new(machine.view(FIRST), partitions, &founded, self.plan.shape.window);
+        let backup = Backup::new(machine.view(GroupId::META), partitions, &founded, self.plan.shape.window);
         let checked = backup.and_then(|backup| check(backup, &founded.map, expected));
         checked.map_err(|fault: Fault| format!("a snapshot of {}: {fault}", machine.id))
     }

@@ -17,7 +17,7 @@ use super::{Happening, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
 use crate::history::Told;
-use crate::machine::{ApplyJob, CrashInCommit, FIRST, IoJob, Standing, decode_mark, encode_mark};
+use crate::machine::{ApplyJob, CrashInCommit, IoJob, Standing, decode_mark, encode_mark};
 use crate::random::{between, percent};
 use crate::report::FailureKind;
 
@@ -250,7 +250,7 @@ impl World<'_> {
             }
         }
         // The partitions follow this group.
-        let is_removed = process.node.replica(FIRST).is_some_and(kernel::Replica::is_removed);
+        let is_removed = process.node.replica(GroupId::META).is_some_and(kernel::Replica::is_removed);
         let is_out = || process.node.cluster_status().is_some_and(|status| status.removed.is_some());
         if is_removed && !process.leaves && is_out() {
             process.leaves = true;
@@ -282,7 +282,7 @@ impl World<'_> {
         let node = state.id;
         if !leads {
             *led = base::Ballot::ZERO;
-            if group == FIRST {
+            if group == GroupId::META {
                 self.timeline.stops_leading(node, now);
             }
             self.trace.note(now, 2, || format!("{node} leads {group} no more"));
@@ -290,7 +290,7 @@ impl World<'_> {
         }
         *led = ballot;
         let result = self.oracles[group].leads(node, ballot, state.ledger.appended(group));
-        if group == FIRST {
+        if group == GroupId::META {
             self.timeline.leads(node, ballot, now);
         }
         self.trace.note(now, 3, || format!("{node} leads {group} in {ballot}"));
@@ -509,7 +509,7 @@ impl World<'_> {
                 let (revision, is_expiry) = (outcome.revision, matches!(outcome.result, OutcomeResult::LeaseExpire(_)));
                 let added = settled.add(now, task.payload, outcome);
                 unsettled = unsettled.or(added.err());
-                for change in changed.iter().filter(|_| group == FIRST) {
+                for change in changed.iter().filter(|_| group == GroupId::META) {
                     match change {
                         LeaseChange::Closing(lease) => settled.closes(lease.id, is_expiry),
                         LeaseChange::Gone(id) => {
@@ -533,7 +533,7 @@ impl World<'_> {
         let revisions = apply.take_revisions();
         let (batch, changes) = apply.finish(encode_mark(mark));
         store.write(batch)?;
-        if group != FIRST {
+        if group != GroupId::META {
             process.freshness.applied(group, &revisions, &running.state.state());
             self.leases.saw(&changes, now);
         }

@@ -14,7 +14,7 @@ use storage::wal::Loaded;
 use super::{Happening, World};
 use crate::counters::Counter;
 use crate::ledger::EntryKey;
-use crate::machine::{ApplyJob, FIRST, IoJob, decode_mark, store};
+use crate::machine::{ApplyJob, IoJob, decode_mark, store};
 use crate::random::between;
 use crate::report::FailureKind;
 
@@ -156,7 +156,7 @@ impl World<'_> {
         changes.extend(new.into_iter().map(|(key, row)| (key, Some(row))));
         store.write(Batch { rows: changes.into_iter().collect() })?;
         state.flush(self.config)?;
-        state.directory.load(&*state.view(FIRST))?;
+        state.directory.load(&*state.view(GroupId::META))?;
         let Some(process) = &mut state.process else { return Ok(()) };
         let running = &mut process.groups[group];
         running.state = mvcc::Machine::open(&store)?;

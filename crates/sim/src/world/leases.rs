@@ -11,7 +11,6 @@ use super::World;
 use super::clients::{Call, Caller};
 use crate::counters::Counter;
 use crate::history::{Asked, Told};
-use crate::machine::FIRST;
 use crate::report::FailureKind;
 
 /// What goes on once a question about a lease is answered.
@@ -86,8 +85,10 @@ impl World<'_> {
         let ticket = self.ticket();
         let life = self.machines[machine].life;
         self.lease_errands.insert(ticket, errand);
-        self.clients.calls.insert(ticket, Call { caller: Caller::Lease, machine, life, group: FIRST, read: None });
-        self.tell(machine, Event::Request(Ticket(ticket), Request::Lease { group: FIRST, lease, ask }));
+        self.clients
+            .calls
+            .insert(ticket, Call { caller: Caller::Lease, machine, life, group: GroupId::META, read: None });
+        self.tell(machine, Event::Request(Ticket(ticket), Request::Lease { group: GroupId::META, lease, ask }));
     }
 
     /// The leader of group 0 has answered, or nobody has.

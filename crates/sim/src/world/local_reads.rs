@@ -1,6 +1,6 @@
 //! Reads that may be old: served from a node's own state if that meets their level, by the rule that the server uses.
 
-use base::Instant;
+use base::{GroupId, Instant};
 use mvcc::RangeRequest;
 use node::consistency::{Consistency, Plan};
 
@@ -8,7 +8,6 @@ use super::World;
 use super::clients::{Call, Caller, Reading};
 use crate::counters::Counter;
 use crate::history::{Asked, Told};
-use crate::machine::FIRST;
 
 impl World<'_> {
     /// Answers a read from what the node has. If that will not do, the read waits for a read barrier.
@@ -63,7 +62,7 @@ impl World<'_> {
             let joined = self.stores_at(machine, &groups, revision)?;
             self.read(&joined, &read)
         } else {
-            self.read(&*self.machines[machine].view(FIRST), &read)
+            self.read(&*self.machines[machine].view(GroupId::META), &read)
         };
         self.counters.count(match level {
             Consistency::Bounded(_) => Counter::BoundedReads,

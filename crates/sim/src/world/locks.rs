@@ -3,7 +3,7 @@
 //! Invariant: as in the server, waiting contenders are checked against the node's own engine, which may lag. Requests
 //! to the store are linearizable, and are in the history as operations of the node itself.
 
-use base::{LeaseId, Revision};
+use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, DeleteRange, OutcomeResult, Reject, Span};
 use node::Ticket;
@@ -14,7 +14,6 @@ use super::{Happening, World};
 use crate::counters::Counter;
 use crate::history::{Asked, Held, Operation, Told};
 use crate::locks::{Contender, Errand, LOCK_SERVICE_CLIENTS, LockService, Standing};
-use crate::machine::FIRST;
 use crate::random::between;
 use crate::report::FailureKind;
 
@@ -83,7 +82,7 @@ impl World<'_> {
             asked: asked.clone(),
             told: Told::Unknown,
         });
-        let group = self.routes.group_of(&asked).unwrap_or(FIRST);
+        let group = self.routes.group_of(&asked).unwrap_or(GroupId::META);
         let call = Call { caller: Caller::LockService(errand, operation), machine, life, group, read: None };
         self.submit(machine, ticket, call, asked);
     }

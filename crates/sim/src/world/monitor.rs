@@ -6,7 +6,7 @@ use base::{GroupId, NodeId, ReplicaId};
 
 use super::{START_US, World};
 use crate::counters::Counter;
-use crate::machine::{FIRST, Machine, Standing};
+use crate::machine::{Machine, Standing};
 use crate::members::is_quorum;
 use crate::report::FailureKind;
 
@@ -205,7 +205,8 @@ impl World<'_> {
                 return Some(format!("{} is at {} of {decided} of {group}", behind.id, Self::applied(behind, group)));
             }
         }
-        let leases = |machine: &&Machine| mvcc::leases(&*machine.view(FIRST)).is_ok_and(|leases| !leases.is_empty());
+        let leases =
+            |machine: &&Machine| mvcc::leases(&*machine.view(GroupId::META)).is_ok_and(|leases| !leases.is_empty());
         if let Some(machine) = self.running().filter(|machine| !self.is_astray(machine)).find(leases) {
             return Some(format!("{} has leases that nobody renews", machine.id));
         }

@@ -16,7 +16,7 @@ use super::clients::{Call, Caller};
 use super::{Happening, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
-use crate::machine::{FIRST, Machine, Standing};
+use crate::machine::{Machine, Standing};
 use crate::members::{Directory, record};
 use crate::random::{between, percent};
 
@@ -102,13 +102,14 @@ impl World<'_> {
     pub(super) fn operate(&mut self) {
         for place in (0..AT_A_TIME.min(self.operator.open.len())).rev() {
             let Open { wish, kind, ticket } = self.operator.open[place];
-            let Some(first) = self.leader(FIRST).filter(|_| ticket.is_none()) else { continue };
+            let Some(first) = self.leader(GroupId::META).filter(|_| ticket.is_none()) else { continue };
             match self.next_action(first, wish) {
                 Action::Wait => {}
                 Action::Ask(leader, request) => {
                     let ticket = self.ticket();
                     let life = self.machines[leader].life;
-                    let call = Call { caller: Caller::Members, machine: leader, life, group: FIRST, read: None };
+                    let call =
+                        Call { caller: Caller::Members, machine: leader, life, group: GroupId::META, read: None };
                     self.clients.calls.insert(ticket, call);
                     self.operator.open[place].ticket = Some(ticket);
                     if let Wish::Remove(node) = wish {
@@ -140,7 +141,7 @@ impl World<'_> {
         let directory = &self.machines[first].directory;
         let is_written = |id| directory.members.contains(id);
         let next_in = |group| match self.next_in(group, wish) {
-            Action::Ask(..) if group != FIRST && self.config.follows => Action::Wait,
+            Action::Ask(..) if group != GroupId::META && self.config.follows => Action::Wait,
             action => action,
         };
         match wish {
@@ -320,7 +321,7 @@ fn learns(membership: &Membership, id: NodeId) -> bool {
 
 fn write_down(first: usize, directory: &Directory, step: MemberStep) -> Action {
     let payload = Command::Member(MemberChange { founders: directory.records(), step }).encode();
-    Action::Ask(first, Request::Propose { group: FIRST, payload })
+    Action::Ask(first, Request::Propose { group: GroupId::META, payload })
 }
 
 #[cfg(test)]

@@ -20,7 +20,6 @@ use super::expiry::commands;
 use crate::counters::Counter;
 use crate::history::{Asked, Told};
 use crate::leases::is_own;
-use crate::machine::FIRST;
 use crate::report::FailureKind;
 use crate::revisions::Place;
 use crate::settled::unstamped;
@@ -55,7 +54,7 @@ impl World<'_> {
     /// A leader writes commands with the revisions that it got from the clock.
     pub(super) fn judge_revisions(&mut self, machine: usize, batch: &[(GroupId, Vec<Record>)]) {
         let node = self.machines[machine].id;
-        for (group, records) in batch.iter().filter(|(group, _)| *group != FIRST) {
+        for (group, records) in batch.iter().filter(|(group, _)| *group != GroupId::META) {
             for entry in commands(records).filter(|entry| entry.origin.node == node) {
                 let (command, revision) = unstamped(entry.payload.clone());
                 let Some(revision) = revision else { continue };

@@ -1,6 +1,6 @@
 //! Delivers the requests of clients to nodes, and the answers back.
 
-use base::{NodeId, Revision};
+use base::{GroupId, NodeId, Revision};
 use mvcc::View;
 use mvcc::range::ReadError;
 use node::consistency::Consistency;
@@ -10,7 +10,6 @@ use super::clients::{Call, Caller, Next, Reading, is_conflict};
 use super::{Happening, START_US, World};
 use crate::counters::Counter;
 use crate::history::{Asked, Told};
-use crate::machine::FIRST;
 use crate::random::between;
 use crate::report::FailureKind;
 
@@ -53,7 +52,7 @@ impl World<'_> {
         self.clients.arrived(client, ticket, (node, state.life));
         let life = state.life;
         let place = self.routes.group_of(&asked);
-        let group = place.unwrap_or(FIRST);
+        let group = place.unwrap_or(GroupId::META);
         if matches!(asked, Asked::Write(_)) && place.is_some() {
             self.monitor.attempted((node, group), self.schedule.now());
         }
@@ -162,7 +161,7 @@ impl World<'_> {
                         let Some(told) = self.read_across(machine, ticket, &read, *revision) else { return };
                         told
                     }
-                    (Some(read), _) => self.read(&*self.machines[machine].view(FIRST), &read),
+                    (Some(read), _) => self.read(&*self.machines[machine].view(GroupId::META), &read),
                     (None, _) => {
                         let detail = format!("request {} is no read and is told to read", ticket.0);
                         return self.fail(FailureKind::Answers, detail);

@@ -11,7 +11,6 @@ use watch_hub::{Create, Question, Source, StreamId};
 
 use super::World;
 use super::clients::{Call, Caller};
-use crate::machine::FIRST;
 use crate::report::FailureKind;
 use crate::watches::Ask;
 
@@ -96,7 +95,9 @@ impl World<'_> {
     fn ask_for_hub(&mut self, machine: usize, ask: HubAsk, groups: Vec<GroupId>) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         self.revisions.ask_to_read(ticket);
-        self.clients.calls.insert(ticket, Call { caller: Caller::Hub, machine, life, group: FIRST, read: None });
+        self.clients
+            .calls
+            .insert(ticket, Call { caller: Caller::Hub, machine, life, group: GroupId::META, read: None });
         self.hub_asks.insert(ticket, (ask, groups.clone()));
         self.tell(machine, Event::Request(Ticket(ticket), Request::ReadPartitions { groups }));
     }

@@ -15,7 +15,6 @@ use crate::event::LeaseAsk;
 use crate::forward::NOBODY;
 use crate::lease::Ask;
 use crate::node::Node;
-use crate::revision_oracle::CLOCK_GROUP;
 use crate::revision_oracle::handlers::Write;
 use crate::wire::{LeaseReply, PeerMessage};
 
@@ -79,7 +78,7 @@ impl Spread {
 impl Node {
     /// Everything that this turn made possible for leases with keys in partitions.
     pub(crate) fn turn_spread(&mut self, now: Instant) {
-        let Some(home) = self.groups.get_mut(&CLOCK_GROUP) else { return };
+        let Some(home) = self.groups.get_mut(&GroupId::META) else { return };
         let ballot = home.leading();
         if self.spread.ballot != ballot {
             let spread = &mut self.spread;
@@ -99,7 +98,7 @@ impl Node {
 
     /// As the leader of group 0: tells numbers of copies, and notes partitions that have none.
     fn answer_uses(&mut self, now: Instant) {
-        let group = self.groups.get_mut(&CLOCK_GROUP).expect("looked for before");
+        let group = self.groups.get_mut(&GroupId::META).expect("looked for before");
         let mut wanted = Notes::default();
         let mut answers = Vec::new();
         for ask in self.spread.home.take_arrived(group.applied) {
@@ -128,7 +127,7 @@ impl Node {
             match group.propose(now, note.encode()) {
                 Some(index) => {
                     self.spread.home.noting(index, wanted.asks);
-                    self.dirty.insert(CLOCK_GROUP);
+                    self.dirty.insert(GroupId::META);
                 }
                 None => wanted.asks.into_iter().for_each(|ask| group.leases.park(ask)),
             }
@@ -153,7 +152,7 @@ impl Node {
                 self.tell_partition(now, partition, LeaseStep::End(ends));
             }
         }
-        let group = self.groups.get_mut(&CLOCK_GROUP).expect("looked for before");
+        let group = self.groups.get_mut(&GroupId::META).expect("looked for before");
         let complete = self.spread.carrier.take_complete(group.applied);
         if !complete.is_empty() {
             let remove = Command::LeaseStep(LeaseStep::Remove(complete.clone()));
@@ -161,7 +160,7 @@ impl Node {
             self.spread.carrier.removing(complete, index);
             // What the log does not take is proposed again in another turn: this one would never end.
             if index.is_some() {
-                self.dirty.insert(CLOCK_GROUP);
+                self.dirty.insert(GroupId::META);
             }
         }
     }
@@ -181,10 +180,10 @@ impl Node {
                 }
             }
             if !settled.late.is_empty() {
-                let home = self.groups.get_mut(&CLOCK_GROUP).expect("looked for before");
+                let home = self.groups.get_mut(&GroupId::META).expect("looked for before");
                 let again = |(ask, newer_than)| Ask { ask: LeaseAsk::EnsureCopy { partition, newer_than }, ..ask };
                 home.leases.resume(settled.late.into_iter().map(again).collect());
-                self.dirty.insert(CLOCK_GROUP);
+                self.dirty.insert(GroupId::META);
             }
             if !due.is_empty() {
                 self.tell_partition(now, partition, LeaseStep::Copy(due));
