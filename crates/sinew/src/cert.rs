@@ -6,11 +6,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use connect::Failure;
 use tls::Pair;
 use tls::certificate::date;
 use tls::issue::{Authority, Subject, write};
-
-use crate::ctl::Failure;
 
 /// The authority is valid longer than what it signs.
 const AUTHORITY_DAYS: i32 = 3650;

@@ -6,23 +6,23 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+use bench::BenchArgs;
+use check_cluster::CheckArgs;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use connect::Globals;
+use connect::flags::{go_style, with_environment};
+use connect::identity::IdentityArgs;
+use connect::security::TlsArgs;
+use ctl::{TopArgs, Verb};
 
-use crate::bench::BenchArgs;
 use crate::cert::CertArgs;
-use crate::check::CheckArgs;
-use crate::ctl::identity::IdentityArgs;
-use crate::ctl::security::TlsArgs;
-use crate::ctl::{Globals, Verb};
 use crate::demo::DemoArgs;
-use crate::flags::{go_style, with_environment};
-use crate::pages::{CompletionArgs, ManualArgs};
 use crate::recover::RecoverArgs;
 use crate::serve::{ServeFlags, Sources};
+use crate::shell_docs::{CompletionArgs, ManualArgs};
 use crate::sim::SimArgs;
 use crate::sim::compare::CompareArgs;
-use crate::top::TopArgs;
 
 const EXAMPLES: &str = "\
 Try it:

@@ -9,19 +9,17 @@ use std::path::{Path, PathBuf};
 
 use base::limits;
 use clap::Args;
+use connect::{Failure, private_files, rlimit};
+use ctl::PartitionFlags;
 use kernel::Protocol;
 use placement::Partitioning;
 use server::{ClientPing, ClusterState, Config, InitialMember, Listen, Speaks};
 use storage::disk::create_directories;
 use txn::CommitProtocol;
 
-use crate::allowance;
 use crate::cert::{self, Made};
-use crate::ctl::Failure;
 use crate::logging;
-use crate::member::Member;
-use crate::partition_flags::PartitionFlags;
-use crate::private;
+use crate::running_server::Member;
 use crate::serve::when_ready;
 use crate::signals::{Reason, Signals};
 
@@ -80,9 +78,9 @@ struct Ports {
 /// # Errors
 /// Ports that are taken, a directory that cannot be used, a member that does not start or fails.
 pub(crate) fn run(arguments: &DemoArgs) -> Result<(), Failure> {
-    private::by_default();
+    private_files::by_default();
     logging::install(&arguments.log_level, "console", "stderr", None)?;
-    allowance::raise_for_members()?;
+    rlimit::raise_for_members()?;
     let ports = pick_ports(arguments).map_err(Failure::Usage)?;
     let signals = Signals::install(None::<fn()>)?;
     let place = Place::new(arguments.data_dir.as_deref())?;
@@ -222,7 +220,7 @@ fn configs(
     let listen = |port: u16| vec![Listen { address: (Ipv4Addr::LOCALHOST, port).into(), speaks }];
     let url = |port: u16| url(port, certificates.is_some());
     // They share what one process may open.
-    let descriptors_max = allowance::descriptors() / ports.len() as u64;
+    let descriptors_max = rlimit::descriptors() / ports.len() as u64;
     let cluster: Vec<InitialMember> = ports
         .iter()
         .enumerate()

@@ -3,35 +3,24 @@
 //! This crate is the edge: it turns words, environment and files into checked values (`server::Config`, requests) and
 //! answers into text. Nothing in it decides anything about the data.
 
-mod allowance;
-mod bench;
 mod cert;
-mod check;
 mod cli;
-mod ctl;
 mod demo;
-mod flags;
-mod job;
 mod logging;
-mod member;
-mod pages;
-mod partition_flags;
-mod print;
-mod private;
-mod progress_bar;
-mod quote;
 mod recover;
+mod running_server;
 mod serve;
+mod shell_docs;
 mod signals;
 mod sim;
-mod status;
-mod top;
+mod snapshot;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 use cli::Invocation;
-use ctl::{Failure, Streams};
+use connect::Failure;
+use snapshot::LocalSnapshots;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -52,40 +41,19 @@ fn main() -> ExitCode {
         Ok(Invocation::Sim(arguments)) => exit(sim::run(&arguments)),
         Ok(Invocation::CompareProtocols(arguments)) => exit(sim::compare::run(&arguments)),
         Ok(Invocation::Check(arguments, globals)) => {
-            exit(globals.settings().and_then(|settings| check::run(*arguments, &settings)))
+            exit(globals.settings().and_then(|settings| check_cluster::run(*arguments, &settings)))
         }
-        Ok(Invocation::Completion(arguments)) => exit(pages::completion(&arguments, cli::documented())),
-        Ok(Invocation::Manual(arguments)) => exit(pages::manual(&arguments, cli::documented())),
-        Ok(Invocation::Status(globals)) => exit(
-            globals
-                .settings()
-                .and_then(|settings| client_runtime()?.block_on(status::run(&settings, &mut io::stdout().lock()))),
-        ),
-        Ok(Invocation::Top(arguments, globals)) => exit(globals.settings().and_then(|settings| {
-            client_runtime()?.block_on(top::run(&arguments, &settings, &mut io::stdout().lock()))
-        })),
-        Ok(Invocation::Client(verb, _)) if matches!(&*verb, ctl::Verb::Job(job) if job.needs_init()) => {
-            exit(client_runtime().and_then(|runtime| runtime.block_on(job::run_as_init())))
-        }
-        Ok(Invocation::Client(verb, globals)) => exit(globals.settings().and_then(|settings| {
-            let mut streams =
-                Streams { input: &mut io::stdin(), out: &mut io::stdout().lock(), err: &mut io::stderr() };
-            client_runtime()?.block_on(ctl::run(*verb, settings, &mut streams))
-        })),
+        Ok(Invocation::Completion(arguments)) => exit(shell_docs::completion(&arguments, cli::documented())),
+        Ok(Invocation::Manual(arguments)) => exit(shell_docs::manual(&arguments, cli::documented())),
+        Ok(Invocation::Status(globals)) => exit(ctl::status(*globals)),
+        Ok(Invocation::Top(arguments, globals)) => exit(ctl::top(&arguments, *globals)),
+        Ok(Invocation::Client(verb, globals)) => exit(ctl::run(*verb, *globals, &LocalSnapshots)),
         Err(error) => {
             // clap picks the stream; if even that is closed there is nobody left to tell.
             let _ = error.print();
             if error.use_stderr() { ExitCode::from(WRONG_USAGE) } else { ExitCode::SUCCESS }
         }
     }
-}
-
-/// Clients wait for one answer at a time: one thread is enough.
-fn client_runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::Request(format!("cannot start the client: {error}")))
 }
 
 /// Says what went wrong and picks the exit code.

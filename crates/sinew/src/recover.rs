@@ -4,10 +4,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use clap::Args;
+use connect::{Failure, private_files};
 use server::Recovered;
-
-use crate::ctl::Failure;
-use crate::private;
 
 /// What the recovered cluster's revision is ahead of the old one's, as after `snapshot restore`.
 const BUMP_REVISION: i64 = 1_000_000_000;
@@ -49,7 +47,7 @@ pub(crate) struct RecoverArgs {
 /// # Errors
 /// A directory that cannot be recovered.
 pub(crate) fn run(arguments: &RecoverArgs) -> Result<(), Failure> {
-    private::by_default();
+    private_files::by_default();
     let recovered = server::recover(&arguments.data_dir, arguments.bump_revision, arguments.dry_run);
     let recovered = recovered.map_err(|fault| Failure::Request(fault.to_string()))?;
     Ok(std::io::stdout().lock().write_all(report(arguments, &recovered).as_bytes())?)

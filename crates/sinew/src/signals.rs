@@ -5,10 +5,9 @@
 use std::sync::mpsc;
 use std::thread;
 
+use connect::Failure;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::ctl::Failure;
 
 /// Exit code after a second signal, as shells report an interrupted program.
 const EXIT_INTERRUPTED: i32 = 130;

@@ -34,33 +34,46 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["base", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "jobs", "storage", "api", "tls", "fuzz"],
     ),
     ("sim", &["base", "kernel", "mvcc", "txn", "placement", "node", "watch_hub", "jobs", "storage", "check"]),
+    // For tests only.
+    ("fake_server", &[]),
+    // The command-line tools. They do not depend on `server` or `sim`, so they compile in parallel with those.
+    ("connect", &["base", "node", "api", "tls", "fake_server"]),
+    ("ctl", &["base", "mvcc", "node", "placement", "api", "client", "txn", "jobs", "connect"]),
+    ("check_cluster", &["base", "mvcc", "node", "api", "check", "connect"]),
+    // `server` only for `Coalesced`.
+    ("bench", &["base", "mvcc", "api", "server", "tls", "connect", "fake_server"]),
     // The binary stands on top; xtask is there for its tests only.
     (
         "sinew",
         &[
             "base",
             "kernel",
-            "mvcc",
-            "txn",
             "node",
             "placement",
-            "jobs",
             "storage",
             "api",
             "server",
-            "sim",
             "check",
-            "client",
-            "explore",
             "tls",
+            "txn",
+            "sim",
+            "connect",
+            "ctl",
+            "bench",
+            "check_cluster",
+            "mvcc",
+            "jobs",
+            "fake_server",
             "xtask",
+            "client",
         ],
     ),
     ("xtask", &[]),
 ];
 
 /// Crates that may use sockets, tasks and protobuf.
-const ASYNC_CRATES: &[&str] = &["api", "client", "server", "sinew", "tls", "xtask"];
+const ASYNC_CRATES: &[&str] =
+    &["api", "bench", "check_cluster", "client", "connect", "ctl", "fake_server", "server", "sinew", "tls", "xtask"];
 
 /// Outside crates that only those may name; `tonic-health` and the like count as `tonic`.
 const ASYNC_LIBRARIES: &[&str] = &["tokio", "tonic", "prost", "hyper", "h2", "tower", "axum"];

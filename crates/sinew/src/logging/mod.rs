@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use connect::Failure;
 use tracing::level_filters::LevelFilter;
 
-use crate::ctl::Failure;
 pub(crate) use audit::AuditFile;
 use file::LogFile;
 pub(crate) use file::Rotation;

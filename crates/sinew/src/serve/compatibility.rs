@@ -147,7 +147,7 @@ const TABLE: &[Row] = &[
 /// Teaches `command` the flags of the table, and to read numbers as etcd does. The flags stay out of `--help`, which
 /// shows what has an effect.
 pub(crate) fn with_compatibility(command: Command) -> Command {
-    TABLE.iter().fold(command.mut_args(crate::flags::go_number), |command, (name, takes, fate, harmless)| {
+    TABLE.iter().fold(command.mut_args(connect::flags::go_number), |command, (name, takes, fate, harmless)| {
         let argument = Arg::new(*name).long(*name).hide(true);
         let (fate, harmless, name) = (*fate, *harmless, *name);
         let check = move |value: &str| match fate {
@@ -162,7 +162,7 @@ pub(crate) fn with_compatibility(command: Command) -> Command {
                 .require_equals(true)
                 .default_missing_value("true")
                 .value_parser(move |value: &str| {
-                    let value = crate::flags::go_bool(value)?.to_string();
+                    let value = connect::flags::go_bool(value)?.to_string();
                     check(&value)
                 }),
         })

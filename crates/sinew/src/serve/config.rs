@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use base::limits;
+use connect::flags::go_duration;
+use connect::rlimit;
 use server::{AccessConfig, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, TokenKind};
 
 use super::flags::ServeFlags;
 use super::tls_flags::{self, Urls};
 use super::urls::{self, Url};
-use crate::allowance;
-use crate::flags::go_duration;
 
 /// Shortest history that may be kept by time.
 const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
@@ -105,7 +105,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         client_ping: client_ping(flags),
         watch_progress_interval: watch_progress_interval(flags),
         client_threads: flags.client_threads,
-        descriptors_max: allowance::descriptors(),
+        descriptors_max: rlimit::descriptors(),
         cache_bytes: flags.cache_bytes,
         access: access(flags)?,
         unsafe_no_fsync: flags.unsafe_no_fsync,
@@ -403,7 +403,7 @@ mod tests {
 
     fn convert(words: &[&str]) -> Result<Config, String> {
         let command = crate::serve::with_compatibility(ServeFlags::augment_args(Command::new("serve")));
-        let command = crate::flags::go_style(command).no_binary_name(true);
+        let command = connect::flags::go_style(command).no_binary_name(true);
         let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
         from_flags(&ServeFlags::from_arg_matches(&matches).map_err(|error| error.to_string())?)
     }

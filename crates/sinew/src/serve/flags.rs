@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use base::limits;
 use clap::Args;
+use connect::flags::go_duration;
+use ctl::PartitionFlags;
 use kernel::Protocol;
 
 use super::tls_flags::TlsFlags;
-use crate::flags::go_duration;
-use crate::partition_flags::PartitionFlags;
 
 /// Flags of `sinew serve`.
 #[derive(Debug, Clone, Args)]

@@ -9,8 +9,8 @@ mod config;
 mod file;
 mod flags;
 mod ready;
-mod service;
 mod sources;
+mod systemd;
 mod tls_flags;
 mod urls;
 
@@ -23,14 +23,12 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 
 use clap::{Args as _, FromArgMatches as _};
+use connect::{Failure, private_files, rlimit};
 use server::AuditLog;
-use service::ServiceManager;
+use systemd::ServiceManager;
 
-use crate::allowance;
-use crate::ctl::Failure;
 use crate::logging::{self, AuditFile, Outputs, Rotation};
-use crate::member::Member;
-use crate::private;
+use crate::running_server::Member;
 use crate::signals::{Reason, Signals};
 use sources::unknown_variables;
 
@@ -63,10 +61,10 @@ fn tell_version() -> Result<(), Failure> {
 }
 
 fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
-    private::by_default();
+    private_files::by_default();
     let outputs = start_log(flags)?;
     warn(sources);
-    allowance::raise_for_members()?;
+    rlimit::raise_for_members()?;
     let mut config = config::from_flags(flags).map_err(Failure::Usage)?;
     let audit = start_audit(flags)?;
     if let Some(file) = &audit {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use connect::Failure;
 use server::Readiness;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::service::ServiceManager;
-use crate::ctl::Failure;
+use super::systemd::ServiceManager;
 
 /// How often the service manager hears that the start makes progress, and how much time each word asks for.
 const PROGRESS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));

@@ -8,10 +8,10 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use clap::{Args as _, Command};
+use connect::flags::with_environment;
+use connect::{Failure, Globals};
 
 use super::file;
-use crate::ctl::{Failure, Globals};
-use crate::flags::with_environment;
 
 /// The beginnings of variables that are settings, the stronger one first.
 const PREFIXES: [&str; 2] = ["SINEW_", "ETCD_"];

@@ -6,10 +6,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use connect::flags::any_file;
 use tls::{Allowed, Certificate, Pair, Settings, Suites};
 
 use super::urls::Url;
-use crate::flags::any_file;
 
 /// Days of one unit of `--self-signed-cert-validity`.
 const DAYS_PER_YEAR: u32 = 365;
@@ -260,7 +260,7 @@ mod tests {
 
     /// What is served to clients and to members, in a few words.
     fn served(client: &str, peer: &str, words: &[&str]) -> Result<(String, String), String> {
-        let command = crate::flags::go_style(TlsFlags::augment_args(Command::new("serve").no_binary_name(true)));
+        let command = connect::flags::go_style(TlsFlags::augment_args(Command::new("serve").no_binary_name(true)));
         let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
         let flags = TlsFlags::from_arg_matches(&matches).map_err(|error| error.to_string())?;
         let (client, peer) = (urls::parse_list("c", client)?, urls::parse_list("p", peer)?);

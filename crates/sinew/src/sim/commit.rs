@@ -2,12 +2,12 @@
 
 use std::io::{self, Write as _};
 
+use connect::Failure;
 use serde_json::{Value, json};
 use sim::{CommitFault, CommitRow};
 use txn::CommitProtocol;
 
 use super::compare::{aligned, progress};
-use crate::ctl::Failure;
 
 const LEGEND: &str = "\
 answer: what a client waits for a transaction over several partitions when all is well

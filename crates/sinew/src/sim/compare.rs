@@ -4,14 +4,13 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
 use clap::Args;
+use connect::{Failure, private_files};
 use indicatif::{ProgressBar, ProgressStyle};
 use kernel::Protocol;
 use serde_json::{Value, json};
 use sim::{Play, Row, Script};
 
 use super::{commit, page};
-use crate::ctl::Failure;
-use crate::private;
 
 /// Arguments of `compare-protocols`.
 #[derive(Debug, Args)]
@@ -93,7 +92,7 @@ pub(crate) fn run(arguments: &CompareArgs) -> Result<(), Failure> {
     progress.finish_and_clear();
     if let Some(path) = &arguments.report {
         let text = page::comparison(&rows, &first_plays);
-        private::create(path)
+        private_files::create(path)
             .and_then(|mut file| file.write_all(text.as_bytes()))
             .map_err(|error| Failure::Request(format!("cannot write {}: {error}", path.display())))?;
     }

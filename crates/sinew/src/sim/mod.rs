@@ -11,16 +11,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use base::Defect;
+use bench::parse_duration;
 use check::history::Writer;
 use clap::Args;
+use connect::{Failure, private_files};
 use indicatif::{ProgressBar, ProgressStyle};
 use kernel::Protocol;
 use serde_json::{Value, json};
 use sim::{Config, Counter, Profile, Report, Tally};
-
-use crate::bench::args::parse_duration;
-use crate::ctl::Failure;
-use crate::private;
 
 /// Arguments of `sim`.
 #[derive(Debug, Args)]
@@ -175,7 +173,7 @@ fn print_lines(report: &Report) -> io::Result<()> {
 fn write_files(arguments: &SimArgs, report: &Report) -> Result<(), Failure> {
     let failed = |path: &Path, error: io::Error| Failure::Request(format!("cannot write {}: {error}", path.display()));
     if let Some(path) = &arguments.report {
-        private::create(path)
+        private_files::create(path)
             .and_then(|mut file| file.write_all(sim::report_html(report).as_bytes()))
             .map_err(|error| failed(path, error))?;
     }
@@ -186,7 +184,7 @@ fn write_files(arguments: &SimArgs, report: &Report) -> Result<(), Failure> {
 }
 
 fn write_history(path: &Path, history: &check::History) -> io::Result<()> {
-    let mut writer = Writer::new(io::BufWriter::new(private::create(path)?), &history.header)?;
+    let mut writer = Writer::new(io::BufWriter::new(private_files::create(path)?), &history.header)?;
     history.operations.iter().try_for_each(|operation| writer.write(operation))?;
     writer.finish()?.flush()
 }

@@ -1,0 +1,26 @@
+//! What the command-line tools share: connections to a cluster (endpoints, TLS, authentication), their flags, the
+//! error type [`Failure`], and process-level helpers.
+//!
+//! Invariant: it does not depend on `server`, so the tools compile in parallel with it.
+
+pub mod client;
+mod endpoints;
+mod failure;
+pub mod flags;
+pub mod identity;
+mod output;
+pub mod private_files;
+mod progress_bar;
+pub mod prompt;
+pub mod rlimit;
+pub mod security;
+mod settings;
+pub mod signals;
+pub mod transport;
+
+pub use client::Client;
+pub use endpoints::for_each;
+pub use failure::Failure;
+pub use output::{Format, Style, grouped};
+pub use progress_bar::progress_bar;
+pub use settings::{Globals, Settings};

@@ -1,0 +1,139 @@
+//! The flags every client verb takes, and what they mean once checked.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use clap::Args;
+use node::consistency::{Ack, Consistency};
+
+use crate::flags::{go_bool, go_duration};
+use crate::identity::{Identity, IdentityArgs};
+use crate::security::{Security, TlsArgs};
+use crate::{Failure, Format, Style};
+
+/// Flags of every client verb. Each can come from the environment too: `SINEW_ENDPOINTS`, `ETCDCTL_ENDPOINTS`, ...
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Options of all client verbs (also SINEW_ENDPOINTS or ETCDCTL_ENDPOINTS and so on)")]
+pub struct Globals {
+    /// Where to reach the cluster; one is enough, more are tried in turn
+    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
+    endpoints: Vec<String>,
+    /// Output format: simple, fields, json, table or protobuf
+    #[arg(long, short = 'w', global = true, value_name = "FORMAT")]
+    write_out: Option<String>,
+    /// Print keys and values in hexadecimal
+    #[arg(long, global = true)]
+    hex: bool,
+    /// How long to try to connect [default: 2s]
+    #[arg(long, global = true, value_parser = go_duration, value_name = "DURATION")]
+    dial_timeout: Option<Duration>,
+    /// How long to wait for the answer [default: 5s]
+    #[arg(long, global = true, value_parser = go_duration, value_name = "DURATION")]
+    command_timeout: Option<Duration>,
+    /// Write only while KEY is the one created at revision TOKEN: for the holder of a lock
+    #[arg(long, global = true, value_name = "KEY=TOKEN")]
+    fence: Vec<OsString>,
+    /// Who must have a put, del, txn or lease revoke before it is answered: majority or all [default: majority]
+    #[arg(long, global = true, value_name = "WHO")]
+    ack: Option<Ack>,
+    #[command(flatten)]
+    user: IdentityArgs,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[arg(long, short = 'd', global = true, hide = true)]
+    discovery_srv: Option<String>,
+    #[arg(long, global = true, hide = true)]
+    discovery_srv_name: Option<String>,
+    // These change nothing without discovery, or tune the Go client only.
+    #[arg(long, global = true, hide = true, num_args = 0..=1, require_equals = true,
+        default_missing_value = "true", value_parser = go_bool)]
+    insecure_discovery: Option<bool>,
+    #[arg(long, global = true, hide = true)]
+    debug: bool,
+    #[arg(long, global = true, hide = true, value_parser = go_duration)]
+    keepalive_time: Option<Duration>,
+    #[arg(long, global = true, hide = true, value_parser = go_duration)]
+    keepalive_timeout: Option<Duration>,
+    #[arg(long, global = true, hide = true)]
+    max_request_bytes: Option<usize>,
+    #[arg(long, global = true, hide = true)]
+    max_recv_bytes: Option<usize>,
+}
+
+/// Checked [`Globals`].
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// As the user wrote them; at least one.
+    pub endpoints: Vec<String>,
+    /// How to print.
+    pub style: Style,
+    /// How long to try to connect.
+    pub dial_timeout: Duration,
+    /// How long to wait for an answer.
+    pub command_timeout: Duration,
+    /// Whether and how TLS is spoken.
+    pub security: Security,
+    /// Who asks.
+    pub identity: Identity,
+    /// What must hold for a write to be done: `KEY=TOKEN`.
+    pub fences: Vec<Vec<u8>>,
+    /// Who must have a write before it is answered.
+    pub ack: Ack,
+    /// The level of reads, where the request's field `serializable` cannot say it.
+    pub consistency: Option<Consistency>,
+    /// Largest answer accepted, in bytes.
+    pub receive_bytes_max: usize,
+}
+
+impl Globals {
+    /// Checks the flags.
+    ///
+    /// # Errors
+    /// A value that makes no sense, or a wish this version cannot fulfil.
+    pub fn settings(self) -> Result<Settings, Failure> {
+        self.refuse_what_is_missing()?;
+        let format = match self.write_out.as_deref().unwrap_or("simple") {
+            "simple" => Format::Simple,
+            "fields" => Format::Fields,
+            "json" => Format::Json,
+            "table" => Format::Table,
+            "protobuf" => Format::Protobuf,
+            other => {
+                return Err(Failure::Usage(format!(
+                    "unsupported output format '{other}'; write simple, fields, json, table or protobuf"
+                )));
+            }
+        };
+        let identity = self.user.identity()?;
+        let security = self.tls.security().map_err(Failure::Usage)?;
+        let mut endpoints = self.endpoints;
+        endpoints.retain(|endpoint| !endpoint.is_empty());
+        if endpoints.is_empty() {
+            endpoints.push("127.0.0.1:2379".to_owned());
+        }
+        Ok(Settings {
+            endpoints,
+            style: Style { format, hex: self.hex, values_only: false },
+            dial_timeout: self.dial_timeout.unwrap_or(Duration::from_secs(2)),
+            command_timeout: self.command_timeout.unwrap_or(Duration::from_secs(5)),
+            security,
+            identity,
+            fences: self.fence.iter().map(|fence| fence.as_bytes().to_vec()).collect(),
+            ack: self.ack.unwrap_or(Ack::Majority),
+            consistency: None,
+            // etcdctl's default is the largest 32-bit number as well.
+            receive_bytes_max: self.max_recv_bytes.filter(|&bytes| bytes > 0).unwrap_or(i32::MAX as usize),
+        })
+    }
+
+    /// Ignoring these would ask the wrong cluster.
+    fn refuse_what_is_missing(&self) -> Result<(), Failure> {
+        if self.discovery_srv.is_some() || self.discovery_srv_name.is_some() {
+            return Err(Failure::Usage(
+                "--discovery-srv is not available; name the endpoints with --endpoints".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,257 @@
+//! `explain`: what a transaction took, in each of its partitions.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use api::etcdserverpb::TxnRequest;
+use api::etcdserverpb::request_op::Request;
+use api::sinew::v1::{ListTransactionsRequest, Transaction, TransactionPart};
+use base::time::micros;
+use bytes::Bytes;
+use clap::Args;
+use connect::{Client, Failure, Format, Settings};
+use serde_json::json;
+
+use crate::streams::Streams;
+use crate::txn;
+use crate::txn::subcommands;
+
+/// How often it is looked whether all partitions have let their locks go, and for how long.
+const LOOK: Duration = Duration::from_millis(20);
+const LOOKS_MAX: usize = 25;
+
+/// Arguments of `explain`.
+#[derive(Debug, Args)]
+#[command(after_help = r#"Without an id it carries out a transaction, as `sinew txn` reads it, and tells what
+that took. The times of a partition count from the moment its leader heard of the
+transaction: until it had its locks, its revision, the partition's vote (in the log of
+a majority), and until its locks were free again.
+
+Examples:
+  printf '\nput users/1 ann\nput orders/1 shoes\n\n\n' | sinew explain
+  sinew txn list
+  sinew explain 5e8188af9ae9c26e-7a1"#)]
+pub struct ExplainArgs {
+    /// One that `sinew txn list` names, or that was over in the last seconds
+    id: Option<String>,
+}
+
+/// Runs it.
+pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let is_json = match settings.style.format {
+        Format::Json => true,
+        Format::Simple => false,
+        _ => return Err(Failure::Usage("transactions are explained as simple or json".to_owned())),
+    };
+    let client = Client::new(settings);
+    if let Some(id) = &args.id {
+        let found = subcommands::one(&client, id).await?;
+        let shown = if is_json { format!("{}\n", subcommands::as_json(&found)) } else { explained(&found) };
+        return Ok(write!(streams.out, "{shown}")?);
+    }
+    let request = txn::read(streams)?;
+    let mut touched = Touched::default();
+    touched.add(&request);
+    let writes = txn::may_write(&request);
+    let before = client.txn(TxnRequest::default()).await?.header.unwrap_or_default().revision;
+    let begun = Instant::now();
+    let answer = client.txn(request).await?;
+    let took = begun.elapsed();
+    let header = answer.header.unwrap_or_default();
+    let revision = header.revision;
+    let branch = if answer.succeeded { "success" } else { "failure" };
+    let partitions = partitions_of(&client, touched.keys).await?;
+    // A read, or a request to one partition that changes nothing, is answered with the revision of another one.
+    let may_span = partitions.len() > 1 || touched.has_ranges;
+    let may_be_own = writes && may_span && revision > before;
+    let found = if may_be_own { committed_at(&client, revision).await } else { Ok(None) };
+    // The transaction has run, so its result is reported even without the details, which require the root role.
+    let found = match found {
+        Err(Failure::Request(reason)) => {
+            writeln!(streams.err, "Warning: cannot show the steps in each partition: {reason}")?;
+            None
+        }
+        found => found?,
+    };
+    match found.filter(|found| found.coordinator == header.member_id) {
+        Some(found) if is_json => {
+            let mut json = subcommands::as_json(&found);
+            json["branch"] = branch.into();
+            json["client_us"] = micros(took).into();
+            writeln!(streams.out, "{json}")?;
+        }
+        Some(found) => {
+            let (took, shown) = (ms(micros(took)), explained(&found));
+            write!(streams.out, "the {branch} requests ran, {took} until the answer was here\n{shown}")?;
+        }
+        // No transaction over several partitions was needed.
+        None => {
+            if is_json {
+                let client_us = micros(took);
+                let json = json!({
+                    "branch": branch, "client_us": client_us, "revision": revision, "partitions": partitions,
+                });
+                writeln!(streams.out, "{json}")?;
+            } else {
+                write!(streams.out, "{}", alone(branch, took, revision, &partitions, may_span && !writes))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The transaction over several partitions that was committed at a revision, once it is over everywhere.
+async fn committed_at(client: &Client, revision: i64) -> Result<Option<Transaction>, Failure> {
+    let mut looks = 0;
+    loop {
+        let which = ListTransactionsRequest { id: String::new(), revision };
+        let found = client.transactions(which).await?.transactions.pop();
+        let is_over = |part: &TransactionPart| part.leader == 0 || part.finished_us.is_some();
+        looks += 1;
+        if found.as_ref().is_none_or(|found| found.parts.iter().all(is_over)) || looks == LOOKS_MAX {
+            return Ok(found);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+async fn partitions_of(client: &Client, keys: Vec<Bytes>) -> Result<BTreeSet<u32>, Failure> {
+    let located = client.locate(keys).await?.locations;
+    Ok(located.into_iter().map(|location| location.partition).collect())
+}
+
+/// What a transaction is about, in both branches.
+#[derive(Default)]
+struct Touched {
+    /// The keys that it names, or the first ones of its ranges.
+    keys: Vec<Bytes>,
+    has_ranges: bool,
+}
+
+impl Touched {
+    fn add(&mut self, request: &TxnRequest) {
+        request.compare.iter().for_each(|compare| self.add_span(&compare.key, &compare.range_end));
+        for op in request.success.iter().chain(&request.failure).filter_map(|op| op.request.as_ref()) {
+            match op {
+                Request::RequestRange(range) => self.add_span(&range.key, &range.range_end),
+                Request::RequestPut(put) => self.add_span(&put.key, &[]),
+                Request::RequestDeleteRange(delete) => self.add_span(&delete.key, &delete.range_end),
+                Request::RequestTxn(nested) => self.add(nested),
+            }
+        }
+    }
+
+    fn add_span(&mut self, key: &Bytes, range_end: &[u8]) {
+        self.keys.push(key.clone());
+        self.has_ranges |= !range_end.is_empty();
+    }
+}
+
+fn ms(micros: u64) -> String {
+    format!("{:.1} ms", micros as f64 / 1000.0)
+}
+
+/// What one took that needed no agreement between partitions.
+fn alone(branch: &str, took: Duration, revision: i64, partitions: &BTreeSet<u32>, reads_across: bool) -> String {
+    let took = ms(micros(took));
+    let what = match *partitions.iter().collect::<Vec<_>>() {
+        [] => "it names no key".to_owned(),
+        [0] => "the cluster has one partition, which needs nobody else".to_owned(),
+        _ if reads_across => "it only reads: all partitions at one revision, and no locks".to_owned(),
+        [partition] => format!("all of it lies in partition {partition}, which needs nobody else"),
+        _ => "it ran over several partitions, and no member tells what that took".to_owned(),
+    };
+    format!("the {branch} requests ran, {took} until the answer was here\nrevision {revision}: {what}\n")
+}
+
+/// What one took that did.
+fn explained(txn: &Transaction) -> String {
+    let mut out = format!("transaction {}, {} commit\n", txn.id, txn.commit_protocol);
+    // A String takes everything.
+    let _ = match txn.tries {
+        0 => writeln!(out, "member {:x} has forgotten, or does not say, what its client waited for", txn.coordinator),
+        tries => {
+            let (took, rounds) = (ms(txn.took_us), txn.rounds);
+            let again = if tries == 1 { "" } else { ", the first ones gave way to older requests" };
+            writeln!(
+                out,
+                "member {:x}: {took} to the decision, rounds: {rounds}, tries: {tries}{again}",
+                txn.coordinator
+            )
+        }
+    };
+    let _ = writeln!(
+        out,
+        "{:<10} {:<17} {:>9} {:>9} {:>9} {:>9}  state",
+        "partition", "leader", "locks", "revision", "vote", "free"
+    );
+    for part in &txn.parts {
+        let at = |step: Option<u64>| step.map_or_else(|| "-".to_owned(), ms);
+        let leader = if part.leader == 0 { "unknown".to_owned() } else { format!("{:x}", part.leader) };
+        let _ = writeln!(
+            out,
+            "{:<10} {leader:<17} {:>9} {:>9} {:>9} {:>9}  {}",
+            part.partition,
+            at(part.locked_us),
+            at(part.stamped_us),
+            at(part.prepared_us),
+            at(part.finished_us),
+            subcommands::state(part),
+        );
+    }
+    out + &subcommands::who_waits(txn)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::sinew::v1::transaction_part::State;
+
+    use super::*;
+
+    #[test]
+    fn a_transaction_is_explained() {
+        let part = TransactionPart {
+            partition: 3,
+            state: State::Committed.into(),
+            revision: 77,
+            leader: 0xab,
+            locked_us: Some(20),
+            stamped_us: Some(400),
+            prepared_us: Some(2100),
+            finished_us: Some(4900),
+            ..Default::default()
+        };
+        let waits =
+            TransactionPart { partition: 7, leader: 0xcd, waits_for: vec!["ef-2".to_owned()], ..Default::default() };
+        let txn = Transaction {
+            id: "ab-1".to_owned(),
+            coordinator: 0xab,
+            commit_protocol: "parallel".to_owned(),
+            parts: vec![part, waits],
+            tries: 2,
+            rounds: 2,
+            took_us: 5200,
+            ..Default::default()
+        };
+        assert_eq!(
+            explained(&txn),
+            "transaction ab-1, parallel commit\n\
+             member ab: 5.2 ms to the decision, rounds: 2, tries: 2, the first ones gave way to older requests\n\
+             partition  leader                locks  revision      vote      free  state\n\
+             3          ab                   0.0 ms    0.4 ms    2.1 ms    4.9 ms  committed@77\n\
+             7          cd                        -         -         -         -  unknown\n\
+             ab-1 waits for ef-2 in partition 7\n"
+        );
+    }
+
+    #[test]
+    fn one_partition_needs_nobody_else() {
+        let shown = |partitions: &[u32]| {
+            alone("success", Duration::from_millis(2), 9, &partitions.iter().copied().collect(), partitions.len() > 1)
+        };
+        assert!(shown(&[4]).ends_with("revision 9: all of it lies in partition 4, which needs nobody else\n"));
+        assert!(shown(&[0]).contains("the cluster has one partition"));
+        assert!(shown(&[1, 2]).contains("it only reads"));
+    }
+}

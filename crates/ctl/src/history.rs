@@ -1,0 +1,380 @@
+//! Former values of a key: `get --history` lists them, `put --from-revision` writes one of them again, and both read
+//! snapshot files as well as clusters.
+//!
+//! Invariant: only reads at revisions and watches of the past are asked for, which every server of the etcd API has.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use api::etcdserverpb::request_op::Request;
+use api::etcdserverpb::response_op::Response;
+use api::etcdserverpb::watch_request::RequestUnion;
+use api::etcdserverpb::{
+    Compare, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest, WatchProgressRequest,
+    WatchRequest,
+};
+use api::mvccpb::Event;
+use api::mvccpb::event::EventType;
+use bytes::Bytes;
+use connect::client::{Trouble, describe};
+use connect::{Client, Failure, Format, Settings};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
+
+use crate::kv::{GetArgs, PutArgs};
+use crate::print::{Answer, History, Version};
+use crate::quote::quoted;
+use crate::snapshot::{SnapshotFiles, SnapshotKeys};
+use crate::streams::Streams;
+
+/// How servers say that a revision cannot be read any more.
+const COMPACTED: &str = "required revision has been compacted";
+/// When a watch of the past has said nothing for so long, it is asked whether that was all. Later questions come at
+/// longer intervals.
+const QUIET: Duration = Duration::from_millis(100);
+const QUIET_MAX: Duration = Duration::from_secs(1);
+/// How often it must say so. etcd before 3.5.8 may say it once before it has begun to read the history.
+const CONFIRMATIONS: u32 = 2;
+/// Requests that may wait for the connection.
+const REQUESTS_AHEAD: usize = 4;
+
+/// Where the past is read.
+enum Source {
+    Cluster(Box<Client>),
+    File(Box<dyn SnapshotKeys>),
+}
+
+impl Source {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
+        match self {
+            Self::Cluster(client) => client.range(request).await,
+            Self::File(saved) => saved.range(request).map_err(|status| Failure::Request(describe(&status))),
+        }
+    }
+}
+
+/// Runs `get` with `--history`, with `--snapshot`, or with both.
+pub(crate) async fn get(
+    arguments: &GetArgs,
+    mut settings: Settings,
+    snapshots: &dyn SnapshotFiles,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let request = arguments.any_request()?;
+    arguments.check_format(&mut settings.style)?;
+    if arguments.history && settings.style.format == Format::Protobuf {
+        return Err(Failure::Usage("protobuf not supported as output format".to_owned()));
+    }
+    let source = match &arguments.snapshot {
+        Some(file) => Source::File(snapshots.keys(file, &request.key, &request.range_end)?),
+        None => Source::Cluster(Box::new(Client::new(&settings))),
+    };
+    if !arguments.history {
+        return streams.show(&Answer::Get(source.range(request).await?), &settings);
+    }
+    let (history, floor) = history(&source, &request, &settings).await?;
+    if history.versions.is_empty() {
+        let key = quoted(&request.key);
+        match floor {
+            0 => writeln!(streams.err, "{key} never existed")?,
+            floor => {
+                writeln!(streams.err, "no value of {key} is left; what was deleted before revision {floor} is gone")?
+            }
+        }
+    }
+    streams.show(&Answer::History(history), &settings)
+}
+
+/// All versions that are left of a key, and the revision at which its history begins.
+async fn history(source: &Source, request: &RangeRequest, settings: &Settings) -> Result<(History, i64), Failure> {
+    let at = |revision| RangeRequest { key: request.key.clone(), revision, ..Default::default() };
+    let limit = usize::try_from(request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX);
+    let mut floor = match source {
+        Source::Cluster(_) => 0,
+        Source::File(saved) => saved.floor().map_err(|status| Failure::Request(describe(&status)))?,
+    };
+    loop {
+        let now = source.range(at(request.revision)).await?;
+        let revision = now.header.as_ref().map_or(0, |header| header.revision);
+        let until = if request.revision > 0 { request.revision } else { revision };
+        let mut versions = Versions::new(limit, until, now.kvs.first().map(|kv| kv.mod_revision));
+        // Not behind the floor: that may be a revision to come, of which nobody says that nothing happened.
+        let from = floor.max(1);
+        if floor > 0 {
+            match source.range(at(floor)).await {
+                Ok(oldest) => versions.kept.extend(oldest.kvs.into_iter().map(|kv| Version { kv, deleted: 0 })),
+                // Compacted further meanwhile: the watch will say up to where.
+                Err(Failure::Request(words)) if words.contains(COMPACTED) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        let risen = match source {
+            Source::Cluster(client) => follow(client, settings, &request.key, from, &mut versions).await?,
+            Source::File(saved) => {
+                let events = saved.events(from).map_err(|status| Failure::Request(describe(&status)))?;
+                events.into_iter().for_each(|event| versions.take(event));
+                None
+            }
+        };
+        match risen {
+            Some(higher) => floor = higher,
+            None => return Ok((History { header: now.header, versions: versions.newest_first() }, floor)),
+        }
+    }
+}
+
+/// The versions of one key, gathered from what happened to it.
+#[derive(Debug, Clone)]
+struct Versions {
+    limit: usize,
+    /// What happened later is left out.
+    until: i64,
+    /// The revision of the last version, if the key exists at `until`.
+    last: Option<i64>,
+    /// Something later has happened, so nothing of interest can follow.
+    is_passed: bool,
+    /// In the order in which they were written.
+    kept: VecDeque<Version>,
+}
+
+impl Versions {
+    fn new(limit: usize, until: i64, last: Option<i64>) -> Self {
+        Self { limit, until, last, is_passed: false, kept: VecDeque::new() }
+    }
+
+    fn take(&mut self, event: Event) {
+        let is_delete = event.r#type() == EventType::Delete;
+        let kv = event.kv.unwrap_or_default();
+        if kv.mod_revision > self.until {
+            self.is_passed = true;
+            return;
+        }
+        // A version that was replaced within its own revision could never be read.
+        if self.kept.back().is_some_and(|newest| newest.kv.mod_revision == kv.mod_revision) {
+            self.kept.pop_back();
+        }
+        if !is_delete {
+            self.kept.push_back(Version { kv, deleted: 0 });
+        } else if let Some(newest) = self.kept.back_mut().filter(|newest| newest.deleted == 0) {
+            newest.deleted = kv.mod_revision;
+        }
+        // One more than the limit, because the newest may yet turn out to be one of those.
+        if self.kept.len() > self.limit.saturating_add(1) {
+            self.kept.pop_front();
+        }
+    }
+
+    /// Whether nothing is missing; `confirmed` says that the server has nothing more to tell.
+    fn are_complete(&self, confirmed: bool) -> bool {
+        let newest = self.kept.back();
+        self.is_passed
+            || match self.last {
+                Some(last) => newest.is_some_and(|newest| newest.kv.mod_revision >= last),
+                None => confirmed && newest.is_none_or(|newest| newest.deleted > 0),
+            }
+    }
+
+    fn newest_first(self) -> Vec<Version> {
+        self.kept.into_iter().rev().take(self.limit).collect()
+    }
+}
+
+/// Gathers what happened to a key from a revision on, at the first endpoint that tells all of it. If that revision is
+/// compacted, the answer is the oldest one that is not.
+async fn follow(
+    client: &Client,
+    settings: &Settings,
+    key: &Bytes,
+    from: i64,
+    versions: &mut Versions,
+) -> Result<Option<i64>, Failure> {
+    let create = WatchCreateRequest { key: key.clone(), start_revision: from, ..Default::default() };
+    let mut troubles = Vec::new();
+    for endpoint in &settings.endpoints {
+        let mut told = versions.clone();
+        match follow_at(client, endpoint, create.clone(), settings.command_timeout, &mut told).await {
+            Ok(risen) => {
+                *versions = told;
+                return Ok(risen);
+            }
+            Err(reason) => troubles.push(format!("{endpoint}: {reason}")),
+        }
+    }
+    Err(Failure::Request(format!("cannot read the history ({})", troubles.join("; "))))
+}
+
+async fn follow_at(
+    client: &Client,
+    endpoint: &str,
+    create: WatchCreateRequest,
+    patience: Duration,
+    versions: &mut Versions,
+) -> Result<Option<i64>, String> {
+    let (requests, outgoing) = mpsc::channel(REQUESTS_AHEAD);
+    let ask = |union| requests.try_send(WatchRequest { request_union: Some(union) });
+    ask(RequestUnion::CreateRequest(create.clone())).expect("the channel is empty");
+    let mut responses =
+        client.watch(endpoint, ReceiverStream::new(outgoing)).await.map_err(|trouble| match trouble {
+            Trouble::Unreachable(reason) => reason,
+            Trouble::Refused(status) => describe(&status),
+        })?;
+    let (mut heard, mut quiet, mut confirmations, mut id) = (Instant::now(), QUIET, 0, None);
+    while !versions.are_complete(confirmations >= CONFIRMATIONS) {
+        if heard.elapsed() > patience {
+            return Err(format!(
+                "the history did not go on for {patience:?}; if it is long, wait longer with --command-timeout"
+            ));
+        }
+        let Ok(response) = timeout(quiet, responses.message()).await else {
+            // Another watch, of what is to come, is of no use by itself. But before 3.5.8, etcd tells of progress while
+            // it still reads the history, and makes no watch meanwhile: so the answer has to wait as well. If earlier
+            // questions are still under way, no other is needed.
+            let later = WatchCreateRequest { start_revision: 0, ..create.clone() };
+            let _ = ask(RequestUnion::CreateRequest(later));
+            let _ = ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            quiet = (quiet * 2).min(QUIET_MAX);
+            continue;
+        };
+        let response = response.map_err(|status| describe(&status))?.ok_or("the stream ended")?;
+        if response.canceled {
+            return match response.compact_revision {
+                0 => Err(response.cancel_reason),
+                floor => Ok(Some(floor)),
+            };
+        }
+        if response.created {
+            id.get_or_insert(response.watch_id);
+        } else if id == Some(response.watch_id) && !response.events.is_empty() {
+            (heard, quiet, confirmations) = (Instant::now(), QUIET, 0);
+            response.events.into_iter().for_each(|event| versions.take(event));
+        } else if response.events.is_empty() && response.header.is_some_and(|header| header.revision >= versions.until)
+        {
+            confirmations += 1;
+        }
+    }
+    Ok(None)
+}
+
+/// Runs `put` with `--from-revision`, with `--snapshot`, or with both: writes a former value, unless somebody changes
+/// the key at the same time.
+pub(crate) async fn put_back(
+    arguments: &PutArgs,
+    settings: &Settings,
+    snapshots: &dyn SnapshotFiles,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let mut put = arguments.old_value_request()?;
+    let (key, revision) = (put.key.clone(), arguments.from_revision.unwrap_or(0));
+    let client = Client::new(settings);
+    // Read before the old value, so that a change from here on is noticed.
+    let present = client.range(RangeRequest { key: key.clone(), ..Default::default() }).await?;
+    let present = present.kvs.first().map_or(0, |kv| kv.mod_revision);
+    let source = match &arguments.snapshot {
+        Some(file) => Source::File(snapshots.keys(file, &key, &Bytes::new())?),
+        None => Source::Cluster(Box::new(client.clone())),
+    };
+    let found = source.range(RangeRequest { key: key.clone(), revision, ..Default::default() }).await;
+    let found = found.map_err(|failure| explained(failure, revision))?;
+    let at = if revision > 0 { revision } else { found.header.map_or(0, |header| header.revision) };
+    let Some(old) = found.kvs.into_iter().next() else {
+        return Err(Failure::Request(format!(
+            "{} did not exist at revision {at}; `sinew get --history` lists the revisions at which it had a value",
+            quoted(&key)
+        )));
+    };
+    put.value = old.value;
+    let unchanged = Compare {
+        key: key.clone(),
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(present)),
+        ..Default::default()
+    };
+    let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
+    let answer = client.txn(TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }).await?;
+    if !answer.succeeded {
+        let key = quoted(&key);
+        return Err(Failure::Request(format!(
+            "{key} was changed at the same time, and nothing was written: try again"
+        )));
+    }
+    let prev_kv = answer.responses.into_iter().find_map(|operation| match operation.response {
+        Some(Response::ResponsePut(put)) => put.prev_kv,
+        _ => None,
+    });
+    streams.show(&Answer::Put(PutResponse { header: answer.header, prev_kv }), settings)
+}
+
+/// Says what can be done about a revision that cannot be read.
+fn explained(failure: Failure, revision: i64) -> Failure {
+    match failure {
+        Failure::Request(words) if words.contains(COMPACTED) => Failure::Request(format!(
+            "revision {revision} is compacted; `sinew get --history` lists what is left, and --snapshot FILE takes the \
+             value out of a snapshot"
+        )),
+        Failure::Request(words) => Failure::Request(format!("cannot read revision {revision}: {words}")),
+        failure => failure,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::mvccpb::KeyValue;
+
+    use super::*;
+
+    fn event(kind: EventType, revision: i64) -> Event {
+        let kv = KeyValue { mod_revision: revision, ..Default::default() };
+        Event { r#type: kind as i32, kv: Some(kv), prev_kv: None }
+    }
+
+    /// Revision of each version, and of its deletion, newest first.
+    fn gathered(limit: usize, until: i64, events: &[(EventType, i64)]) -> Vec<(i64, i64)> {
+        let mut versions = Versions::new(limit, until, None);
+        events.iter().for_each(|(kind, revision)| versions.take(event(*kind, *revision)));
+        versions.newest_first().iter().map(|version| (version.kv.mod_revision, version.deleted)).collect()
+    }
+
+    #[test]
+    fn events_become_versions() {
+        use EventType::{Delete, Put};
+        let all = usize::MAX;
+        let life = [(Put, 2), (Put, 3), (Delete, 5), (Put, 7)];
+        for (limit, until, events, expected) in [
+            (all, 9, &life[..], &[(7, 0), (3, 5), (2, 0)][..]),
+            (2, 9, &life, &[(7, 0), (3, 5)]),
+            (1, 9, &life, &[(7, 0)]),
+            (all, 6, &life, &[(3, 5), (2, 0)]),
+            (all, 4, &life, &[(3, 0), (2, 0)]),
+            // What it deletes is compacted.
+            (all, 9, &[(Delete, 5)], &[]),
+            (all, 9, &[(Put, 2), (Delete, 5), (Delete, 6)], &[(2, 5)]),
+            // Written and deleted by one transaction.
+            (all, 9, &[(Put, 2), (Put, 4), (Delete, 4)], &[(2, 4)]),
+            (1, 9, &[(Put, 2), (Put, 4), (Delete, 4)], &[(2, 4)]),
+        ] {
+            assert_eq!(gathered(limit, until, events), expected, "{limit} of {events:?} until {until}");
+        }
+    }
+
+    #[test]
+    fn a_history_is_complete_when_it_explains_the_present() {
+        use EventType::{Delete, Put};
+        // The last version, whether the server has confirmed, what it has told, and whether that is all.
+        for (last, confirmed, events, expected) in [
+            (Some(4), false, &[(Put, 4)][..], true),
+            (Some(4), true, &[(Put, 2)], false),
+            (None, false, &[(Put, 2), (Delete, 3)], false),
+            (None, true, &[(Put, 2), (Delete, 3)], true),
+            (None, true, &[(Put, 2)], false),
+            (None, true, &[], true),
+            (None, false, &[(Put, 2), (Delete, 3), (Put, 11)], true),
+        ] {
+            let mut versions = Versions::new(usize::MAX, 10, last);
+            events.iter().for_each(|(kind, revision)| versions.take(event(*kind, *revision)));
+            assert_eq!(versions.are_complete(confirmed), expected, "{last:?}, {confirmed}, {events:?}");
+        }
+    }
+}

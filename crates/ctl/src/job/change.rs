@@ -1,0 +1,101 @@
+//! `job retry`, `cancel`, `pause`, `resume` and `remove`: what an operator does to a job as a whole.
+
+use clap::Args;
+use connect::{Failure, Settings};
+use jobs::{Control, JobState};
+
+use super::connection::Link;
+use super::{lifecycle, now_ms};
+use crate::streams::Streams;
+
+/// Arguments that only name a job.
+#[derive(Debug, Args)]
+pub(crate) struct NameArgs {
+    /// The job
+    job: String,
+}
+
+/// Arguments of `job retry`.
+#[derive(Debug, Args)]
+pub(crate) struct RetryArgs {
+    /// The job
+    job: String,
+    /// Cancelled tasks as well
+    #[arg(long)]
+    cancelled: bool,
+}
+
+/// Arguments of `job cancel`.
+#[derive(Debug, Args)]
+pub(crate) struct CancelArgs {
+    /// The job
+    job: String,
+    /// Wait for the tasks that run, instead of stopping them
+    #[arg(long)]
+    let_finish: bool,
+    /// Why, for those who ask later
+    #[arg(long, default_value = "somebody wanted it", value_name = "TEXT")]
+    reason: String,
+}
+
+/// Has a job begin to do what somebody wants.
+async fn change(link: &Link, name: &str, control: &Control) -> Result<(), Failure> {
+    lifecycle::change(link, name, |known| control.step(known, now_ms()).map_err(Failure::Request)).await
+}
+
+/// Runs `job retry`.
+pub(super) async fn retry(
+    arguments: &RetryArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    change(&link, &arguments.job, &Control::Retry { cancelled: arguments.cancelled }).await?;
+    let known = lifecycle::until(&link, &arguments.job, |state| state != JobState::Retrying).await?;
+    let state = known.map_or(JobState::Removing, |known| known.job.state);
+    let which = if arguments.cancelled { "failed and cancelled" } else { "failed" };
+    Ok(writeln!(streams.out, "{}: its {which} tasks are ready again, and it is {state}", arguments.job)?)
+}
+
+/// Runs `job cancel`.
+pub(super) async fn cancel(
+    arguments: &CancelArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    let control = Control::Cancel { reason: arguments.reason.clone(), lets_finish: arguments.let_finish };
+    change(&link, &arguments.job, &control).await?;
+    let ended = lifecycle::until(&link, &arguments.job, |state| state != JobState::Cancelling).await?;
+    let counts = ended.and_then(|known| known.job.report).unwrap_or_default();
+    let (cancelled, committed) = (counts.cancelled, counts.committed);
+    Ok(writeln!(streams.out, "{}: {cancelled} tasks cancelled, {committed} were committed before", arguments.job)?)
+}
+
+/// Runs `job pause`.
+pub(super) async fn pause(arguments: &NameArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    change(&Link::new(settings), &arguments.job, &Control::Pause).await?;
+    Ok(writeln!(streams.out, "{}: paused; `sinew job resume {}` goes on", arguments.job, arguments.job)?)
+}
+
+/// Runs `job resume`.
+pub(super) async fn resume(
+    arguments: &NameArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    change(&Link::new(settings), &arguments.job, &Control::Resume).await?;
+    Ok(writeln!(streams.out, "{}: goes on", arguments.job)?)
+}
+
+/// Runs `job remove`.
+pub(super) async fn remove(
+    arguments: &NameArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    change(&link, &arguments.job, &Control::Remove).await?;
+    lifecycle::until(&link, &arguments.job, |_| false).await?;
+    Ok(writeln!(streams.out, "{}: removed", arguments.job)?)
+}

@@ -1,0 +1,221 @@
+//! One connection that is kept, for many small requests.
+//!
+//! Invariant: a request that may have been carried out is reported as unknown, and never sent again here: only its
+//! sender knows how to ask what became of it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use api::etcdserverpb::kv_client::KvClient;
+use api::etcdserverpb::lease_client::LeaseClient;
+use api::etcdserverpb::watch_client::WatchClient;
+use api::etcdserverpb::watch_request::RequestUnion;
+use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use api::sinew::v1::TimeRequest;
+use api::sinew::v1::jobs_client::JobsClient;
+use base::Revision;
+use bytes::Bytes;
+use connect::client::describe;
+use connect::{Client, Failure, Settings};
+use jobs::{Answer, txn};
+use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
+use tokio::time::{Instant, sleep};
+use tokio_stream::StreamExt as _;
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status, Streaming};
+
+use super::convert;
+
+/// Pause before a question is repeated.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// See the module.
+#[derive(Clone)]
+pub(super) struct Link {
+    pub(super) client: Client,
+    patience: Duration,
+    open: Arc<Mutex<Option<Open>>>,
+    trouble: Arc<Mutex<String>>,
+}
+
+#[derive(Clone)]
+struct Open {
+    channel: Channel,
+    /// Who asks.
+    metadata: MetadataMap,
+}
+
+impl Link {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let (client, patience) = (Client::new(settings), settings.command_timeout);
+        Self { client, patience, open: Arc::default(), trouble: Arc::default() }
+    }
+
+    async fn open(&self) -> Result<Open, Failure> {
+        if let Some(open) = self.locked().clone() {
+            return Ok(open);
+        }
+        let (channel, request) = self.client.connected(()).await?;
+        let open = Open { channel, metadata: request.metadata().clone() };
+        *self.locked() = Some(open.clone());
+        Ok(open)
+    }
+
+    fn locked(&self) -> std::sync::MutexGuard<'_, Option<Open>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Why the last request was not answered.
+    pub(super) fn trouble(&self) -> String {
+        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn failed(&self, reason: String) -> Answer {
+        *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+        *self.locked() = None;
+        self.client.turn_away();
+        Answer::Unknown
+    }
+
+    /// Sends a transaction once.
+    pub(super) async fn send(&self, txn: &Txn) -> Answer {
+        let open = match self.open().await {
+            Ok(open) => open,
+            Err(Failure::Request(reason) | Failure::Usage(reason)) => return self.failed(reason),
+            Err(Failure::Silent | Failure::Exit(_)) => return self.failed("cannot connect".to_owned()),
+        };
+        let mut request = Request::new(convert::request(txn));
+        *request.metadata_mut() = open.metadata;
+        request.set_timeout(self.patience);
+        match KvClient::new(open.channel).max_decoding_message_size(usize::MAX).txn(request).await {
+            Ok(response) => {
+                let response = response.into_inner();
+                let revision = response.header.as_ref().map_or(0, |header| header.revision);
+                Answer::Done(Revision(revision), convert::result(response))
+            }
+            Err(status) if is_lasting(&status) => Answer::Refused(describe(&status)),
+            Err(status) => self.failed(self.client.explain(status)),
+        }
+    }
+
+    /// Asks until there is an answer: for reads, and for steps that do nothing the second time.
+    pub(super) async fn ask(&self, txn: &Txn) -> Result<(Revision, TxnResult), Failure> {
+        let give_up = Instant::now() + self.patience;
+        loop {
+            match self.send(txn).await {
+                Answer::Done(revision, result) => return Ok((revision, result)),
+                Answer::Refused(reason) => return Err(Failure::Request(reason)),
+                Answer::Unknown if Instant::now() >= give_up => return Err(Failure::Request(self.trouble())),
+                Answer::Unknown => sleep(PAUSE).await,
+            }
+        }
+    }
+
+    /// The time that jobs go by, in milliseconds since 1970; `None` if the server does not know jobs.
+    pub(super) async fn time(&self) -> Result<Option<u64>, Failure> {
+        let give_up = Instant::now() + self.patience;
+        loop {
+            let open = self.open().await?;
+            let mut request = Request::new(TimeRequest {});
+            *request.metadata_mut() = open.metadata;
+            request.set_timeout(self.patience);
+            let status = match JobsClient::new(open.channel).time(request).await {
+                Ok(answer) => return Ok(Some(answer.into_inner().unix_ms)),
+                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+                Err(status) => status,
+            };
+            if is_lasting(&status) || Instant::now() >= give_up {
+                return Err(Failure::Request(describe(&status)));
+            }
+            self.failed(describe(&status));
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Reads a range; also the revision at which it was read.
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<(Revision, mvcc::RangeResult), Failure> {
+        let (revision, result) = self.ask(&txn::always(vec![Op::Range(request)])).await?;
+        match result.responses.into_iter().next().map(|response| response.result) {
+            Some(OpResult::Range(range)) => Ok((revision, range)),
+            _ => Err(Failure::Request("a read was answered like something else".to_owned())),
+        }
+    }
+
+    /// Reads a key.
+    pub(super) async fn get(&self, key: Bytes) -> Result<Option<KeyValue>, Failure> {
+        let request = RangeRequest { key, ..RangeRequest::default() };
+        Ok(self.range(request).await?.1.kvs.into_iter().next())
+    }
+
+    /// Reads a long range page by page, all at one revision: that of the first page, or the one it asks for.
+    pub(super) async fn pages(
+        &self,
+        mut request: RangeRequest,
+        mut see: impl FnMut(KeyValue) -> Result<(), Failure>,
+    ) -> Result<Revision, Failure> {
+        loop {
+            let (revision, page) = self.range(request.clone()).await?;
+            if request.revision.0 == 0 {
+                request.revision = revision;
+            }
+            let last = page.kvs.last().map(|kv| kv.key.clone());
+            page.kvs.into_iter().try_for_each(&mut see)?;
+            match last.filter(|_| page.more) {
+                Some(last) => request.key = Bytes::from([&last[..], &[0]].concat()),
+                None => return Ok(request.revision),
+            }
+        }
+    }
+
+    /// Makes a lease: its id, and the seconds it lives.
+    pub(super) async fn grant(&self, ttl: i64) -> Result<(i64, i64), Failure> {
+        // Not retried, so it must not use the token of the kept connection, which may have expired.
+        let (channel, mut request) = self.client.connected(LeaseGrantRequest { id: 0, ttl }).await?;
+        request.set_timeout(self.patience);
+        let granted = LeaseClient::new(channel).lease_grant(request).await;
+        let granted = granted.map_err(|status| Failure::Request(self.client.explain(status)))?.into_inner();
+        Ok((granted.id, granted.ttl))
+    }
+
+    /// Ends a lease. If that fails it ends by itself.
+    pub(super) async fn revoke(&self, id: i64) {
+        let Ok(open) = self.open().await else { return };
+        let mut request = Request::new(LeaseRevokeRequest { id });
+        *request.metadata_mut() = open.metadata;
+        request.set_timeout(self.patience);
+        let _ = LeaseClient::new(open.channel).lease_revoke(request).await;
+    }
+
+    /// Opens a watch of all keys that begin like this, from now on.
+    pub(super) async fn watch(&self, prefix: Bytes) -> Result<Streaming<WatchResponse>, Failure> {
+        let open = self.open().await?;
+        let create = WatchCreateRequest { range_end: txn::end_of(&prefix), key: prefix, ..Default::default() };
+        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        // The stream of requests stays open, or the server ends the watch.
+        let mut request = Request::new(tokio_stream::once(create).chain(tokio_stream::pending()));
+        *request.metadata_mut() = open.metadata;
+        let answers = WatchClient::new(open.channel).watch(request).await;
+        answers.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
+    }
+}
+
+/// Whether a request failed because the user may not do that.
+pub(super) fn is_denied(reason: &str) -> bool {
+    reason.starts_with("etcdserver: permission denied")
+}
+
+/// Whether a request would be refused again. A token that has become old is renewed with the next connection.
+fn is_lasting(status: &Status) -> bool {
+    let is_about_token = status.message().contains("auth token") || status.message().contains("revision of auth store");
+    let codes = [
+        Code::InvalidArgument,
+        Code::PermissionDenied,
+        Code::FailedPrecondition,
+        Code::NotFound,
+        Code::OutOfRange,
+        Code::Unimplemented,
+        Code::Unauthenticated,
+    ];
+    codes.contains(&status.code()) && !is_about_token
+}

@@ -1,0 +1,165 @@
+//! What a job is made of, as flags: for `submit` and `schedule`.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base::Revision;
+use clap::Args;
+use connect::Failure;
+use connect::flags::go_duration;
+use jobs::{Rules, Task, keys, txn};
+use mvcc::RangeRequest;
+
+use super::connection::Link;
+use crate::streams::Streams;
+
+/// Bytes of a file of tasks.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+/// Bytes of that file that are read at a time.
+const CHUNK_BYTES: u64 = 1 << 20;
+/// Keys read at a time.
+const PAGE: i64 = 10_000;
+
+/// Where the tasks come from.
+#[derive(Debug, Args)]
+#[group(id = "source", required = false, multiple = false)]
+pub(super) struct SourceArgs {
+    /// One task a line, in JSON; `-` for standard input
+    #[arg(long, short = 'f', value_name = "FILE")]
+    pub(super) file: Option<PathBuf>,
+    /// A task for each key that begins like this
+    #[arg(long, value_name = "PREFIX")]
+    pub(super) from_keys: Option<String>,
+}
+
+/// The rules of a job.
+#[derive(Debug, Args)]
+pub(super) struct RulesArgs {
+    /// Runs of a task before it counts as failed; 1 if a double effect is worse than none
+    #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    tries: u32,
+    /// Before the first repetition; each next pause is twice as long, up to 5 minutes
+    #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = go_duration)]
+    pause: Duration,
+    /// Longest run of a task
+    #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = go_duration)]
+    timeout: Duration,
+    /// Cancel the job after this time
+    #[arg(long, value_name = "DURATION", value_parser = go_duration)]
+    deadline: Option<Duration>,
+    /// Tasks of the job that run at a time
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: Option<u32>,
+    /// Tasks with the same "key" that run at a time
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    key_limit: u32,
+    /// What the job gets of workers that work for several jobs: 20 is twice as much as 10
+    #[arg(long, default_value_t = 10, value_name = "SHARE", value_parser = clap::value_parser!(u32).range(1..=100))]
+    share: u32,
+    /// How long the job stays after its end
+    #[arg(long, default_value = "168h", value_name = "DURATION", value_parser = go_duration)]
+    keep: Duration,
+    /// Begin when these jobs have ended and all their tasks are committed
+    #[arg(long, value_name = "JOB,...", value_delimiter = ',', conflicts_with = "after_any")]
+    after: Vec<String>,
+    /// Begin when these jobs have ended, in any way
+    #[arg(long, value_name = "JOB,...", value_delimiter = ',')]
+    after_any: Vec<String>,
+    /// Largest payload of a task
+    #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    task_bytes: u32,
+}
+
+fn ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX / 4).min(u64::MAX / 4)
+}
+
+impl RulesArgs {
+    /// The checked rules. The deadline is a time if `now_ms` is one, and a duration if it is 0.
+    pub(super) fn rules(&self, now_ms: u64) -> Result<Rules, Failure> {
+        if self.timeout.is_zero() || self.deadline.is_some_and(|deadline| deadline.is_zero()) {
+            return Err(Failure::Usage("--timeout and --deadline must be longer than nothing".to_owned()));
+        }
+        let after_any = !self.after_any.is_empty();
+        let after = if after_any { &self.after_any } else { &self.after };
+        let rules = Rules {
+            tries: self.tries,
+            pause_ms: ms(self.pause).max(1),
+            timeout_ms: ms(self.timeout),
+            deadline_ms: self.deadline.map(|deadline| now_ms + ms(deadline)),
+            limit: self.limit,
+            key_limit: self.key_limit,
+            keep_ms: ms(self.keep),
+            after: after.clone(),
+            after_any,
+            share: self.share,
+        };
+        rules.check().map_err(Failure::Usage)?;
+        Ok(rules)
+    }
+
+    /// The tasks in the text of a file.
+    pub(super) fn read(&self, bytes: &[u8], from: &str) -> Result<Vec<Task>, Failure> {
+        let tasks = jobs::input::read(bytes, self.task_bytes as usize);
+        let tasks = tasks.map_err(|errors| {
+            let errors = errors.join("\n  ");
+            Failure::Usage(format!("{from} is no list of tasks, and nothing was submitted:\n  {errors}"))
+        })?;
+        if tasks.is_empty() {
+            return Err(Failure::Usage(format!("{from} has no tasks, and nothing was submitted")));
+        }
+        Ok(tasks)
+    }
+}
+
+impl SourceArgs {
+    /// The bytes of the file.
+    pub(super) fn bytes(path: &Path, streams: &mut Streams<'_>) -> Result<Vec<u8>, Failure> {
+        let cannot = |error: std::io::Error| Failure::Request(format!("cannot read {}: {error}", path.display()));
+        let too_large = || Failure::Request(format!("{} is larger than 1 GiB: make several jobs", path.display()));
+        let mut file;
+        let input: &mut dyn Read = if path == Path::new("-") {
+            &mut *streams.input
+        } else {
+            file = std::fs::File::open(path).map_err(cannot)?;
+            if file.metadata().map_err(cannot)?.len() > FILE_BYTES_MAX {
+                return Err(too_large());
+            }
+            &mut file
+        };
+        // One growing buffer would need three times the limit before it is exceeded.
+        let mut chunks: Vec<Vec<u8>> = Vec::new();
+        loop {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
+            let count = (&mut *input).take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(cannot)? as u64;
+            if chunks.len() as u64 * CHUNK_BYTES + count > FILE_BYTES_MAX {
+                return Err(too_large());
+            }
+            chunks.push(chunk);
+            // A terminal reports the end of its input only once.
+            if count < CHUNK_BYTES {
+                return Ok(chunks.concat());
+            }
+        }
+    }
+}
+
+/// A task for each key that begins like this.
+pub(super) async fn of_keys(link: &Link, prefix: &str) -> Result<Vec<Task>, Failure> {
+    keys::check_prefix(prefix).map_err(Failure::Usage)?;
+    let mut tasks = Vec::new();
+    let request = RangeRequest { keys_only: true, limit: PAGE, ..txn::first_of(prefix.to_owned().into(), 0) };
+    link.pages(request, |kv| {
+        let target = String::from_utf8(kv.key.to_vec()).map_err(|_| {
+            let key = kv.key.escape_ascii();
+            Failure::Request(format!("the key {key} is not UTF-8, so no task can name it; nothing was submitted"))
+        })?;
+        jobs::input::check_count(tasks.len() + 1).map_err(Failure::Usage)?;
+        tasks.push(Task { target: Some(target), ..Task::default() });
+        Ok(())
+    })
+    .await
+    .map(|_: Revision| ())?;
+    Ok(tasks)
+}

@@ -1,0 +1,113 @@
+//! `job result`: what the tasks of a job said, or why they failed.
+
+use base::Revision;
+use clap::Args;
+use connect::{Failure, Format, Settings};
+use jobs::keys::{Entry, Group};
+use jobs::record::{Committed, Damaged, Past, decode, split_body};
+use jobs::{Task, txn};
+use mvcc::{KeyValue, RangeRequest};
+
+use super::connection::Link;
+use super::lifecycle;
+use super::status::about;
+use crate::quote::printable;
+use crate::streams::Streams;
+
+/// Results of one page: each may have a megabyte.
+const PAGE: usize = 200;
+
+/// Arguments of `job result`.
+#[derive(Debug, Args)]
+#[command(after_help = "Prints the results one after another, in the order of the tasks. With -w json, a line for
+each: its task, its token, and its result as text.")]
+pub(crate) struct ResultArgs {
+    /// The job
+    job: String,
+    /// The tasks that failed, with the reason, instead
+    #[arg(long)]
+    failed: bool,
+}
+
+fn readable<T>(read: Result<T, Damaged>) -> Result<T, Failure> {
+    read.map_err(|damaged| Failure::Request(damaged.to_string()))
+}
+
+/// Runs `job result`.
+pub(super) async fn run(arguments: &ResultArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    let known = lifecycle::job(&link, &arguments.job).await?;
+    let mut revision = Revision(0);
+    // Lanes have the tasks in their order.
+    for place in known.places() {
+        revision = lane(&link, &place, revision, arguments.failed, settings, streams).await?;
+    }
+    Ok(streams.out.flush()?)
+}
+
+/// Prints what the tasks of one lane said at a revision; at the latest one, which is returned, if that is 0.
+async fn lane(
+    link: &Link,
+    place: &jobs::Place,
+    revision: Revision,
+    failed: bool,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<Revision, Failure> {
+    let is_json = settings.style.format == Format::Json;
+    let group = if failed { Group::Failed } else { Group::Committed };
+    let mut request = RangeRequest { revision, ..txn::first_of(place.group(group), PAGE) };
+    loop {
+        let (revision, page) = link.range(request.clone()).await?;
+        // All at the revision of the first page.
+        let revision = if request.revision.0 == 0 { revision } else { request.revision };
+        let tasks = if failed || is_json { tasks(link, place, &page.kvs).await? } else { Vec::new() };
+        for (at, kv) in page.kvs.iter().enumerate() {
+            let Some(Entry::State(_, index)) = place.read(&kv.key) else { continue };
+            let about = tasks.get(at).map_or_else(String::new, |task| about(task, index));
+            if failed {
+                let past: Past = readable(decode(kv))?;
+                if is_json {
+                    let line = serde_json::json!({"task": index, "about": about, "error": past.error,
+                        "errors": past.errors, "losses": past.losses});
+                    writeln!(streams.out, "{line}")?;
+                } else {
+                    writeln!(streams.out, "{}\t{}", printable(&about), printable(&past.error))?;
+                }
+                continue;
+            }
+            let (head, result) = readable(split_body::<Committed>(kv))?;
+            if is_json {
+                let text = String::from_utf8_lossy(&result);
+                let line = serde_json::json!({"task": index, "about": about, "token": head.token, "result": text});
+                writeln!(streams.out, "{line}")?;
+            } else if !result.is_empty() {
+                streams.out.write_all(&result)?;
+                if !result.ends_with(b"\n") {
+                    writeln!(streams.out)?;
+                }
+            }
+        }
+        let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(revision) };
+        let key = bytes::Bytes::from([&last.key[..], &[0]].concat());
+        request = RangeRequest { key, revision, ..request };
+    }
+}
+
+/// The tasks that these states belong to.
+async fn tasks(link: &Link, place: &jobs::Place, kvs: &[KeyValue]) -> Result<Vec<Task>, Failure> {
+    let mut tasks = Vec::new();
+    for part in kvs.chunks(100) {
+        let keys = part.iter().filter_map(|kv| match place.read(&kv.key) {
+            Some(Entry::State(_, index)) => Some(txn::get(place.task(index))),
+            _ => None,
+        });
+        let (_, result) = link.ask(&txn::always(keys.collect())).await?;
+        for response in result.responses {
+            let mvcc::OpResult::Range(range) = response.result else { continue };
+            let task = range.kvs.first().map(|kv| Task::decode(kv, &Past::default())).transpose();
+            tasks.push(readable(task)?.unwrap_or_default());
+        }
+    }
+    Ok(tasks)
+}

@@ -1,0 +1,210 @@
+//! `job schedule`: jobs that begin by themselves.
+
+use clap::{ArgGroup, Args, ValueEnum};
+use connect::{Failure, Format, Settings};
+use jobs::cron::{self, Cron};
+use jobs::job::List;
+use jobs::schedule::{self, Missed, Overlap, Planned, Schedule};
+use jobs::{keys, txn};
+use mvcc::RangeRequest;
+
+use super::connection::Link;
+use super::definition_flags::{RulesArgs, SourceArgs, of_keys};
+use super::{now_ms, submit};
+use crate::streams::Streams;
+
+/// Bytes of the tasks of a schedule, which are written again for each job.
+const TASKS_BYTES_MAX: usize = 256 * 1024;
+/// Times that are shown.
+const SHOWN: usize = 5;
+
+/// Arguments of `job schedule`.
+#[derive(Debug, Args)]
+#[command(after_help = "Without a name: lists the schedules. The server fires them, each planned time at most once.
+
+Examples:
+  sinew job schedule nightly --cron '30 2 * * *' --zone Europe/Berlin -f tasks.jsonl
+  sinew job schedule hourly --cron @hourly --from-keys /machines/ --overlap wait
+  sinew job work nightly -- ./backup
+  sinew job schedule nightly --remove")]
+#[command(group(ArgGroup::new("definition").multiple(true).requires("cron").conflicts_with("remove").args([
+    "zone", "missed", "overlap", "file", "from_keys", "tries", "pause", "timeout", "deadline", "limit", "key_limit",
+    "share", "keep", "after", "after_any", "task_bytes",
+])))]
+pub(crate) struct ScheduleArgs {
+    /// What it is to be called; its jobs are called NAME-TIME
+    name: Option<String>,
+    /// Minute, hour, day, month and weekday, or @hourly, @daily, @weekly, @monthly
+    #[arg(long, value_name = "PLAN", requires = "name", requires = "source")]
+    cron: Option<String>,
+    /// The time zone of the plan
+    #[arg(long, default_value = "UTC")]
+    zone: String,
+    /// What to do about planned times at which no server was there
+    #[arg(long, value_enum, default_value_t = MissedArg::Last)]
+    missed: MissedArg,
+    /// What to do while an earlier job still runs [default: skip; wait with `--missed all`]
+    #[arg(long, value_enum)]
+    overlap: Option<OverlapArg>,
+    /// End the schedule; its jobs stay
+    #[arg(long, requires = "name", conflicts_with = "cron")]
+    remove: bool,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    rules: RulesArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum MissedArg {
+    /// One job, for the last of them
+    Last,
+    /// A job for each, at most a hundred
+    All,
+    /// Nothing
+    None,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum OverlapArg {
+    /// Leave the time out
+    Skip,
+    /// Begin when it has ended
+    Wait,
+    /// Cancel it, then begin
+    Replace,
+    /// Run both
+    Allow,
+}
+
+/// Runs `job schedule`.
+pub(super) async fn run(
+    arguments: &ScheduleArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    let is_json = settings.style.format == Format::Json;
+    let Some(name) = &arguments.name else { return list(&link, None, is_json, streams).await };
+    keys::check_name(name).map_err(Failure::Usage)?;
+    if arguments.remove {
+        let (_, result) = link.ask(&schedule::remove(name)).await?;
+        return match result.succeeded {
+            true if is_json => Ok(writeln!(streams.out, "{}", serde_json::json!({"schedule": name, "removed": true}))?),
+            true => Ok(writeln!(streams.out, "{name}: removed")?),
+            false => Err(Failure::Request(format!("there is no schedule {name:?}"))),
+        };
+    }
+    let Some(plan) = &arguments.cron else { return list(&link, Some(name), is_json, streams).await };
+    if name.len() + cron::stamp(0).len() >= keys::NAME_MAX {
+        return Err(Failure::Usage(format!("{name:?} is too long: its jobs get the time behind their names")));
+    }
+    let plan = cron::normalize(plan).map_err(Failure::Usage)?;
+    Cron::read(&plan, &arguments.zone).map_err(Failure::Usage)?;
+    let overlap = arguments.overlap()?;
+    let (tasks, text) = match &arguments.source.file {
+        Some(file) => {
+            let bytes = SourceArgs::bytes(file, streams)?;
+            let tasks = arguments.rules.read(&bytes, &file.display().to_string())?;
+            (tasks, jobs::input::text(&bytes).map_err(Failure::Usage)?)
+        }
+        None => (of_keys(&link, arguments.source.from_keys.as_deref().unwrap_or_default()).await?, String::new()),
+    };
+    if text.len() > TASKS_BYTES_MAX {
+        let kib = TASKS_BYTES_MAX / 1024;
+        return Err(Failure::Usage(format!("a schedule has at most {kib} KiB of tasks: use --from-keys for more")));
+    }
+    let schedule = Schedule {
+        cron: plan,
+        zone: arguments.zone.clone(),
+        missed: match arguments.missed {
+            MissedArg::Last => Missed::Last,
+            MissedArg::All => Missed::All,
+            MissedArg::None => Missed::None,
+        },
+        overlap,
+        // The deadline counts from when each job is made.
+        rules: arguments.rules.rules(0)?,
+        from_keys: arguments.source.from_keys.clone(),
+    };
+    if matches!(overlap, Overlap::Wait | Overlap::Replace)
+        && !schedule.rules.after.is_empty()
+        && !schedule.rules.after_any
+    {
+        let reason = "--after goes with --overlap skip or allow; with wait or replace, use --after-any";
+        return Err(Failure::Usage(reason.to_owned()));
+    }
+    if !super::cluster_time::synchronize(&link).await? {
+        let reason = "this server starts no jobs by itself: schedules need Sinew; nothing was written";
+        return Err(Failure::Request(reason.to_owned()));
+    }
+    submit::check(&link, &schedule.rules, &List::of(&tasks)).await?;
+    link.ask(&schedule::save(name, &schedule, text.as_bytes())).await?;
+    list(&link, Some(name), is_json, streams).await
+}
+
+impl ScheduleArgs {
+    fn overlap(&self) -> Result<Overlap, Failure> {
+        match (self.overlap, self.missed == MissedArg::All) {
+            (Some(OverlapArg::Skip | OverlapArg::Replace), true) => {
+                Err(Failure::Usage("--missed all runs every planned time: use --overlap wait or allow".to_owned()))
+            }
+            (Some(OverlapArg::Wait), _) | (None, true) => Ok(Overlap::Wait),
+            (Some(OverlapArg::Skip) | None, false) => Ok(Overlap::Skip),
+            (Some(OverlapArg::Replace), false) => Ok(Overlap::Replace),
+            (Some(OverlapArg::Allow), _) => Ok(Overlap::Allow),
+        }
+    }
+}
+
+/// Shows schedules with their next times.
+async fn list(link: &Link, only: Option<&String>, is_json: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let mut kvs = Vec::new();
+    let request = RangeRequest { limit: 100, ..txn::first_of(keys::schedules(), 0) };
+    link.pages(request, |kv| {
+        kvs.push(kv);
+        Ok(())
+    })
+    .await?;
+    let (planned, damaged) = schedule::read(&kvs);
+    for damaged in damaged {
+        writeln!(streams.err, "{damaged}")?;
+    }
+    let mut shown: Vec<_> = planned.iter().filter(|planned| only.is_none_or(|only| *only == planned.name)).collect();
+    shown.sort_by(|one, other| one.name.cmp(&other.name));
+    match (only, shown.is_empty()) {
+        (Some(name), true) => return Err(Failure::Request(format!("there is no schedule {name:?}"))),
+        (None, true) if !is_json => writeln!(streams.err, "there are no schedules")?,
+        _ => {}
+    }
+    shown.into_iter().try_for_each(|planned| show(planned, is_json, streams))
+}
+
+fn show(planned: &Planned, is_json: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let Schedule { cron: plan, zone, .. } = &planned.schedule;
+    let cron = Cron::read(plan, zone).map_err(Failure::Request)?;
+    // A new one counts from now on.
+    let since = if planned.last.time_ms == 0 { now_ms() } else { planned.last.time_ms };
+    let times = std::iter::successors(cron.next(since), |&time| cron.next(time)).take(SHOWN);
+    if is_json {
+        let line = serde_json::json!({
+            "schedule": planned.name,
+            "cron": plan,
+            "zone": zone,
+            "missed": planned.schedule.missed,
+            "overlap": planned.schedule.overlap,
+            "skipped": planned.last.skipped,
+            "running": planned.running,
+            "next": times.map(cron::utc).collect::<Vec<_>>(),
+        });
+        return Ok(writeln!(streams.out, "{line}")?);
+    }
+    writeln!(streams.out, "{}: {plan} in {zone}; {} times left out so far", planned.name, planned.last.skipped)?;
+    if let Some(job) = &planned.running {
+        writeln!(streams.out, "  running  {job}")?;
+    }
+    for time in times {
+        writeln!(streams.out, "  {}  {}", cron::utc(time), cron.local(time))?;
+    }
+    Ok(())
+}

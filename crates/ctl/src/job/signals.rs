@@ -1,0 +1,70 @@
+//! The signals of a worker: those that stop it, and SIGCHLD when it is the init process of a container.
+//!
+//! Invariant: commands run in their own sessions and get no signals from the terminal, so the worker catches those and
+//! kills the commands itself.
+
+use std::process::Command;
+
+use connect::Failure;
+use rustix::process::{Pid, Signal, WaitOptions, child_subreaper, getpid, kill_process, wait};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Waits for SIGINT, SIGTERM, SIGHUP or SIGQUIT.
+pub(super) async fn stop() {
+    tokio::select! {
+        () = connect::signals::stop() => {}
+        () = unless_ignored(SignalKind::hangup()) => {}
+        () = unless_ignored(SignalKind::quit()) => {}
+    }
+}
+
+/// Waits for a signal. One that is ignored, as SIGHUP is under `nohup`, stays ignored.
+async fn unless_ignored(kind: SignalKind) {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    if mask.is_none_or(|mask| mask >> (kind.as_raw_value() - 1) & 1 == 0)
+        && let Ok(mut signals) = signal(kind)
+    {
+        signals.recv().await;
+    } else {
+        std::future::pending().await
+    }
+}
+
+/// Whether orphaned descendants become children of this process, which must then reap them.
+pub(super) fn adopts_orphans() -> bool {
+    getpid().is_init() || matches!(child_subreaper(), Ok(Some(_)))
+}
+
+/// Runs the same command line in a child, and reaps every process that exits until that child does.
+///
+/// A worker cannot wait for arbitrary children itself: it would take the exit statuses of its commands.
+pub(crate) async fn run_as_init() -> Result<(), Failure> {
+    let failed = |error: std::io::Error| Failure::Request(format!("cannot start the worker process: {error}"));
+    let mut exits = signal(SignalKind::child()).map_err(failed)?;
+    let mut words = std::env::args_os();
+    let name = words.next().unwrap_or_default();
+    let program = std::env::current_exe().unwrap_or_else(|_| name.into());
+    let worker = Pid::from_child(&Command::new(program).args(words).spawn().map_err(failed)?);
+    let mut stopped = Box::pin(stop());
+    loop {
+        tokio::select! {
+            _ = exits.recv() => {}
+            () = &mut stopped => {
+                stopped = Box::pin(stop());
+                kill_process(worker, Signal::TERM)
+                    .map_err(|error| Failure::Request(format!("cannot stop the worker process: {error}")))?;
+            }
+        }
+        while let Ok(Some((id, status))) = wait(WaitOptions::NOHANG) {
+            if id == worker {
+                let code = status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal));
+                return match code.and_then(|code| u8::try_from(code).ok()) {
+                    Some(0) => Ok(()),
+                    Some(code) => Err(Failure::Exit(code)),
+                    None => Err(Failure::Silent),
+                };
+            }
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! `job status` and `job list`: how far jobs are.
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use clap::Args;
+use connect::{Failure, Format, Settings, grouped};
+use jobs::keys::{Group, State};
+use jobs::record::{Past, decode};
+use jobs::{Counts, JobState, Known, Task, count, cron, keys, txn};
+use mvcc::OpResult;
+use tokio::time::{Instant, sleep};
+
+use super::connection::Link;
+use super::{lifecycle, now_ms};
+use crate::quote::printable;
+use crate::streams::Streams;
+
+/// Between two lines of `--watch`.
+const EVERY: Duration = Duration::from_secs(1);
+/// Failed tasks of each lane that are looked through for their reasons.
+const REASONS_OF: usize = 10_000;
+/// Reasons that are shown.
+const REASONS_MAX: usize = 10;
+const BAR: usize = 20;
+
+/// Arguments of `job status`.
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// The job
+    job: String,
+    /// Go on until it has ended
+    #[arg(long)]
+    watch: bool,
+}
+
+/// A job with its counts, of one revision.
+async fn look(link: &Link, name: &str) -> Result<(Known, Counts), Failure> {
+    let known = lifecycle::job(link, name).await?;
+    let mut request = count::request(&known);
+    request.success.push(txn::get(keys::job(name)));
+    let (_, mut result) = link.ask(&request).await?;
+    let last = result.responses.pop().map(|response| response.result);
+    let Some(OpResult::Range(range)) = last else { return Err(Failure::Request("no answer".to_owned())) };
+    match range.kvs.first().map(Known::read) {
+        Some(Ok(known)) => Ok((known, count::read(&result))),
+        Some(Err(damaged)) => Err(Failure::Request(damaged.to_string())),
+        None => Err(Failure::Request(format!("the job {name:?} was removed"))),
+    }
+}
+
+/// Runs `job status`.
+pub(super) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    let is_json = settings.style.format == Format::Json;
+    let (mut earlier, begun, mut shown) = (None, Instant::now(), 0);
+    loop {
+        let (known, counts) = look(&link, &arguments.job).await?;
+        let is_over = known.job.state == JobState::Ended;
+        let rate = earlier.map(|(at, before): (Instant, Counts)| {
+            (counts.ended().saturating_sub(before.ended())) as f64 / at.elapsed().as_secs_f64().max(0.001)
+        });
+        earlier.get_or_insert((begun, counts));
+        if is_json {
+            writeln!(streams.out, "{}", json(&known, counts))?;
+        } else if is_over {
+            clear(streams, shown)?;
+            write!(streams.out, "{}", summary(&link, &known, counts).await?)?;
+        } else {
+            clear(streams, shown)?;
+            let text = format!("{}\n{}\n{}", progress(&known, counts, rate), sum(counts), repeated(counts));
+            shown = text.lines().count();
+            write!(streams.out, "{text}")?;
+        }
+        streams.out.flush()?;
+        if is_over {
+            return if known.job.shortfall().is_some() { Err(Failure::Silent) } else { Ok(()) };
+        }
+        if !arguments.watch {
+            return Ok(());
+        }
+        sleep(EVERY).await;
+    }
+}
+
+/// Goes back over the lines that were written before, on a terminal.
+fn clear(streams: &mut Streams<'_>, lines: usize) -> Result<(), Failure> {
+    if lines > 0 && std::io::stdout().is_terminal() {
+        write!(streams.out, "\x1b[{lines}A\x1b[J")?;
+    }
+    Ok(())
+}
+
+/// One line: a bar, how much, how fast, how long.
+fn progress(known: &Known, counts: Counts, rate: Option<f64>) -> String {
+    let total = counts.total().max(1);
+    let full = usize::try_from(counts.ended() * BAR as u64 / total).unwrap_or(BAR).min(BAR);
+    let bar = format!("{}{}", "#".repeat(full), ".".repeat(BAR - full));
+    let percent = counts.ended() as f64 * 100.0 / total as f64;
+    let mut line = format!("{}  [{bar}]  {percent:.1}%", known.name);
+    if let Some(rate) = rate.filter(|rate| *rate >= 0.05) {
+        let left = Duration::from_secs_f64((counts.left() as f64 / rate).min(1e9));
+        let rate = if rate < 1.0 { format!("{rate:.1}") } else { grouped(rate.round() as u64) };
+        line += &format!("   {rate}/s   about {} left", spoken(left));
+    }
+    line += &match known.job.state {
+        JobState::Open => format!("   {} at work", grouped(counts.running)),
+        state => format!("   {state}"),
+    };
+    line
+}
+
+fn sum(counts: Counts) -> String {
+    let Counts { ready, blocked, delayed, running, committed, failed, cancelled, .. } = counts;
+    let [initial, running, delayed, committed, failed, cancelled, total] =
+        [ready + blocked, running, delayed, committed, failed, cancelled, counts.total()].map(grouped);
+    format!(
+        "initial {initial} + running {running} + to be retried {delayed} + committed {committed} + failed {failed} + \
+         cancelled {cancelled} = {total}"
+    )
+}
+
+/// How often tasks were run again, if any was. Runs count here, not tasks.
+fn repeated(counts: Counts) -> String {
+    let Counts { repeated_after_error, repeated_after_loss, .. } = counts;
+    if repeated_after_error + repeated_after_loss == 0 {
+        return String::new();
+    }
+    let [errors, losses] = [repeated_after_error, repeated_after_loss].map(grouped);
+    format!("Retried   {errors} times after an error, {losses} times after a lost worker\n")
+}
+
+/// A duration as people say it.
+fn spoken(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
+}
+
+/// What there is to say when a job has ended.
+async fn summary(link: &Link, known: &Known, counts: Counts) -> Result<String, Failure> {
+    let Counts { committed, failed, cancelled, .. } = counts;
+    let name = &known.name;
+    let mut text = format!(
+        "{name} ended at {}: {} committed, {} failed, {} cancelled, of {}\n",
+        cron::utc(known.job.since_ms),
+        grouped(committed),
+        grouped(failed),
+        grouped(cancelled),
+        grouped(counts.total())
+    );
+    if let Some(reason) = &known.job.reason {
+        text += &format!("Cancelled because {}\n", printable(reason));
+    }
+    text += &repeated(counts);
+    if failed == 0 && cancelled > 0 {
+        return Ok(text + &format!("Next      sinew job retry {name} --cancelled\n"));
+    }
+    if failed == 0 {
+        return Ok(text + &format!("Next      sinew job result {name}\n"));
+    }
+    let mut title = "Failed";
+    for (reason, (count, example)) in reasons(link, known).await? {
+        let example = if count > 1 { format!("{example} and others") } else { example };
+        text += &format!("{title:<8}{:>7}  {reason:<38} {example}\n", grouped(count));
+        title = "";
+    }
+    Ok(text + &format!("Next      sinew job result {name} --failed      sinew job retry {name}\n"))
+}
+
+/// Why tasks failed, the most frequent reason first, each with one of them.
+async fn reasons(link: &Link, known: &Known) -> Result<Vec<(String, (u64, String))>, Failure> {
+    let mut reasons = BTreeMap::<String, (u64, u32)>::new();
+    for place in known.places() {
+        let (_, page) = link.range(txn::first_of(place.group(Group::Failed), REASONS_OF)).await?;
+        for kv in &page.kvs {
+            let past: Past = decode(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?;
+            let Some(keys::Entry::State(State::Failed, index)) = place.read(&kv.key) else { continue };
+            let line = past.error.lines().next().unwrap_or_default().to_owned();
+            reasons.entry(line).or_insert((0, index)).0 += 1;
+        }
+    }
+    let mut reasons: Vec<_> = reasons.into_iter().collect();
+    reasons.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
+    reasons.truncate(REASONS_MAX);
+    let mut shown = Vec::new();
+    for (reason, (count, index)) in reasons {
+        let task = link.get(known.place_of(index).task(index)).await?;
+        let task = task.and_then(|kv| Task::decode(&kv, &Past::default()).ok()).unwrap_or_default();
+        shown.push((printable(&reason), (count, printable(&about(&task, index)))));
+    }
+    Ok(shown)
+}
+
+/// What a task is about, in a few words.
+pub(super) fn about(task: &Task, index: u32) -> String {
+    if let Some(target) = &task.target {
+        return target.clone();
+    }
+    let text = String::from_utf8_lossy(&task.payload);
+    let text: String = text.lines().next().unwrap_or_default().chars().take(40).collect();
+    if text.is_empty() { format!("task {index:08x}") } else { text }
+}
+
+fn json(known: &Known, counts: Counts) -> String {
+    let text = serde_json::json!({
+        "job": known.name,
+        "state": known.job.state,
+        "since": cron::utc(known.job.since_ms),
+        "reason": known.job.reason,
+        "tasks": counts,
+        "total": counts.total(),
+    });
+    text.to_string()
+}
+
+/// Runs `job list`.
+pub(super) async fn list(settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    let jobs = lifecycle::others(&link).await?;
+    for known in jobs.values() {
+        let request = count::request(known);
+        let counts = match known.job.report.filter(|_| known.job.state == JobState::Ended) {
+            Some(counts) => counts,
+            None => count::read(&link.ask(&request).await?.1),
+        };
+        if settings.style.format == Format::Json {
+            writeln!(streams.out, "{}", json(known, counts))?;
+            continue;
+        }
+        let since = spoken(Duration::from_millis(now_ms().saturating_sub(known.job.since_ms)));
+        let (done, total, state) = (grouped(counts.committed), grouped(counts.total()), known.job.state);
+        let shortfall = known.job.shortfall().filter(|_| state == JobState::Ended);
+        let shortfall = shortfall.map_or_else(String::new, |shortfall| format!(": {}", printable(&shortfall)));
+        writeln!(streams.out, "{:<32} {done} of {total}, {state} since {since}{shortfall}", known.name)?;
+    }
+    if jobs.is_empty() && settings.style.format != Format::Json {
+        writeln!(streams.err, "there are no jobs; `sinew job submit` makes one")?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_adds_up() {
+        let counts = Counts {
+            ready: 24_000,
+            blocked: 310,
+            running: 64,
+            delayed: 187,
+            committed: 74_081,
+            failed: 1_358,
+            repeated_after_error: 3_249,
+            repeated_after_loss: 751,
+            ..Counts::default()
+        };
+        assert_eq!(
+            sum(counts),
+            "initial 24,310 + running 64 + to be retried 187 + committed 74,081 + failed 1,358 + cancelled 0 = 100,000"
+        );
+        assert_eq!(repeated(counts), "Retried   3,249 times after an error, 751 times after a lost worker\n");
+        assert_eq!(repeated(Counts::default()), "");
+    }
+
+    #[test]
+    fn durations_are_short() {
+        let seconds = [7, 119, 600, 9000].map(|seconds| spoken(Duration::from_secs(seconds)));
+        assert_eq!(seconds, ["7 s", "119 s", "10 min", "2 h"]);
+    }
+}

@@ -1,0 +1,278 @@
+//! A worker of the service `sinew.v1.Jobs`: one stream, on which tasks come when there are any.
+//!
+//! Invariant: what is not answered when a stream breaks is said again on the next one, to any member.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::sinew::v1 as pb;
+use api::sinew::v1::jobs_client::JobsClient;
+use api::sinew::v1::work_request::Is as Say;
+use api::sinew::v1::work_response::Is as Told;
+use base::Revision;
+use connect::Failure;
+use jobs::record::{Holder, Past, Slots};
+use jobs::{End, Known, Place, Run, Task};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+use super::connection::Link;
+use super::convert;
+use super::signals::stop;
+use super::worker::{self, Assignment, Orders, Stop, Tally};
+use crate::streams::Streams;
+
+/// Between two tries to reach a member.
+const PAUSE: Duration = Duration::from_millis(200);
+/// How often runs are looked at that take too long.
+const CHECK: Duration = Duration::from_secs(1);
+/// How long a worker that is told to stop waits for answers to what it gave back.
+const CLOSING_MAX: Duration = Duration::from_secs(3);
+
+struct Running {
+    stop: Arc<Stop>,
+    since: Instant,
+    timeout: Duration,
+    /// How it ended, until that is answered.
+    end: Option<End>,
+}
+
+type Runs = BTreeMap<(u32, Revision), Running>;
+type Finished = mpsc::UnboundedReceiver<(u32, Revision, End)>;
+
+struct Worker<'a> {
+    link: &'a Link,
+    jobs: &'a [Known],
+    parallel: u64,
+    tasks: std::sync::mpsc::Sender<Assignment>,
+    runs: Runs,
+    tally: &'a mut Tally,
+    is_closing: bool,
+}
+
+impl Drop for Worker<'_> {
+    /// No command goes on without a worker to report for it.
+    fn drop(&mut self) {
+        self.runs.values().for_each(|running| running.stop.now(End::Released));
+    }
+}
+
+/// Works until the job has ended, or somebody wants to stop. None if the server has no such service.
+pub(super) async fn run(
+    link: &Link,
+    jobs: &[Known],
+    orders: &Orders,
+    parallel: u64,
+    tally: &mut Tally,
+    streams: &mut Streams<'_>,
+) -> Option<Result<(), Failure>> {
+    let (sender, mut finished) = mpsc::unbounded_channel();
+    let tasks = worker::start(orders, parallel, move |index, token, end| {
+        // If nobody listens any more the program is about to end.
+        let _ = sender.send((index, token, end));
+    });
+    let tasks = match tasks {
+        Ok(tasks) => tasks,
+        Err(failure) => return Some(Err(failure)),
+    };
+    let mut worker = Worker { link, jobs, parallel, tasks, runs: Runs::new(), tally, is_closing: false };
+    let mut stopped = std::pin::pin!(stop());
+    // Each reason is reported once per outage.
+    let mut reported = BTreeSet::new();
+    loop {
+        let problem = match worker.connect().await {
+            Ok((says, told)) => {
+                let was_open = told.is_ok();
+                match worker.serve(&says, told, &mut finished, stopped.as_mut()).await {
+                    Ok(reason) => {
+                        let said = writeln!(streams.err, "{}: {reason}", worker.names());
+                        return Some(said.map_err(Failure::from));
+                    }
+                    Err(status) if status.code() == Code::Unimplemented => return None,
+                    Err(status) if is_lasting(&status) && !link.client.can_reauthenticate(&status) => {
+                        return Some(Err(Failure::Request(connect::client::describe(&status))));
+                    }
+                    Err(_) if worker.is_closing => return Some(Ok(())),
+                    Err(status) => {
+                        link.client.turn_away();
+                        (!was_open).then(|| link.client.explain(status))
+                    }
+                }
+            }
+            Err(Failure::Request(reason)) => Some(reason),
+            Err(other) => return Some(Err(other)),
+        };
+        match problem {
+            None => reported.clear(),
+            Some(reason) if reported.insert(reason.clone()) => {
+                if let Err(failure) = writeln!(streams.err, "{reason}; trying again") {
+                    return Some(Err(failure.into()));
+                }
+            }
+            Some(_) => {}
+        }
+        tokio::select! {
+            () = sleep(PAUSE) => worker.stop_late_ones(),
+            () = &mut stopped => return Some(Ok(())),
+        }
+    }
+}
+
+fn is_lasting(status: &Status) -> bool {
+    use Code::{DataLoss, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unauthenticated};
+    [NotFound, PermissionDenied, Unauthenticated, InvalidArgument, FailedPrecondition, DataLoss]
+        .contains(&status.code())
+}
+
+type Says = mpsc::UnboundedSender<pb::WorkRequest>;
+
+impl Worker<'_> {
+    fn names(&self) -> String {
+        let names: Vec<_> = self.jobs.iter().map(|known| known.name.as_str()).collect();
+        names.join(",")
+    }
+
+    /// Opens a stream, and says what is held and what came of it meanwhile.
+    async fn connect(&self) -> Result<(Says, Result<Streaming<pb::WorkResponse>, Status>), Failure> {
+        let (says, requests) = mpsc::unbounded_channel();
+        let held = self.runs.keys().map(|&run| wire_run(run)).collect();
+        say(&says, Say::Hello(pb::Hello { job: self.names(), held }));
+        let busy = self.runs.values().filter(|running| running.end.is_none()).count() as u64;
+        let more = u32::try_from(self.parallel.saturating_sub(busy)).unwrap_or(u32::MAX);
+        if more > 0 {
+            say(&says, Say::Ready(pb::Ready { more }));
+        }
+        let (channel, request) = self.link.client.connected(UnboundedReceiverStream::new(requests)).await?;
+        let opened = JobsClient::new(channel).max_decoding_message_size(usize::MAX).work(request).await;
+        for (&run, running) in &self.runs {
+            if let Some(end) = &running.end {
+                report(&says, run, end);
+            }
+        }
+        Ok((says, opened.map(tonic::Response::into_inner)))
+    }
+
+    /// Works on one stream. Returns why there is nothing more to do, or how the stream broke.
+    async fn serve(
+        &mut self,
+        says: &Says,
+        told: Result<Streaming<pb::WorkResponse>, Status>,
+        finished: &mut Finished,
+        mut stopped: std::pin::Pin<&mut impl Future<Output = ()>>,
+    ) -> Result<String, Status> {
+        let mut told = told?;
+        let mut check = tokio::time::interval(CHECK);
+        let mut give_up = None;
+        loop {
+            if give_up.is_some_and(|give_up: Instant| self.runs.is_empty() || Instant::now() > give_up) {
+                return Ok("stopped".to_owned());
+            }
+            tokio::select! {
+                message = told.message() => match message?.and_then(|message| message.is) {
+                    Some(Told::Ended(reason)) => return Ok(reason),
+                    Some(message) => self.take(says, message),
+                    None => return Err(Status::unavailable("the stream ended")),
+                },
+                Some((index, token, end)) = finished.recv() => self.finished(says, (index, token), end),
+                _ = check.tick() => self.stop_late_ones(),
+                () = &mut stopped, if give_up.is_none() => {
+                    give_up = Some(Instant::now() + CLOSING_MAX);
+                    self.is_closing = true;
+                    self.runs.values().for_each(|running| running.stop.now(End::interrupted()));
+                }
+            }
+        }
+    }
+
+    fn take(&mut self, says: &Says, message: Told) {
+        match message {
+            Told::Task(task) => {
+                let Some(run) = &task.run else { return };
+                let key = (run.task, Revision(run.token));
+                if self.is_closing {
+                    return say(says, Say::Release(*run));
+                }
+                let name = task.id.split('/').next().unwrap_or_default();
+                let Some(known) = self.jobs.iter().find(|known| known.name == name) else {
+                    return say(says, Say::Release(*run));
+                };
+                let (stop, timeout) = (Arc::<Stop>::default(), Duration::from_millis(known.job.rules.timeout_ms));
+                self.runs.insert(key, Running { stop: Arc::clone(&stop), since: Instant::now(), timeout, end: None });
+                let assignment = assignment(known.place_of(key.0), key, task, stop);
+                self.tasks.send(assignment).expect("workers live as long as this");
+            }
+            Told::Outcome(outcome) => {
+                let key = outcome.run.map(|run| (run.task, Revision(run.token)));
+                let Some(running) = key.and_then(|key| self.runs.remove(&key)) else { return };
+                let is_result = matches!(running.end, Some(End::Done(..)));
+                self.tally.committed += u64::from(outcome.counts && is_result);
+                self.tally.lost += u64::from(!outcome.counts && running.end != Some(End::Released));
+            }
+            Told::Stop(run) => {
+                let key = (run.task, Revision(run.token));
+                if let Some(running) = self.runs.get(&key) {
+                    running.stop.now(End::Released);
+                    self.tally.lost += 1;
+                    // One that has ended already says nothing more.
+                    if running.end.is_some() {
+                        self.runs.remove(&key);
+                    }
+                }
+            }
+            Told::Ended(_) => {}
+        }
+    }
+
+    fn finished(&mut self, says: &Says, key: (u32, Revision), end: End) {
+        let Some(running) = self.runs.get_mut(&key) else { return };
+        self.tally.failed += u64::from(matches!(end, End::Failed(..)));
+        report(says, key, &end);
+        running.end = Some(end);
+        if !self.is_closing {
+            say(says, Say::Ready(pb::Ready { more: 1 }));
+        }
+    }
+
+    fn stop_late_ones(&self) {
+        let is_late = |running: &&Running| running.end.is_none() && running.since.elapsed() > running.timeout;
+        for running in self.runs.values().filter(is_late) {
+            running.stop.now(End::late(running.timeout));
+        }
+    }
+}
+
+fn wire_run((index, token): (u32, Revision)) -> pb::Run {
+    pb::Run { task: index, token: token.0 }
+}
+
+fn say(says: &Says, is: Say) {
+    // If the stream is gone, it is said again on the next one.
+    let _ = says.send(pb::WorkRequest { is: Some(is) });
+}
+
+fn report(says: &Says, key: (u32, Revision), end: &End) {
+    let run = Some(wire_run(key));
+    say(
+        says,
+        match end {
+            End::Done(result, changes) => {
+                let (conditions, changes) = convert::parts(changes);
+                Say::Done(pb::Done { run, result: result.clone(), conditions, changes })
+            }
+            End::Failed(error, is_final) => Say::Failed(pb::Failed { run, error: error.clone(), r#final: *is_final }),
+            End::Released | End::Lost => Say::Release(wire_run(key)),
+        },
+    );
+}
+
+fn assignment(place: Place, (index, token): (u32, Revision), task: pb::Task, stop: Arc<Stop>) -> Assignment {
+    let past = Past { errors: task.tries, ..Past::default() };
+    let holder = Holder { session: String::new(), since_ms: 0, slots: Slots::default(), past };
+    let target = (!task.target.is_empty()).then_some(task.target);
+    let value = target.is_some().then_some((task.value, Revision(task.value_revision)));
+    let task = Task { payload: task.payload, target, ..Task::default() };
+    Assignment { place, run: Box::new(Run { index, token, holder, task }), target: value, stop }
+}

@@ -1,0 +1,154 @@
+//! `job submit`: writes a list of tasks. Nothing can run before all of it is there.
+//!
+//! Invariant: the same command goes on where an earlier one stopped. Another list, or other rules, under the same name
+//! are refused.
+
+use api::etcdserverpb::StatusResponse;
+use clap::Args;
+use connect::{Failure, Format, Settings};
+use jobs::job::{List, Loaded};
+use jobs::{Answer, Job, JobState, Known, Place, Rules, Task, job, keys, lanes};
+
+use super::connection::Link;
+use super::definition_flags::{RulesArgs, SourceArgs, of_keys};
+use super::{lifecycle, now_ms};
+use crate::streams::Streams;
+
+/// Arguments of `job submit`.
+#[derive(Debug, Args)]
+#[command(after_help = "A line of FILE is a task: {\"target\": \"KEY\"}, {\"payload\": ...}, or a text in quotes.
+Beside them may stand \"key\" (tasks with the same one wait for each other) and
+\"priority\" (0 to 9, 0 first). Files as Windows and spreadsheets save them are fine.
+
+Examples:
+  sinew job submit words -f tasks.jsonl
+  sinew job submit rollout --from-keys /machines/ --limit 10
+  printf '\"a\"\\n\"b\"\\n' | sinew job submit letters -f -")]
+pub(crate) struct SubmitArgs {
+    /// What the job is to be called [default: the name of the file or prefix]
+    name: Option<String>,
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Spread the tasks of a file over so many lanes, which may lie in different partitions
+    #[arg(long, default_value_t = 1, value_name = "COUNT", conflicts_with = "from_keys",
+        value_parser = clap::value_parser!(u8).range(1..=16))]
+    lanes: u8,
+    #[command(flatten)]
+    rules: RulesArgs,
+}
+
+/// Runs `job submit`.
+pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    let name = arguments.name()?;
+    let tasks = match (&arguments.source.file, &arguments.source.from_keys) {
+        (Some(file), _) => {
+            let bytes = SourceArgs::bytes(file, streams)?;
+            arguments.rules.read(&bytes, &file.display().to_string())?
+        }
+        (None, Some(prefix)) => of_keys(&link, prefix).await?,
+        (None, None) => return Err(Failure::Usage("say what to do: -f FILE or --from-keys PREFIX".to_owned())),
+    };
+    if let (true, Some(prefix)) = (tasks.is_empty(), &arguments.source.from_keys) {
+        return Err(Failure::Request(format!("no key begins with {prefix:?}, and nothing was submitted")));
+    }
+    let list = List::of(&tasks);
+    // Wrong rules are refused without a server.
+    arguments.rules.rules(0)?;
+    super::cluster_time::synchronize(&link).await?;
+    let now_ms = now_ms();
+    let rules = arguments.rules.rules(now_ms)?;
+    check(&link, &rules, &list).await?;
+    // Each lane needs a part of the limit.
+    let lanes_max = rules.limit.map_or(lanes::LANES_MAX, |limit| limit as usize);
+    let lanes = match &arguments.source.from_keys {
+        Some(prefix) => lanes::beside(&name, prefix, &tasks, lanes_max),
+        None if arguments.lanes > 1 && list.has_keys => {
+            let reason = "tasks with a \"key\" wait for each other in one lane: leave out --lanes, or the keys";
+            return Err(Failure::Usage(reason.to_owned()));
+        }
+        None => lanes::spread(&name, list.count(), usize::from(arguments.lanes).min(lanes_max)),
+    };
+    let job = Job::new(lanes, rules, now_ms).with(&list);
+    let known = create(&link, &name, &job).await?;
+    let is_loading = known.job.state == JobState::Loading;
+    if is_loading {
+        load(&link, &known, &tasks).await?;
+    } else {
+        writeln!(streams.err, "{name} was submitted before, and is {}; nothing was added", known.job.state)?;
+    }
+    if settings.style.format == Format::Json {
+        writeln!(streams.out, "{}", serde_json::json!({"job": name, "total": tasks.len(), "added": is_loading}))?;
+    } else {
+        writeln!(streams.out, "{name}: {} tasks", tasks.len())?;
+    }
+    Ok(())
+}
+
+impl SubmitArgs {
+    fn name(&self) -> Result<String, Failure> {
+        let found = self.name.clone().or_else(|| {
+            let stem = self.source.file.as_ref().and_then(|file| file.file_stem()?.to_str().map(str::to_owned));
+            let prefix = self.source.from_keys.as_ref();
+            let last = prefix.and_then(|prefix| prefix.trim_end_matches('/').rsplit('/').next().map(str::to_owned));
+            stem.filter(|stem| stem != "-").or(last)
+        });
+        let name = found.ok_or_else(|| Failure::Usage("give the job a name: sinew job submit NAME ...".to_owned()))?;
+        keys::check_name(&name).map_err(Failure::Usage)?;
+        Ok(name)
+    }
+}
+
+/// Refuses what would wait for a job that is not there, or leave too little room for everything else.
+pub(super) async fn check(link: &Link, rules: &Rules, list: &List) -> Result<(), Failure> {
+    for other in &rules.after {
+        lifecycle::job(link, other).await?;
+    }
+    let StatusResponse { db_size, db_size_quota, .. } = link.client.status().await?;
+    // Older versions of etcd do not tell their quota.
+    let [stored, quota] = [db_size, db_size_quota].map(|bytes| u64::try_from(bytes).unwrap_or(0));
+    list.check_room(0, stored, quota).map_err(Failure::Request)
+}
+
+/// Makes the job, or finds the one that an earlier try made.
+async fn create(link: &Link, name: &str, job: &Job) -> Result<Known, Failure> {
+    link.ask(&job::create(name, job)).await?;
+    let known = lifecycle::job(link, name).await?;
+    let has_lanes = (&known.job.lane, &known.job.more_lanes) == (&job.lane, &job.more_lanes);
+    let other = match known.job.list == job.list {
+        true if has_lanes && known.job.has_rules_of(job) => return Ok(known),
+        true => "rules",
+        false => "tasks",
+    };
+    Err(Failure::Request(format!(
+        "there is a job {name:?} with other {other}, which is {}; choose another name, or `sinew job remove \
+         {name}` once it has ended",
+        known.job.state
+    )))
+}
+
+/// Writes the tasks that are not there yet, and has the job begin.
+pub(super) async fn load(link: &Link, known: &Known, tasks: &[Task]) -> Result<(), Failure> {
+    for (place, range) in known.lanes() {
+        let mut at = loaded(link, &place, range.start).await?;
+        while let Some(rest) = tasks.get(at.next as usize..range.end as usize).filter(|rest| !rest.is_empty()) {
+            let chunk = &rest[..job::chunk(rest)];
+            match link.send(&job::load(&place, &at, chunk, None)).await {
+                Answer::Done(revision, result) if result.succeeded => {
+                    at.next += u32::try_from(chunk.len()).expect("a chunk is small");
+                    at.changed = revision;
+                }
+                Answer::Refused(reason) => return Err(Failure::Request(reason)),
+                // Somebody else loads the same, or only the answer was lost.
+                Answer::Done(..) | Answer::Unknown => at = loaded(link, &place, range.start).await?,
+            }
+        }
+    }
+    lifecycle::change_if(link, known.name.as_str(), JobState::Loading, |known| job::loaded(known, now_ms())).await
+}
+
+/// How far a lane is loaded.
+async fn loaded(link: &Link, place: &Place, from: u32) -> Result<Loaded, Failure> {
+    let found = link.get(place.load()).await?;
+    Loaded::read(found.as_ref(), from).map_err(|damaged| Failure::Request(damaged.to_string()))
+}

@@ -1,0 +1,509 @@
+//! `job work`: runs a command for task after task, side by side with any number of others.
+//!
+//! Invariant: everything that decides is in [`Crews`]; this carries out what it wants, and tells it what happened. All
+//! that happens comes through one queue.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::sync::{Arc, mpsc as blocking};
+use std::time::Duration;
+
+use base::{LeaseId, Prng, Revision};
+use clap::Args;
+use connect::{Failure, Settings};
+use jobs::{Answer, Crews, Effect, End, Known, Outcome, Place, Run, Why, crews, keys, txn};
+use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::connection::{Link, is_denied};
+use super::signals::stop;
+use super::template::{SAFE_FORM, Template};
+use super::worker::{self, Assignment, Orders, Stop, Tally};
+use super::{lifecycle, now_ms, scheduled, stream};
+use crate::session::Session;
+use crate::streams::Streams;
+
+/// An idle worker looks this often by itself; what is new wakes it before.
+const PATIENCE_MS: u64 = 5_000;
+/// How long a worker that is told to stop tries to give its tasks back.
+const CLOSING_MAX: Duration = Duration::from_secs(5);
+/// Most tasks at a time.
+const PARALLEL_MAX: u64 = crews::ROOM_MAX as u64;
+
+/// Arguments of `job work`.
+#[derive(Debug, Args)]
+#[command(after_help = "The command gets the task on standard input: its payload, or the value of its target.
+{target}, {task} and {payload} in its words are replaced. A task fails without running if the value
+is missing, or would be read as an option or as code. The command finds in its environment:
+  SINEW_TARGET   the target, if the task has one
+  SINEW_TASK     the same in every run of a task: the idempotency key for other services
+  SINEW_TOKEN    higher in every run: others refuse lower ones than they have seen
+  SINEW_FENCE    the writes of every `sinew` it calls are done only while it holds the task
+  SINEW_CHANGES  a file: `put KEY VALUE` and `del KEY` in it happen if the result counts, else not
+
+Exit code 0 makes standard output the result; 65 fails for good; others are tried again.
+
+Examples:
+  sinew job work rollout -- ./upgrade -- {target}
+  sinew job work greetings -- sh -c 'echo \"Hello, $1\"' sh {payload}
+  sinew job work rollout --update -- sed s/1.0/2.0/
+  sinew job work words --parallel 64 --lines -- ./count-words")]
+pub(crate) struct WorkArgs {
+    /// The job, or several: they get workers by their shares. Or one schedule: all its jobs, as they come
+    #[arg(value_name = "JOB,...")]
+    jobs: String,
+    /// A command; what follows its first word is its own, flags too
+    #[arg(trailing_var_arg = true, required = true)]
+    command: Vec<OsString>,
+    /// Tasks at a time
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=PARALLEL_MAX))]
+    parallel: u64,
+    /// Standard output is the new value of the target, if nobody changed it since
+    #[arg(long)]
+    update: bool,
+    /// Keep the command running: it reads a task a line and answers with a line; no placeholders, no SINEW_ variables
+    #[arg(long)]
+    lines: bool,
+    /// With --direct: seconds after which others get the tasks if this program dies
+    #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(i64).range(1..=3600))]
+    ttl: i64,
+    /// Claim tasks by plain transactions, as against etcd, instead of getting them from the server
+    #[arg(long)]
+    direct: bool,
+    /// Largest result
+    #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    result_bytes: u64,
+}
+
+/// What happened, and to which crew if that matters.
+enum Event {
+    Looked(usize, Answer),
+    Answered(usize, u64, Answer),
+    Opened(usize, Result<Box<Session>, Failure>),
+    SessionEnded(usize, String),
+    /// A task can begin, with the value of its target.
+    Ready(Box<Run>, Result<Option<(bytes::Bytes, Revision)>, Failure>),
+    Finished(u32, Revision, End),
+    Woken(usize),
+}
+
+/// A task that a worker has.
+struct Running {
+    place: Place,
+    stop: Arc<Stop>,
+    since: Instant,
+    timeout: Duration,
+}
+
+struct Work {
+    crews: Crews,
+    link: Link,
+    ttl: i64,
+    events: mpsc::UnboundedSender<Event>,
+    tasks: blocking::Sender<Assignment>,
+    running: BTreeMap<(u32, Revision), Running>,
+    /// Runs that ended with a result of which nobody has said yet whether it counts.
+    results: BTreeSet<(u32, Revision)>,
+    /// By crew, as the next ones.
+    sessions: BTreeMap<usize, String>,
+    /// Tell of changes while there is nothing to do.
+    watches: BTreeMap<usize, JoinHandle<()>>,
+    /// The keepers are to look at once.
+    hint: Arc<Notify>,
+    tally: Tally,
+    ended: Option<String>,
+    /// Why it cannot go on.
+    given_up: Option<String>,
+    complaints: Vec<String>,
+    /// Why requests have failed since the last response. Each reason is reported once.
+    reported: BTreeSet<String>,
+}
+
+/// Runs `job work`.
+pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let link = Link::new(settings);
+    let orders = Orders {
+        command: Template::new(arguments.command.clone()),
+        updates: arguments.update,
+        by_line: arguments.lines,
+        result_bytes_max: usize::try_from(arguments.result_bytes).unwrap_or(usize::MAX),
+    };
+    orders.check()?;
+    if let Some(name) = orders.command.placeholder_in_code() {
+        writeln!(streams.err, "Warning: a task fails unless its {name} is a plain word; for other text, {SAFE_FORM}")?;
+    }
+    let name = &arguments.jobs;
+    if !scheduled::is_schedule(&link, name).await? {
+        return work_for(&find(&link, name).await?, arguments, &link, &orders, streams).await;
+    }
+    // It also hears the signal that ends the work for a job.
+    let mut stopped = std::pin::pin!(stop());
+    writeln!(streams.err, "{name}: waiting for the jobs of this schedule")?;
+    loop {
+        let jobs = tokio::select! {
+            biased;
+            () = &mut stopped => return Ok(()),
+            jobs = scheduled::next(&link, name, streams) => jobs?,
+        };
+        if jobs.is_empty() {
+            return Ok(writeln!(streams.err, "{name}: the schedule was removed")?);
+        }
+        work_for(&jobs, arguments, &link, &orders, streams).await?;
+    }
+}
+
+/// Works until these jobs have ended, or somebody wants to stop.
+async fn work_for(
+    jobs: &[Known],
+    arguments: &WorkArgs,
+    link: &Link,
+    orders: &Orders,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let mut tally = Tally::default();
+    let by_service = match arguments.direct {
+        true => None,
+        false => stream::run(link, jobs, orders, arguments.parallel, &mut tally, streams).await,
+    };
+    let result = match by_service {
+        Some(result) => result,
+        None => by_transactions(arguments, link.clone(), jobs, orders, &mut tally, streams).await,
+    };
+    writeln!(streams.err, "{tally}")?;
+    result
+}
+
+/// The jobs of these names, each once.
+async fn find(link: &Link, names: &str) -> Result<Vec<Known>, Failure> {
+    let mut jobs: Vec<Known> = Vec::new();
+    for name in names.split(',') {
+        let known = lifecycle::job(link, name).await?;
+        if jobs.iter().all(|other| other.name != known.name) {
+            jobs.push(known);
+        }
+    }
+    let (count, most) = (jobs.iter().map(|known| known.places().len()).sum::<usize>(), crews::CREWS_MAX);
+    match count <= most {
+        true => Ok(jobs),
+        false => {
+            Err(Failure::Usage(format!("these jobs have {count} lanes, and one program works for at most {most}")))
+        }
+    }
+}
+
+/// Claims tasks and writes results itself, as any client can.
+async fn by_transactions(
+    arguments: &WorkArgs,
+    link: Link,
+    jobs: &[Known],
+    orders: &Orders,
+    tally: &mut Tally,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let (events, happened) = mpsc::unbounded_channel();
+    let finished = events.clone();
+    let tasks = worker::start(orders, arguments.parallel, move |index, token, end| {
+        // If nobody listens any more the program is about to end.
+        let _ = finished.send(Event::Finished(index, token, end));
+    })?;
+    let mut crews = Crews::new(jobs, seed(), PATIENCE_MS);
+    crews.ready(usize::try_from(arguments.parallel).unwrap_or(1));
+    let hint = Arc::new(Notify::new());
+    let keeper = |known: &Known| tokio::spawn(keep_job(link.clone(), known.name.clone(), Arc::clone(&hint)));
+    let keepers: Vec<_> = jobs.iter().map(keeper).collect();
+    let mut work = Work {
+        crews,
+        link,
+        ttl: arguments.ttl,
+        events,
+        tasks,
+        running: BTreeMap::new(),
+        results: BTreeSet::new(),
+        sessions: BTreeMap::new(),
+        watches: BTreeMap::new(),
+        hint,
+        tally: Tally::default(),
+        ended: None,
+        given_up: None,
+        complaints: Vec::new(),
+        reported: BTreeSet::new(),
+    };
+    let result = work.go_on(happened, streams).await;
+    keepers.iter().chain(work.watches.values()).for_each(JoinHandle::abort);
+    work.end_sessions().await;
+    *tally = work.tally;
+    work.given_up.map_or(result, |reason| Err(Failure::Request(reason)))
+}
+
+/// A number that other workers do not have.
+fn seed() -> u64 {
+    u64::from(std::process::id()) << 40 ^ now_ms()
+}
+
+/// Does for the job what no worker does.
+async fn keep_job(link: Link, name: String, hint: Arc<Notify>) {
+    let mut prng = Prng::new(seed());
+    loop {
+        // Others do the same: at different times, they notice sooner.
+        let pause = Duration::from_millis(1000 + prng.below(2000));
+        let _ = timeout(pause, hint.notified()).await;
+        // What goes wrong here is tried again, by this worker or by others.
+        while let Ok(known) = lifecycle::job(&link, &name).await
+            && let Ok(true) = lifecycle::round(&link, &known, &mut prng).await
+        {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+}
+
+impl Work {
+    /// Works until the job has ended, or somebody wants to stop.
+    async fn go_on(
+        &mut self,
+        mut happened: mpsc::UnboundedReceiver<Event>,
+        streams: &mut Streams<'_>,
+    ) -> Result<(), Failure> {
+        let mut stopped = std::pin::pin!(stop());
+        let mut give_up: Option<Instant> = None;
+        loop {
+            let effects = self.crews.poll(now_ms());
+            effects.into_iter().for_each(|(crew, effect)| self.carry_out(crew, effect));
+            for complaint in self.complaints.drain(..) {
+                writeln!(streams.err, "{complaint}")?;
+            }
+            if let Some(reason) = self.ended.take() {
+                let names: BTreeSet<_> = self.crews.places().map(Place::job).collect();
+                writeln!(streams.err, "{}: {reason}", names.into_iter().collect::<Vec<_>>().join(", "))?;
+                return Ok(());
+            }
+            if self.given_up.is_some() && give_up.is_none() {
+                give_up = Some(Instant::now() + CLOSING_MAX);
+                self.crews.close();
+                continue;
+            }
+            if give_up.is_some_and(|give_up| self.crews.is_done() || Instant::now() >= give_up) {
+                return Ok(());
+            }
+            self.watch_when_idle();
+            self.stop_late_ones();
+            let wake = self.crews.wake_ms().saturating_sub(now_ms()).clamp(1, 60_000);
+            let wake = Instant::now() + Duration::from_millis(wake);
+            tokio::select! {
+                event = happened.recv() => {
+                    let mut next = event;
+                    // All that is there: what has ended together is reported together.
+                    while let Some(event) = next {
+                        self.take(event);
+                        next = happened.try_recv().ok();
+                    }
+                }
+                () = &mut stopped, if give_up.is_none() => {
+                    give_up = Some(Instant::now() + CLOSING_MAX);
+                    self.crews.close();
+                }
+                () = sleep_until(give_up.map_or(wake, |give_up| give_up.min(wake))) => {}
+            }
+        }
+    }
+
+    fn report_outage(&mut self, answer: &Answer) {
+        if !matches!(answer, Answer::Unknown) {
+            return self.reported.clear();
+        }
+        let reason = self.link.trouble();
+        if self.reported.insert(reason.clone()) {
+            self.complaints.push(format!("{reason}; trying again"));
+        }
+    }
+
+    fn take(&mut self, event: Event) {
+        if let Event::Looked(_, answer) | Event::Answered(_, _, answer) = &event {
+            self.report_outage(answer);
+        }
+        match event {
+            Event::Looked(crew, answer) => self.crews.at(crew).looked(answer, now_ms()),
+            Event::Answered(crew, number, answer) => self.crews.at(crew).answered(number, answer, now_ms()),
+            Event::Woken(crew) => self.crews.at(crew).woken(),
+            Event::Opened(crew, Ok(session)) => {
+                let id = format!("{:x}", session.lease);
+                self.sessions.insert(crew, id.clone());
+                self.crews.at(crew).session_opened(&id);
+                let events = self.events.clone();
+                tokio::spawn(async move {
+                    session.ended().await;
+                    let _ = events.send(Event::SessionEnded(crew, id));
+                });
+            }
+            Event::Opened(_, Err(Failure::Request(reason))) if is_denied(&reason) => {
+                self.given_up = Some(format!("{reason}: a worker must be allowed to write {}", keys::ROOT));
+            }
+            Event::Opened(crew, Err(failure)) => {
+                if let Failure::Request(reason) | Failure::Usage(reason) = failure {
+                    self.complaints.push(format!("no session: {reason}"));
+                }
+                self.crews.at(crew).session_lost(now_ms());
+            }
+            Event::SessionEnded(crew, id) if self.sessions.get(&crew) == Some(&id) => {
+                self.sessions.remove(&crew);
+                self.crews.at(crew).session_lost(now_ms());
+            }
+            Event::SessionEnded(..) => {}
+            Event::Ready(run, target) => self.begin(run, target),
+            Event::Finished(index, token, end) => {
+                self.running.remove(&(index, token));
+                self.tally.failed += u64::from(matches!(end, End::Failed(..)));
+                if matches!(end, End::Done(..)) {
+                    self.results.insert((index, token));
+                }
+                self.crews.finished(index, token, end);
+                self.crews.ready(1);
+            }
+        }
+    }
+
+    fn begin(&mut self, run: Box<Run>, target: Result<Option<(bytes::Bytes, Revision)>, Failure>) {
+        let key = (run.index, run.token);
+        let Some(running) = self.running.get(&key) else { return };
+        let target = match target {
+            Ok(target) => target,
+            Err(failure) => {
+                if let (Failure::Request(reason), Some(target)) = (failure, &run.task.target)
+                    && is_denied(&reason)
+                {
+                    self.given_up = Some(format!("{reason}: a worker must be allowed to read its target {target}"));
+                }
+                return self.take(Event::Finished(key.0, key.1, End::unread(&run.task)));
+            }
+        };
+        let (place, stop) = (running.place.clone(), Arc::clone(&running.stop));
+        let assignment = Assignment { place, run, target, stop };
+        self.tasks.send(assignment).expect("workers live as long as this");
+    }
+
+    fn carry_out(&mut self, crew: usize, effect: Effect) {
+        let link = self.link.clone();
+        match effect {
+            Effect::Look(txn) => self.spawn(async move { Event::Looked(crew, link.send(&txn).await) }),
+            Effect::Write(number, txn) => {
+                self.spawn(async move { Event::Answered(crew, number, link.send(&txn).await) });
+            }
+            Effect::OpenSession => {
+                let (place, ttl) = (self.crews.at(crew).place().clone(), self.ttl);
+                self.spawn(async move { Event::Opened(crew, open_session(&link, &place, ttl).await.map(Box::new)) });
+            }
+            Effect::CloseSession(id) => {
+                self.sessions.remove(&crew);
+                tokio::spawn(async move { revoke(&link, &id).await });
+            }
+            Effect::Start(run) => {
+                let timeout = Duration::from_millis(self.crews.job(crew).job.rules.timeout_ms);
+                let place = self.crews.at(crew).place().clone();
+                let running = Running { place, stop: Arc::default(), since: Instant::now(), timeout };
+                self.running.insert((run.index, run.token), running);
+                if run.task.target.is_none() {
+                    return self.begin(run, Ok(None));
+                }
+                self.spawn(async move {
+                    let target = target(&link, &run).await;
+                    Event::Ready(run, target)
+                });
+            }
+            Effect::Stop(index, token, why) => {
+                self.tally.lost += u64::from(why == Why::Lost);
+                if let Some(running) = self.running.get(&(index, token)) {
+                    running.stop.now(if why == Why::Closing { End::interrupted() } else { End::Released });
+                }
+            }
+            Effect::Told(index, token, outcome) => match outcome {
+                Outcome::Done(_) => self.tally.committed += u64::from(self.results.remove(&(index, token))),
+                Outcome::Lost => {
+                    self.results.remove(&(index, token));
+                    self.tally.lost += 1;
+                }
+                Outcome::Refused => {
+                    self.results.remove(&(index, token));
+                    self.tally.failed += 1;
+                }
+            },
+            Effect::Complain(text) => self.complaints.push(text),
+            Effect::GiveUp(reason) => self.given_up = Some(reason),
+            Effect::Ended(reason) => self.ended = Some(reason),
+        }
+    }
+
+    /// Ends what takes longer than allowed. The crew has this called every second while there are tasks.
+    fn stop_late_ones(&mut self) {
+        for running in self.running.values().filter(|running| running.since.elapsed() > running.timeout) {
+            running.stop.now(End::late(running.timeout));
+        }
+    }
+
+    /// Has something done beside, and hears of it.
+    fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
+        let events = self.events.clone();
+        tokio::spawn(async move {
+            let _ = events.send(work.await);
+        });
+    }
+
+    /// Listens for changes while there is nothing to do, and only then: busy workers would hear of each other.
+    fn watch_when_idle(&mut self) {
+        for crew in 0..self.crews.count() {
+            if !self.crews.is_hungry(crew) {
+                if let Some(watch) = self.watches.remove(&crew) {
+                    watch.abort();
+                }
+            } else if !self.watches.contains_key(&crew) {
+                // Perhaps this was the last task.
+                self.hint.notify_one();
+                let (link, events, all) = (self.link.clone(), self.events.clone(), self.crews.at(crew).place().all());
+                self.watches.insert(crew, tokio::spawn(listen(link, crew, all, events)));
+            }
+        }
+    }
+
+    async fn end_sessions(&mut self) {
+        for id in std::mem::take(&mut self.sessions).into_values() {
+            revoke(&self.link, &id).await;
+        }
+    }
+}
+
+/// Wakes a crew whenever something changes below `all`.
+async fn listen(link: Link, crew: usize, all: bytes::Bytes, events: mpsc::UnboundedSender<Event>) {
+    loop {
+        // The crew's periodic reads report an outage, and replace the connection and its token.
+        if let Ok(mut changes) = link.watch(all.clone()).await {
+            // The first answer says that the watch is there: what came before is still to be seen.
+            while let Ok(Some(change)) = changes.message().await
+                && !change.canceled
+            {
+                let _ = events.send(Event::Woken(crew));
+            }
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// The value of the key that a task is about.
+async fn target(link: &Link, run: &Run) -> Result<Option<(bytes::Bytes, Revision)>, Failure> {
+    let Some(name) = &run.task.target else { return Ok(None) };
+    let found = link.get(bytes::Bytes::from(name.clone())).await?;
+    Ok(Some(found.map_or_else(Default::default, |kv| (kv.value, kv.mod_revision))))
+}
+
+async fn open_session(link: &Link, place: &Place, ttl: i64) -> Result<Session, Failure> {
+    let (lease, ttl) = link.grant(ttl).await?;
+    let session = Session::of(&link.client, lease, ttl);
+    let key = place.session(&format!("{:x}", session.lease));
+    let name = bytes::Bytes::from(std::process::id().to_string());
+    link.ask(&txn::always(vec![txn::put_leased(key, name, LeaseId(session.lease))])).await?;
+    Ok(session)
+}
+
+async fn revoke(link: &Link, id: &str) {
+    if let Ok(lease) = i64::from_str_radix(id, 16) {
+        link.revoke(lease).await;
+    }
+}

@@ -1,0 +1,463 @@
+//! A worker: a thread that runs a command for one task after another.
+//!
+//! Invariant: when a task must stop, its command is killed, its output does not count, and the worker is free at once.
+//! A command gets its task on standard input; exit code 0 makes its standard output the result.
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use connect::Failure;
+use jobs::{End, Place, Run, txn};
+use rustix::io::ioctl_fionread;
+use rustix::process::Pid;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::unix::pipe;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+
+use super::convert;
+use super::process::{Pipes, Process, kill_group, read_pending};
+use super::template::Template;
+use crate::txn::changes_of;
+
+/// With this exit code a command says that another run would not help.
+const IN_VAIN: i32 = 65;
+/// Bytes of standard error that are looked through for the reason of a failure.
+const ERROR_BYTES_MAX: usize = 64 * 1024;
+/// How long a command of `--lines` gets to show that it writes something before its first task.
+const BANNER_WAIT: Duration = Duration::from_millis(50);
+/// How long output is still collected after a command has exited, if a descendant holds its pipes open. A filter such
+/// as the one in `exec > >(tee log)` finishes only after the command.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How tasks are run.
+#[derive(Debug, Clone)]
+pub(super) struct Orders {
+    /// The program and its arguments.
+    pub(super) command: Template,
+    /// The result is the new value of the target.
+    pub(super) updates: bool,
+    /// The command stays, and gets a task a line.
+    pub(super) by_line: bool,
+    pub(super) result_bytes_max: usize,
+}
+
+impl Orders {
+    /// Whether the command can run: every task would fail otherwise.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        if let Some(name) = self.command.placeholder().filter(|_| self.by_line) {
+            return Err(Failure::Usage(format!("with --lines one command runs many tasks, so it cannot have {name}")));
+        }
+        let name = Path::new(&self.command.words()[0]);
+        // What stands in the task is known only then.
+        if name.as_os_str().as_encoded_bytes().contains(&b'{') {
+            return Ok(());
+        }
+        let is_program = |path: &Path| path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o111 != 0);
+        let folders = std::env::var_os("PATH").unwrap_or_default();
+        let is_there = match name.components().count() {
+            1 if !name.as_os_str().as_encoded_bytes().contains(&b'/') => {
+                std::env::split_paths(&folders).any(|folder| is_program(&folder.join(name)))
+            }
+            _ => is_program(name),
+        };
+        match is_there {
+            true => Ok(()),
+            false => {
+                Err(Failure::Usage(format!("cannot run {}: there is no such program; no task was taken", shown(self))))
+            }
+        }
+    }
+}
+
+/// One task for a worker.
+pub(super) struct Assignment {
+    /// Where its job lies.
+    pub(super) place: Place,
+    pub(super) run: Box<Run>,
+    /// The value of the target, with its revision.
+    pub(super) target: Option<(Bytes, base::Revision)>,
+    pub(super) stop: Arc<Stop>,
+}
+
+/// Ends a command from another thread.
+#[derive(Debug, Default)]
+pub(super) struct Stop {
+    state: Mutex<Stopping>,
+    requested: Notify,
+}
+
+/// What workers did.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) committed: u64,
+    pub(super) failed: u64,
+    pub(super) lost: u64,
+}
+
+impl std::fmt::Display for Tally {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { committed, failed, lost } = self;
+        let (tasks, runs) = (if *committed == 1 { "task" } else { "tasks" }, if *failed == 1 { "run" } else { "runs" });
+        write!(out, "{committed} {tasks} committed, {failed} {runs} failed, {lost} lost or refused")
+    }
+}
+
+#[derive(Debug, Default)]
+struct Stopping {
+    running: Option<Pid>,
+    reason: Option<End>,
+}
+
+impl Stop {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Stopping> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Kills the command. `end` is reported instead of what it says.
+    pub(super) fn now(&self, end: End) {
+        let mut stopping = self.lock();
+        stopping.reason.get_or_insert(end);
+        if let Some(group) = stopping.running {
+            // The worker thread may not get to it if the program is about to exit.
+            kill_group(group);
+        }
+        self.requested.notify_one();
+    }
+
+    /// Runs `work` for this process. Returns `None` if the run is stopped first; the caller then kills the process.
+    async fn guard<T>(&self, process: Pid, work: impl Future<Output = T>) -> Option<T> {
+        self.lock().running = Some(process);
+        let result = tokio::select! {
+            biased;
+            () = self.requested.notified() => None,
+            result = work => Some(result),
+        };
+        // The ID may soon belong to another process.
+        let mut stopping = self.lock();
+        stopping.running = None;
+        result.filter(|_| stopping.reason.is_none())
+    }
+
+    fn reason(&self) -> Option<End> {
+        self.lock().reason.clone()
+    }
+}
+
+/// Starts so many workers; `report` hears how each run ended. They end when the sender is gone.
+pub(super) fn start(
+    orders: &Orders,
+    count: u64,
+    report: impl Fn(u32, base::Revision, End) + Clone + Send + 'static,
+) -> Result<mpsc::Sender<Assignment>, Failure> {
+    let (sender, tasks) = mpsc::channel();
+    let tasks = Arc::new(Mutex::new(tasks));
+    for number in 0..count {
+        let (orders, tasks, report) = (orders.clone(), Arc::clone(&tasks), report.clone());
+        let runtime = Handle::current();
+        let run = move || work(&orders, &tasks, &runtime, report);
+        let started = std::thread::Builder::new().name(format!("worker-{number}")).spawn(run);
+        started.map_err(|error| Failure::Request(format!("cannot start a worker: {error}")))?;
+    }
+    Ok(sender)
+}
+
+/// Takes tasks until there are no more; `report` hears how each ended.
+fn work(
+    orders: &Orders,
+    tasks: &Mutex<mpsc::Receiver<Assignment>>,
+    runtime: &Handle,
+    report: impl Fn(u32, base::Revision, End),
+) {
+    let mut partner = None;
+    loop {
+        let next = tasks.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let Ok(task) = next else { break };
+        let end = match orders.by_line {
+            _ if orders.updates && matches!(task.target, Some((_, base::Revision(0)))) => {
+                Ok(End::Failed("its target does not exist, so it cannot be updated".to_owned(), true))
+            }
+            _ if orders.updates && task.target.is_none() => {
+                Ok(End::Failed("it has no target, so there is nothing to update".to_owned(), true))
+            }
+            true => runtime.block_on(converse(orders, &task, &mut partner)),
+            false => runtime.block_on(execute(orders, &task)),
+        };
+        let end = task.stop.reason().unwrap_or_else(|| end.unwrap_or_else(|reason| End::Failed(reason, false)));
+        report(task.run.index, task.run.token, end);
+    }
+}
+
+/// What the command reads.
+fn input(task: &Assignment) -> Bytes {
+    task.target.as_ref().map_or_else(|| task.run.task.payload.clone(), |(value, _)| value.clone())
+}
+
+/// Runs the command once.
+async fn execute(orders: &Orders, task: &Assignment) -> Result<End, String> {
+    let mut command = match prepared(orders, task) {
+        Ok(command) => command,
+        Err(reason) => return Ok(End::Failed(reason, true)),
+    };
+    let changes = tempfile_for_changes(task)?;
+    command.env("SINEW_CHANGES", &changes.0).stderr(Stdio::piped());
+    let (mut process, pipes) = spawn(orders, command)?;
+    let captured =
+        task.stop.guard(process.id, capture(&mut process, pipes, &input(task), orders.result_bytes_max)).await;
+    if !matches!(captured, Some(Ok(Captured::Exited { .. }))) {
+        process.kill();
+    }
+    match captured.transpose().map_err(|error| format!("cannot read the output of the command: {error}"))? {
+        None => Ok(End::Released),
+        Some(Captured::TooLarge) => Ok(too_large(orders)),
+        Some(Captured::Exited { status, output, .. }) if status.success() => {
+            let file = std::fs::File::open(&changes.0).map_err(Failure::from);
+            let changes = file.and_then(changes_of).map_err(|failure| match failure {
+                Failure::Usage(reason) | Failure::Request(reason) => reason,
+                Failure::Silent | Failure::Exit(_) => "cannot be read".to_owned(),
+            });
+            let changes = changes.and_then(convert::changes).map_err(|error| format!("$SINEW_CHANGES: {error}"))?;
+            Ok(done(orders, task, output, changes))
+        }
+        Some(Captured::Exited { status, errors, .. }) => {
+            Ok(End::Failed(explained(status, &errors), status.code() == Some(IN_VAIN)))
+        }
+    }
+}
+
+/// What a command produced.
+enum Captured {
+    Exited { status: ExitStatus, output: Vec<u8>, errors: Vec<u8> },
+    TooLarge,
+}
+
+/// Feeds a command and collects its output. Descendants that keep the pipes open delay this by [`DRAIN_TIMEOUT`].
+async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: usize) -> io::Result<Captured> {
+    let Pipes { mut input, output: mut stdout, errors } = pipes;
+    let mut stderr = errors.expect("standard error is piped");
+    let mut feed = std::pin::pin!(async move {
+        // A command need not read its task.
+        let _ = input.write_all(task).await;
+    });
+    let (mut output, mut errors, mut chunk) = (Vec::new(), Vec::new(), [0; 4096]);
+    let (mut stdin_open, mut stdout_open, mut stderr_open) = (true, true, true);
+    let mut exited: Option<ExitStatus> = None;
+    let mut drained = std::pin::pin!(tokio::time::sleep(DRAIN_TIMEOUT));
+    let status = loop {
+        if let Some(status) = exited.filter(|_| !stdout_open && !stderr_open) {
+            break status;
+        }
+        tokio::select! {
+            status = process.exited(), if exited.is_none() => {
+                exited = Some(status?);
+                drained.set(tokio::time::sleep(DRAIN_TIMEOUT));
+            }
+            () = &mut drained, if exited.is_some() => (stdout_open, stderr_open) = (false, false),
+            () = &mut feed, if stdin_open => stdin_open = false,
+            count = stdout.read_buf(&mut output), if stdout_open => stdout_open = count? > 0,
+            count = stderr.read(&mut chunk), if stderr_open => {
+                let count = count?;
+                stderr_open = count > 0;
+                forward_errors(&chunk[..count], &mut errors);
+            }
+        }
+        if output.len() > bytes_max {
+            return Ok(Captured::TooLarge);
+        }
+    };
+    output.extend(read_pending(&stdout)?);
+    forward_errors(&read_pending(&stderr)?, &mut errors);
+    Ok(if output.len() > bytes_max { Captured::TooLarge } else { Captured::Exited { status, output, errors } })
+}
+
+fn too_large(orders: &Orders) -> End {
+    let most = orders.result_bytes_max;
+    End::Failed(format!("the result has more than {most} bytes: store it elsewhere and name it"), true)
+}
+
+/// The result and what changes with it.
+fn done(orders: &Orders, task: &Assignment, mut output: Vec<u8>, mut changes: jobs::Changes) -> End {
+    if let (true, Some(name), Some((value, revision))) = (orders.updates, &task.run.task.target, &task.target) {
+        // Tools such as `echo` and `jq` add a newline that the value did not have.
+        if output.ends_with(b"\n") && !value.ends_with(b"\n") {
+            output.pop();
+        }
+        let key = Bytes::from(name.clone());
+        changes.conditions.push(txn::is_changed_at(key.clone(), *revision));
+        changes.ops.push(txn::put(key, std::mem::take(&mut output).into()));
+    }
+    match changes.check() {
+        Ok(()) => End::Done(output.into(), changes),
+        Err(error) => End::Failed(error, true),
+    }
+}
+
+/// A file for the changes that a task makes; it goes with this value.
+struct ChangesFile(std::path::PathBuf);
+
+impl Drop for ChangesFile {
+    fn drop(&mut self) {
+        // A file that stays in the temporary folder does no harm.
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+fn tempfile_for_changes(task: &Assignment) -> Result<ChangesFile, String> {
+    let name = format!("sinew-changes-{}-{:08x}-{}", std::process::id(), task.run.index, task.run.token.0);
+    let path = std::env::temp_dir().join(name);
+    let made = connect::private_files::options().create_new(true).open(&path);
+    made.map(|_| ChangesFile(path.clone())).map_err(|error| format!("cannot make {}: {error}", path.display()))
+}
+
+/// Passes on what a command writes to standard error, and keeps the end of it.
+fn forward_errors(bytes: &[u8], kept: &mut Vec<u8>) {
+    // If nobody reads ours, the reason is still reported.
+    let _ = io::stderr().write_all(bytes);
+    kept.extend_from_slice(bytes);
+    if kept.len() > 2 * ERROR_BYTES_MAX {
+        kept.drain(..kept.len() - ERROR_BYTES_MAX);
+    }
+}
+
+/// The exit code or signal, and the last line of what the command said.
+fn explained(status: ExitStatus, said: &[u8]) -> String {
+    let end = match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit code {code}"),
+        (None, Some(signal)) => format!("ended by signal {signal}"),
+        (None, None) => status.to_string(),
+    };
+    let text = String::from_utf8_lossy(said);
+    match text.lines().rev().find(|line| !line.trim().is_empty()) {
+        Some(line) => format!("{end}: {}", line.trim()),
+        None => end,
+    }
+}
+
+fn shown(orders: &Orders) -> String {
+    orders.command.words()[0].to_string_lossy().into_owned()
+}
+
+fn command_of(words: &[OsString]) -> Command {
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]);
+    command
+}
+
+fn spawn(orders: &Orders, command: Command) -> Result<(Process, Pipes), String> {
+    Process::spawn(command).map_err(|error| format!("cannot run {}: {error}", shown(orders)))
+}
+
+/// The command for a task, or why the task cannot run.
+fn prepared(orders: &Orders, Assignment { run, place, .. }: &Assignment) -> Result<Command, String> {
+    let id = format!("{}/{:08x}", place.job(), run.index);
+    let fence = [&run.key(place)[..], format!("={}", run.token.0).as_bytes()].concat();
+    let mut command = command_of(&orders.command.expand(&id, &run.task)?);
+    command
+        .env("SINEW_TASK", id)
+        .env("SINEW_TOKEN", run.token.0.to_string())
+        .env("SINEW_TRY", (run.holder.past.tries() + 1).to_string())
+        .env("SINEW_FENCE", OsString::from_vec(fence));
+    match &run.task.target {
+        Some(target) => command.env("SINEW_TARGET", target),
+        // This worker may itself be the command of a task that has one.
+        None => command.env_remove("SINEW_TARGET"),
+    };
+    Ok(command)
+}
+
+/// A command that stays and gets a task a line.
+struct Partner {
+    process: Process,
+    input: pipe::Sender,
+    output: BufReader<pipe::Receiver>,
+}
+
+/// How a [`Partner`] responded to a line.
+enum Response {
+    Line(Vec<u8>),
+    /// It wrote output that belongs to no task.
+    Stray,
+    TooLarge,
+    Exited(ExitStatus),
+}
+
+impl Partner {
+    /// Whether output waits that answers no task. The next task would take it for its result.
+    fn has_stray_output(&self) -> bool {
+        !self.output.buffer().is_empty() || ioctl_fionread(self.output.get_ref()).is_ok_and(|bytes| bytes > 0)
+    }
+
+    /// Writes a line and reads one. Both happen at once: a command may respond while it still reads.
+    async fn exchange(&mut self, line: &[u8], bytes_max: usize) -> io::Result<Response> {
+        if self.has_stray_output() {
+            return Ok(Response::Stray);
+        }
+        let Self { process, input, output } = self;
+        let mut response = Vec::new();
+        let mut limited = output.take(bytes_max as u64 + 1);
+        let read = async {
+            limited.read_until(b'\n', &mut response).await?;
+            if response.ends_with(b"\n") { Ok(()) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
+        };
+        // Why the exchange failed shows in the response and in the exit status.
+        let exited = tokio::select! {
+            biased;
+            _ = async { tokio::try_join!(input.write_all(line), read) } => None,
+            status = process.exited() => Some(status?),
+        };
+        if exited.is_some() {
+            response.extend(read_pending(output.get_ref())?);
+        }
+        let is_line = response.pop_if(|last| *last == b'\n').is_some();
+        Ok(match exited {
+            _ if response.len() > bytes_max => Response::TooLarge,
+            _ if is_line && (response.contains(&b'\n') || self.has_stray_output()) => Response::Stray,
+            _ if is_line => Response::Line(response),
+            Some(status) => Response::Exited(status),
+            None => {
+                self.process.kill();
+                Response::Exited(self.process.exited().await?)
+            }
+        })
+    }
+}
+
+/// Says a line and hears one.
+async fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -> Result<End, String> {
+    let mut line = input(task).to_vec();
+    if line.contains(&b'\n') {
+        return Ok(End::Failed("the task has several lines, and --lines takes one".to_owned(), true));
+    }
+    line.push(b'\n');
+    let mut with = match partner.take() {
+        Some(partner) => partner,
+        None => {
+            let (process, Pipes { input, output, .. }) = spawn(orders, command_of(orders.command.words()))?;
+            std::thread::sleep(BANNER_WAIT);
+            Partner { process, input, output: BufReader::new(output) }
+        }
+    };
+    let response = task.stop.guard(with.process.id, with.exchange(&line, orders.result_bytes_max)).await;
+    match response {
+        Some(Ok(Response::Line(_))) => *partner = Some(with),
+        // The next task gets a new process.
+        _ => with.process.kill(),
+    }
+    match response.transpose().map_err(|error| format!("cannot read the output of the command: {error}"))? {
+        None => Ok(End::Released),
+        Some(Response::Line(line)) => Ok(done(orders, task, line, jobs::Changes::default())),
+        Some(Response::TooLarge) => Ok(too_large(orders)),
+        Some(Response::Stray) => {
+            Err("the command wrote more than one line for a task: send all other output to standard error".to_owned())
+        }
+        Some(Response::Exited(status)) => Err(format!("the command did not answer with a line ({status})")),
+    }
+}

@@ -1,0 +1,80 @@
+//! The client verbs, as etcdctl has them: same flags, same arguments, same output.
+//!
+//! A verb parses its arguments into a request of the wire protocol (pure, tested), sends it through [`connect::Client`]
+//! and prints the answer with `print`. Nothing here retries a write whose outcome is unknown.
+//!
+//! The entry points block, so that the futures are compiled here and not in the binary.
+
+mod admin;
+mod command;
+mod endpoint;
+mod explain;
+mod history;
+mod job;
+mod kv;
+mod lease;
+mod lock;
+mod member;
+mod partition;
+mod partition_flags;
+mod print;
+mod quote;
+mod role;
+mod session;
+mod snapshot;
+mod status;
+mod streams;
+mod top;
+mod txn;
+mod users;
+mod watch;
+
+use std::io;
+
+use connect::{Failure, Globals};
+
+pub use command::Verb;
+pub use partition_flags::PartitionFlags;
+pub use print::SnapshotSummary;
+pub use snapshot::{Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};
+pub use streams::Streams;
+pub use top::TopArgs;
+
+/// Runs a client subcommand on the standard streams.
+///
+/// # Errors
+/// The flags are invalid, or the subcommand failed.
+pub fn run(verb: Verb, globals: Globals, snapshots: &dyn SnapshotFiles) -> Result<(), Failure> {
+    if matches!(&verb, Verb::Job(job) if job.needs_init()) {
+        return runtime()?.block_on(job::run_as_init());
+    }
+    let settings = globals.settings()?;
+    let mut streams = Streams { input: &mut io::stdin(), out: &mut io::stdout().lock(), err: &mut io::stderr() };
+    runtime()?.block_on(command::run(verb, settings, snapshots, &mut streams))
+}
+
+/// Runs `sinew status`.
+///
+/// # Errors
+/// The flags are invalid, or the cluster is not available.
+pub fn status(globals: Globals) -> Result<(), Failure> {
+    let settings = globals.settings()?;
+    runtime()?.block_on(status::run(&settings, &mut io::stdout().lock()))
+}
+
+/// Runs `sinew top`.
+///
+/// # Errors
+/// The flags are invalid, or the request failed.
+pub fn top(arguments: &TopArgs, globals: Globals) -> Result<(), Failure> {
+    let settings = globals.settings()?;
+    runtime()?.block_on(top::run(arguments, &settings, &mut io::stdout().lock()))
+}
+
+/// Clients wait for one answer at a time: one thread is enough.
+fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::Request(format!("cannot start the client: {error}")))
+}

@@ -1,0 +1,207 @@
+//! `partition list`, `show` and `rule`: how the keys are spread.
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+
+use api::sinew::v1::{ListPartitionsResponse, LocateResponse};
+use clap::{Args, Subcommand};
+use connect::{Client, Failure, Format, Settings};
+use serde_json::{Value, json};
+
+use crate::kv::bytes_of;
+use crate::streams::Streams;
+
+/// Arguments of `partition`.
+#[derive(Debug, Args)]
+#[command(after_help = "A key belongs to the directory of its first part: users/ for users/7. All keys of a directory
+lie in one partition, and are written together at least cost. A rule says otherwise for a
+prefix: --partition-rule of `sinew serve` for a new cluster, `rule add` for a running one.
+
+Examples:
+  sinew partition list
+  sinew partition show users/7 /registry/pods/default/web
+  sinew partition rule add events/=keys")]
+pub struct PartitionArgs {
+    #[command(subcommand)]
+    verb: PartitionVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum PartitionVerb {
+    /// All partitions: who leads them, what they hold, and which replicas are missing
+    List,
+    /// Where keys lie, and which rule says so; they need not exist
+    Show {
+        /// The keys
+        #[arg(required = true)]
+        keys: Vec<OsString>,
+    },
+    /// Rules for what lies together
+    #[command(subcommand)]
+    Rule(RuleVerb),
+}
+
+#[derive(Debug, Subcommand)]
+enum RuleVerb {
+    /// Add one for a prefix that holds no key yet: PREFIX=PARTS or PREFIX=keys
+    Add {
+        /// The rule
+        rule: String,
+    },
+    /// Those that are in force, the longest prefix first; without any, keys with the same first part lie together
+    List,
+}
+
+/// Runs `partition`.
+pub(crate) async fn run(
+    arguments: &PartitionArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let is_json = match settings.style.format {
+        Format::Json => true,
+        Format::Simple => false,
+        _ => return Err(Failure::Usage("partitions are shown as simple or json".to_owned())),
+    };
+    let client = Client::new(settings);
+    match &arguments.verb {
+        PartitionVerb::List => {
+            let listed = client.partitions().await?;
+            if is_json {
+                writeln!(streams.out, "{}", list_json(&listed))?
+            } else {
+                write!(streams.out, "{}", list(&listed))?
+            }
+        }
+        PartitionVerb::Rule(RuleVerb::Add { rule }) => {
+            client.add_rule(rule.clone()).await?;
+            writeln!(streams.out, "{rule} is in force")?;
+        }
+        PartitionVerb::Rule(RuleVerb::List) => {
+            let rules = client.partitions().await?.rules;
+            match is_json {
+                true => writeln!(streams.out, "{}", json!(rules))?,
+                false if rules.is_empty() => {
+                    writeln!(streams.out, "no rules: keys with the same first part lie together")?;
+                }
+                false => rules.iter().try_for_each(|rule| writeln!(streams.out, "{rule}"))?,
+            }
+        }
+        PartitionVerb::Show { keys } => {
+            let located = client.locate(keys.iter().map(|key| bytes_of(key).into()).collect()).await?;
+            if is_json {
+                writeln!(streams.out, "{}", show_json(keys, &located))?;
+            } else {
+                write!(streams.out, "{}", show(keys, &located))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn list(listed: &ListPartitionsResponse) -> String {
+    let mut out = format!("{:<10} {:<17} {:>10} {:>12}  missing replicas\n", "partition", "leader", "keys", "revision");
+    for partition in &listed.partitions {
+        let leader = if partition.leader == 0 { "none".to_owned() } else { format!("{:x}", partition.leader) };
+        let missing = match &partition.missing[..] {
+            _ if !partition.leader_answered => "unknown".to_owned(),
+            [] => "none".to_owned(),
+            members => members.iter().map(|member| format!("{member:x}")).collect::<Vec<_>>().join(", "),
+        };
+        // A String takes everything.
+        let _ = writeln!(
+            out,
+            "{:<10} {leader:<17} {:>10} {:>12}  {missing}",
+            partition.number, partition.keys, partition.revision
+        );
+    }
+    let rules =
+        if listed.rules.is_empty() { "keys with the same first part".to_owned() } else { listed.rules.join(", ") };
+    let _ = writeln!(out, "together: {rules}");
+    out
+}
+
+fn list_json(listed: &ListPartitionsResponse) -> Value {
+    let partitions = listed.partitions.iter().map(|partition| {
+        json!({
+            "number": partition.number,
+            "leader": partition.leader,
+            "keys": partition.keys,
+            "revision": partition.revision,
+            "missing": partition.leader_answered.then_some(&partition.missing),
+        })
+    });
+    json!({
+        "member": listed.member_id,
+        "clock": listed.clock,
+        "rules": listed.rules,
+        "partitions": partitions.collect::<Vec<_>>(),
+    })
+}
+
+fn show(keys: &[OsString], located: &LocateResponse) -> String {
+    let mut out = String::new();
+    for (key, place) in keys.iter().zip(&located.locations) {
+        let beside = match &place.directory[..] {
+            [] => "by itself".to_owned(),
+            directory => format!("with all of {}", directory.escape_ascii()),
+        };
+        let key = bytes_of(key);
+        // A String takes everything.
+        let _ =
+            writeln!(out, "{}: partition {}, {beside}, by rule {}", key.escape_ascii(), place.partition, place.rule);
+    }
+    out
+}
+
+fn show_json(keys: &[OsString], located: &LocateResponse) -> Value {
+    let one = |(key, place): (&OsString, &api::sinew::v1::Location)| {
+        json!({
+            "key": String::from_utf8_lossy(&bytes_of(key)),
+            "partition": place.partition,
+            "rule": place.rule,
+            "directory": String::from_utf8_lossy(&place.directory),
+        })
+    };
+    keys.iter().zip(&located.locations).map(one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use api::sinew::v1::{Location, Partition};
+
+    use super::*;
+
+    #[test]
+    fn partitions_are_told_to_people() {
+        let partition = |number, leader, missing| Partition {
+            number,
+            leader,
+            keys: 3,
+            revision: 77,
+            missing,
+            leader_answered: leader != 0,
+        };
+        let listed = ListPartitionsResponse {
+            member_id: 1,
+            rules: vec!["users/=keys".to_owned()],
+            partitions: vec![partition(1, 0xab, vec![]), partition(2, 0, vec![]), partition(3, 0xab, vec![12, 13])],
+            clock: 0xab,
+        };
+        assert_eq!(
+            list(&listed),
+            "partition  leader                  keys     revision  missing replicas\n\
+             1          ab                         3           77  none\n\
+             2          none                       3           77  unknown\n\
+             3          ab                         3           77  c, d\n\
+             together: users/=keys\n"
+        );
+        let place =
+            |directory: &'static str| Location { partition: 2, rule: "=1".to_owned(), directory: directory.into() };
+        let located = LocateResponse { locations: vec![place("a/"), place("")] };
+        assert_eq!(
+            show(&["a/1".into(), "b".into()], &located),
+            "a/1: partition 2, with all of a/, by rule =1\nb: partition 2, by itself, by rule =1\n"
+        );
+    }
+}

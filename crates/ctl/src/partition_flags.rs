@@ -1,0 +1,67 @@
+//! `--partitions` and `--partition-rule`: how the keys of a new cluster are spread; `--commit-protocol`: how
+//! transactions over several partitions are decided.
+
+use base::Revision;
+use clap::Args;
+use node::backup::Layout;
+use placement::{PartitionCount, PartitionMap, Partitioning, Rule};
+use txn::CommitProtocol;
+
+/// Flags of a member, or of a demonstration.
+#[derive(Debug, Clone, Args, Default)]
+pub struct PartitionFlags {
+    /// Spread the keys over this many partitions: 1, 2, 4, ... 256, for all members alike; fixed when the cluster is
+    /// created [default: 1, or what the cluster has]
+    #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
+    partitions: Option<PartitionCount>,
+    /// What belongs together below a prefix: so many parts of a key, as in /registry/=2, or each key by itself, as in
+    /// users/=keys; an empty prefix is for all keys [default: the first part]
+    #[arg(long, value_name = "PREFIX=PARTS", value_delimiter = ',', help_heading = "Cluster")]
+    partition_rule: Vec<Rule>,
+    /// How transactions over several partitions are decided: parallel, two-phase or three-phase; a request may choose
+    /// its own
+    #[arg(long, value_name = "NAME", default_value_t, help_heading = "Cluster")]
+    pub commit_protocol: CommitProtocol,
+}
+
+impl PartitionFlags {
+    /// The layout of a snapshot, with what the flags say instead.
+    ///
+    /// # Errors
+    /// Rules that cannot stand together.
+    pub fn layout(&self, saved: &Layout) -> Result<Layout, String> {
+        saved.overridden(self.partitions, &self.partition_rule).map_err(|error| format!("--partition-rule: {error}"))
+    }
+
+    /// What the flags say; nothing if there are none.
+    ///
+    /// # Errors
+    /// Rules that cannot stand together.
+    pub fn partitioning(&self) -> Result<Option<Partitioning>, String> {
+        if self.partitions.is_none() && self.partition_rule.is_empty() {
+            return Ok(None);
+        }
+        let map = PartitionMap::new(self.partitions.unwrap_or_default(), self.partition_rule.clone());
+        let map = map.map_err(|error| format!("--partition-rule: {error}"))?;
+        Ok(Some(Partitioning { map, start: Revision(1) }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_need_partitions() {
+        let flags = |partitions: &str, rules: &[&str]| PartitionFlags {
+            partitions: Some(partitions.parse().expect("a number of partitions")),
+            partition_rule: rules.iter().map(|rule| rule.parse().expect("a rule")).collect(),
+            commit_protocol: CommitProtocol::default(),
+        };
+        assert_eq!(PartitionFlags::default().partitioning(), Ok(None));
+        let some = flags("16", &["=keys"]).partitioning().expect("sound").expect("given");
+        assert_eq!(some.to_string(), "16 1 =keys");
+        let refused = flags("1", &["a/=keys"]).partitioning().expect_err("no partitions");
+        assert!(refused.contains("--partition-rule: a/=keys has no effect with one partition"), "{refused}");
+    }
+}

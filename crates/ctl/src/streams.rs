@@ -1,0 +1,36 @@
+//! The input and output of a subcommand.
+
+use std::io::{Read, Write};
+
+use connect::{Failure, Settings};
+
+use crate::print::{Answer, UsersAnswer, render};
+
+/// Where a verb reads and writes; replaced in tests.
+pub struct Streams<'a> {
+    /// Values and transactions.
+    pub input: &'a mut dyn Read,
+    /// Answers.
+    pub out: &'a mut dyn Write,
+    /// Warnings and trouble.
+    pub err: &'a mut dyn Write,
+}
+
+impl Streams<'_> {
+    /// Prints an answer.
+    pub(crate) fn show(&mut self, answer: &Answer, settings: &Settings) -> Result<(), Failure> {
+        let printed = render(answer, settings.style).map_err(Failure::Usage)?;
+        self.err.write_all(printed.err.as_bytes())?;
+        self.out.write_all(&printed.out)?;
+        self.out.flush()?;
+        Ok(())
+    }
+
+    /// Prints an answer about users and roles.
+    pub(crate) fn show_users(&mut self, answer: &UsersAnswer, settings: &Settings) -> Result<(), Failure> {
+        let printed = crate::print::users::render(answer, settings.style.format);
+        let unsupported = || Failure::Usage("fields not supported as output format".to_owned());
+        self.out.write_all(&printed.ok_or_else(unsupported)?)?;
+        Ok(self.out.flush()?)
+    }
+}

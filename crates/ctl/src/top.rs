@@ -1,0 +1,363 @@
+//! `sinew top`: what the cluster is busy with.
+//!
+//! Each member answers for what its own clients ask (`sinew.v1.Insight`); rates are added up here. All members store
+//! the same, so of sizes the largest estimate counts.
+
+use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, Write};
+use std::time::Duration;
+
+use api::sinew::v1::{Caller, Prefix, TopResponse};
+use bytes::Bytes;
+use clap::Args;
+use connect::flags::go_duration;
+use connect::{Client, Failure, Format, Settings, for_each};
+
+use crate::print::{Object, bytes, list};
+use crate::status::UNREACHED;
+
+/// Shortest time between two looks.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Columns of a name in the text; JSON has the whole.
+const NAME_COLUMNS: usize = 56;
+
+/// Arguments of `top`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Rates are those of the last ten seconds. A prefix is the first two parts of a key, up to a
+slash. What is stored is estimated from some thousand keys, once a minute.
+
+Examples:
+  sinew top
+  sinew top --once --limit 20
+  sinew top -w json | jq '.prefixes[0]'")]
+pub struct TopArgs {
+    /// Print once and exit, as without a terminal
+    #[arg(long)]
+    once: bool,
+    /// How many prefixes, by each of their figures, keys and clients
+    #[arg(long, value_name = "COUNT", default_value_t = 5)]
+    limit: u32,
+    /// Time between two looks
+    #[arg(long, value_name = "DURATION", value_parser = go_duration, default_value = "2s")]
+    interval: Duration,
+}
+
+/// Asks the members and prints what they are busy with, again and again if somebody looks on.
+///
+/// # Errors
+/// No member answers.
+pub(crate) async fn run(arguments: &TopArgs, settings: &Settings, out: &mut dyn Write) -> Result<(), Failure> {
+    if arguments.limit == 0 {
+        return Err(Failure::Usage("--limit: 0 would show nothing; write for example 5".to_owned()));
+    }
+    if arguments.interval < INTERVAL_MIN {
+        return Err(Failure::Usage("--interval: less than 100ms would only be load; write for example 1s".to_owned()));
+    }
+    let text = match settings.style.format {
+        Format::Simple | Format::Table => Report::text,
+        Format::Json => Report::json,
+        Format::Fields | Format::Protobuf => {
+            return Err(Failure::Usage("top is printed with -w simple, table or json".to_owned()));
+        }
+    };
+    if arguments.once || settings.style.format == Format::Json || !std::io::stdout().is_terminal() {
+        let report = Report::gather(settings, arguments.limit).await?;
+        out.write_all(text(&report).as_bytes())?;
+        return Ok(out.flush()?);
+    }
+    loop {
+        let text = match Report::gather(settings, arguments.limit).await {
+            Ok(report) => report.text(),
+            // They may come back.
+            Err(Failure::Request(reason)) => format!("{reason}\n"),
+            Err(other) => return Err(other),
+        };
+        out.write_all(screen(&text).as_bytes())?;
+        out.flush()?;
+        tokio::time::sleep(arguments.interval).await;
+    }
+}
+
+/// The text in place of what the terminal shows.
+fn screen(text: &str) -> String {
+    format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"))
+}
+
+/// What was found out.
+#[derive(Debug, Default)]
+struct Report {
+    members: usize,
+    /// Members that said nothing, and why.
+    silent: Vec<String>,
+    reads: f64,
+    writes: f64,
+    connections: u64,
+    keys: u64,
+    bytes: u64,
+    keys_seen: u64,
+    prefixes: Vec<Prefix>,
+    largest: Vec<(Bytes, u64)>,
+    clients: Vec<Caller>,
+}
+
+impl Report {
+    async fn gather(settings: &Settings, limit: u32) -> Result<Self, Failure> {
+        let client = Client::new(settings);
+        let members = client.members(false).await?.members;
+        let urls: Vec<String> =
+            members.iter().map(|member| member.client_urls.first().cloned().unwrap_or_default()).collect();
+        let asked = for_each(&urls, |url| {
+            let client = client.only(&url);
+            async move {
+                match url.is_empty() {
+                    true => Err(UNREACHED.to_owned()),
+                    false => client.top(limit).await.map_err(reason),
+                }
+            }
+        });
+        let (mut answers, mut silent) = (Vec::new(), Vec::new());
+        for (member, answer) in members.iter().zip(asked.await) {
+            match answer {
+                Ok(answer) => answers.push(answer),
+                Err(reason) => silent.push(format!("{} does not tell: {reason}", member.name)),
+            }
+        }
+        if answers.is_empty() {
+            return Err(Failure::Request(silent.join("; ")));
+        }
+        Ok(Self { silent, ..Self::merged(answers, limit as usize) })
+    }
+
+    fn merged(answers: Vec<TopResponse>, limit: usize) -> Self {
+        let mut report = Self { members: answers.len(), ..Self::default() };
+        let mut prefixes = BTreeMap::<Bytes, Prefix>::new();
+        let (mut largest, mut clients) = (BTreeMap::<Bytes, u64>::new(), BTreeMap::<String, Caller>::new());
+        for answer in answers {
+            report.reads += answer.reads_per_second;
+            report.writes += answer.writes_per_second;
+            report.connections += answer.connections;
+            for prefix in answer.prefixes {
+                let sum = prefixes.entry(prefix.prefix.clone()).or_default();
+                sum.prefix = prefix.prefix;
+                sum.reads_per_second += prefix.reads_per_second;
+                sum.writes_per_second += prefix.writes_per_second;
+                sum.written_bytes_per_second += prefix.written_bytes_per_second;
+                (sum.keys, sum.bytes) = (sum.keys, sum.bytes).max((prefix.keys, prefix.bytes));
+            }
+            let stored = answer.stored.unwrap_or_default();
+            if stored.keys >= report.keys {
+                (report.keys, report.bytes, report.keys_seen) = (stored.keys, stored.bytes, stored.keys_seen);
+            }
+            for found in stored.largest {
+                let known = largest.entry(found.key).or_default();
+                *known = found.bytes.max(*known);
+            }
+            for caller in answer.callers {
+                let sum = clients.entry(caller.address.clone()).or_default();
+                sum.address = caller.address;
+                sum.connections += caller.connections;
+                sum.calls_per_second += caller.calls_per_second;
+                sum.watches += caller.watches;
+            }
+        }
+        let heat = |prefix: &Prefix| prefix.reads_per_second + prefix.writes_per_second;
+        report.prefixes = prefixes.into_values().collect();
+        report.prefixes.sort_by(|one, other| heat(other).total_cmp(&heat(one)).then(other.bytes.cmp(&one.bytes)));
+        report.largest = largest.into_iter().collect();
+        report.largest.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        report.largest.truncate(limit);
+        report.clients = clients.into_values().collect();
+        report.clients.sort_by(|one, other| other.calls_per_second.total_cmp(&one.calls_per_second));
+        report.clients.truncate(limit);
+        report
+    }
+
+    fn text(&self) -> String {
+        let estimated =
+            if self.keys_seen < self.keys { format!(", estimated from {}", self.keys_seen) } else { String::new() };
+        let mut text = format!(
+            "Members {}   reads/s {}   writes/s {}   connections {}\nStored  {} in {} keys{estimated}\n",
+            self.members,
+            rate(self.reads),
+            rate(self.writes),
+            self.connections,
+            bytes(self.bytes),
+            self.keys,
+        );
+        for line in &self.silent {
+            text.push_str(&format!("{line}\n"));
+        }
+        let prefixes = self.prefixes.iter().map(|prefix| {
+            let written = bytes(prefix.written_bytes_per_second as u64);
+            let (reads, writes) = (rate(prefix.reads_per_second), rate(prefix.writes_per_second));
+            [name(&prefix.prefix), reads, writes, written, prefix.keys.to_string(), bytes(prefix.bytes)]
+        });
+        let largest = self.largest.iter().map(|(key, size)| [name(key), bytes(*size)]);
+        let clients = self.clients.iter().map(|client| {
+            let (calls, watches) = (rate(client.calls_per_second), client.watches.to_string());
+            [client.address.clone(), calls, watches, client.connections.to_string()]
+        });
+        text.push_str(&columns(["PREFIX", "READS/S", "WRITES/S", "WRITTEN/S", "KEYS", "STORED"], prefixes));
+        text.push_str(&columns(["LARGEST KEYS", "STORED"], largest));
+        text.push_str(&columns(["CLIENT", "CALLS/S", "WATCHES", "CONNECTIONS"], clients));
+        text
+    }
+
+    fn json(&self) -> String {
+        let array = |items: Vec<String>| Some(list(items.into_iter()).unwrap_or_else(|| "[]".to_owned()));
+        let number = |number: f64| Some(format!("{number:.1}"));
+        let prefix = |prefix: &Prefix| {
+            let mut object = Object::new();
+            object.always_text("prefix", &escaped(&prefix.prefix));
+            object.raw("reads_per_second", number(prefix.reads_per_second));
+            object.raw("writes_per_second", number(prefix.writes_per_second));
+            object.raw("written_bytes_per_second", number(prefix.written_bytes_per_second));
+            object.raw("keys", Some(prefix.keys.to_string()));
+            object.raw("bytes", Some(prefix.bytes.to_string()));
+            object.finish()
+        };
+        let large = |(key, bytes): &(Bytes, u64)| {
+            let mut object = Object::new();
+            object.always_text("key", &escaped(key));
+            object.raw("bytes", Some(bytes.to_string()));
+            object.finish()
+        };
+        let client = |client: &Caller| {
+            let mut object = Object::new();
+            object.always_text("address", &client.address);
+            object.raw("calls_per_second", number(client.calls_per_second));
+            object.raw("watches", Some(client.watches.to_string()));
+            object.raw("connections", Some(client.connections.to_string()));
+            object.finish()
+        };
+        let mut object = Object::new();
+        object.raw("members", Some(self.members.to_string()));
+        let silent = self.silent.iter().map(|line| serde_json::Value::from(line.as_str()).to_string());
+        object.raw("silent", array(silent.collect()));
+        object.raw("reads_per_second", number(self.reads));
+        object.raw("writes_per_second", number(self.writes));
+        object.raw("connections", Some(self.connections.to_string()));
+        object.raw("keys", Some(self.keys.to_string()));
+        object.raw("bytes", Some(self.bytes.to_string()));
+        object.raw("keys_seen", Some(self.keys_seen.to_string()));
+        object.raw("prefixes", array(self.prefixes.iter().map(prefix).collect()));
+        object.raw("largest_keys", array(self.largest.iter().map(large).collect()));
+        object.raw("clients", array(self.clients.iter().map(client).collect()));
+        let mut text = object.finish();
+        text.push('\n');
+        text
+    }
+}
+
+fn reason(failure: Failure) -> String {
+    match failure {
+        // An earlier version, or etcd.
+        Failure::Request(text) if text.contains("code = Unimplemented") => "its version does not know `top`".to_owned(),
+        Failure::Request(reason) | Failure::Usage(reason) => reason,
+        Failure::Silent | Failure::Exit(_) => "unknown".to_owned(),
+    }
+}
+
+/// Small rates with a tenth.
+fn rate(per_second: f64) -> String {
+    if per_second < 9.95 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
+}
+
+/// Keys in UTF-8 as they are, but for control characters; others byte by byte.
+fn escaped(key: &[u8]) -> String {
+    match std::str::from_utf8(key) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => key.escape_ascii().to_string(),
+    }
+}
+
+fn name(key: &[u8]) -> String {
+    let whole = escaped(key);
+    if whole.chars().count() <= NAME_COLUMNS {
+        return whole;
+    }
+    whole.chars().take(NAME_COLUMNS - 3).chain("...".chars()).collect()
+}
+
+/// A table without lines: names to the left, figures to the right. Nothing if there are no rows.
+fn columns<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let rows: Vec<_> = std::iter::once(titles.map(str::to_owned)).chain(rows).collect();
+    if rows.len() == 1 {
+        return String::new();
+    }
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: [usize; N] = std::array::from_fn(width);
+    let mut text = String::new();
+    for row in &rows {
+        text.push_str(&format!("{}{:<width$}", if text.is_empty() { "\n" } else { "" }, row[0], width = widths[0]));
+        for (cell, width) in row.iter().zip(widths).skip(1) {
+            text.push_str(&format!("  {cell:>width$}"));
+        }
+        text.push('\n');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use api::sinew::v1::{LargeKey, Stored};
+
+    use super::*;
+
+    fn answer(prefix: &'static str, reads: f64, keys_seen: u64) -> TopResponse {
+        let found = Prefix {
+            prefix: prefix.into(),
+            reads_per_second: reads,
+            writes_per_second: 0.5,
+            written_bytes_per_second: 2000.0,
+            keys: 7,
+            bytes: 70_000,
+        };
+        let largest = vec![LargeKey { key: "a/\n".into(), bytes: 60_000 }];
+        let caller = Caller { address: "10.0.0.1".into(), connections: 2, calls_per_second: 20.0, watches: 3 };
+        TopResponse {
+            member_id: 1,
+            reads_per_second: reads,
+            writes_per_second: 0.5,
+            prefixes: vec![found],
+            stored: Some(Stored { keys: 9000, bytes: 80_000, keys_seen, largest }),
+            connections: 2,
+            callers: vec![caller],
+        }
+    }
+
+    #[test]
+    fn rates_of_members_add_up_and_sizes_do_not() {
+        let mut report =
+            Report::merged(vec![answer("a/", 100.0, 90), answer("a/", 20.0, 90), answer("b/", 0.0, 90)], 5);
+        report.silent.push("n3 does not tell: Connection refused".to_owned());
+        let expected = "\
+Members 3   reads/s 120   writes/s 1.5   connections 6
+Stored  80 kB in 9000 keys, estimated from 90
+n3 does not tell: Connection refused
+
+PREFIX  READS/S  WRITES/S  WRITTEN/S  KEYS  STORED
+a/          120       1.0     4.0 kB     7   70 kB
+b/          0.0       0.5     2.0 kB     7   70 kB
+
+LARGEST KEYS  STORED
+a/\\n           60 kB
+
+CLIENT    CALLS/S  WATCHES  CONNECTIONS
+10.0.0.1       60        9            6
+";
+        assert_eq!(report.text(), expected);
+        let json: serde_json::Value = serde_json::from_str(&report.json()).expect("JSON");
+        assert_eq!(json["prefixes"][0]["reads_per_second"], 120.0);
+        assert_eq!((&json["largest_keys"][0]["bytes"], &json["clients"][0]["watches"]), (&60_000.into(), &9.into()));
+    }
+
+    #[test]
+    fn names_fit_their_column() {
+        assert_eq!(name("grün/".as_bytes()), "grün/");
+        assert_eq!(name(b"\0\xff"), r"\x00\xff");
+        let long = name(&[b'x'; 100]);
+        assert!(long.len() == NAME_COLUMNS && long.ends_with("x..."), "{long}");
+    }
+}

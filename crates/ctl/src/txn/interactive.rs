@@ -1,0 +1,221 @@
+//! `txn begin`: a transaction that is typed line by line. It reads at one snapshot, and writes when it commits.
+
+use std::io::Read;
+
+use api::etcdserverpb::request_op::Request;
+use api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use bytes::Bytes;
+use client::{Isolation, Outcome, Recorded, Store, Transaction, TxnId};
+use connect::client::{Kind, Trouble, describe};
+use connect::{Client, Failure, Settings};
+use node::consistency::Ack;
+use tonic::{Code, Status};
+
+use super::lines::{Lines, check_count};
+use super::{may_write, parse_operation};
+use crate::streams::Streams;
+
+/// The exit code when nobody can tell whether a transaction was committed. After 1 a script may run it again.
+const UNKNOWN_OUTCOME: u8 = 3;
+/// Marks what this program says itself, in place of a server.
+const UNREACHED: &str = "sinew: ";
+
+/// The cluster, as the flags say it is reached.
+#[derive(Debug)]
+struct Reached(Client);
+
+/// What became of a request that failed is in the words alone.
+fn status(failure: Failure) -> Status {
+    match failure {
+        Failure::Usage(reason) | Failure::Request(reason) => Status::unknown(reason),
+        Failure::Silent | Failure::Exit(_) => Status::unknown("the request failed"),
+    }
+}
+
+impl Store for Reached {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        self.0.range(request).await.map_err(status)
+    }
+
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        let kind = if may_write(&request) { Kind::Write } else { Kind::Read };
+        self.0.try_txn(kind, request).await.map_err(|trouble| match trouble {
+            Trouble::Refused(status) => status,
+            // Nothing was sent. The text says it all.
+            Trouble::Unreachable(reason) => Status::failed_precondition(format!("{UNREACHED}{reason}")),
+        })
+    }
+
+    async fn grant(&self, ttl_s: i64) -> Result<i64, Status> {
+        self.0.lease_grant(ttl_s).await.map(|granted| granted.id).map_err(status)
+    }
+}
+
+fn failed(error: client::Error) -> Failure {
+    match error {
+        client::Error::Refused(status) => Failure::Request(match status.message().strip_prefix(UNREACHED) {
+            Some(reason) => reason.to_owned(),
+            None if status.code() == Code::Unknown => status.message().to_owned(),
+            None => describe(&status),
+        }),
+        error => Failure::Request(error.to_string()),
+    }
+}
+
+const HELP: &str = "get, put, del, commit or abort";
+
+/// Runs `txn begin`. `is_typed`: somebody sits at the input.
+pub(crate) async fn run(
+    isolation: Isolation,
+    id: Option<&str>,
+    is_typed: bool,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    if settings.ack == Ack::All {
+        return Err(Failure::Usage("txn begin waits for a majority; --ack all goes with txn in three sections".into()));
+    }
+    let client = client::Client::over(Reached(Client::new(settings)));
+    let mut txn = client.begin_with(isolation).await.map_err(failed)?;
+    if let Some(id) = id {
+        txn.set_id(TxnId::new(id));
+    }
+    writeln!(streams.err, "the transaction reads revision {}; {HELP}", txn.snapshot())?;
+    let mut input = Lines::new(&mut *streams.input);
+    let mut writes = 0;
+    loop {
+        let Some(line) = input.read()? else {
+            return Err(Failure::Request("the input ended without commit: nothing was written".to_owned()));
+        };
+        let line = line.trim_ascii();
+        if !is_typed && matches!(line, "commit" | "abort") {
+            check_end(&mut input, line)?;
+        }
+        writes += usize::from(line.starts_with("put") || line.starts_with("del"));
+        check_count(writes)?;
+        match line {
+            "" => {}
+            "commit" => break,
+            "abort" | "exit" | "quit" => {
+                writeln!(streams.out, "aborted: nothing was written")?;
+                return Ok(());
+            }
+            "help" => writeln!(streams.err, "{HELP}")?,
+            line => match step(&mut txn, line).await {
+                Ok(pairs) => pairs.iter().try_for_each(|(key, value)| {
+                    [key, value].into_iter().try_for_each(|part| {
+                        streams.out.write_all(part)?;
+                        streams.out.write_all(b"\n")
+                    })
+                })?,
+                // What was typed wrongly can be typed again; what comes from a file cannot.
+                Err(Failure::Usage(reason)) if is_typed => writeln!(streams.err, "{reason}")?,
+                Err(Failure::Usage(reason)) => {
+                    return Err(Failure::Usage(format!("{reason}; nothing was written")));
+                }
+                Err(other) => return Err(other),
+            },
+        }
+        streams.out.flush()?;
+    }
+    let outcome =
+        txn.commit().await.map_err(|error| match (matches!(error, client::Error::Refused(_)), failed(error)) {
+            (true, Failure::Request(reason)) => Failure::Request(format!("{reason}; nothing was written")),
+            (_, failure) => failure,
+        });
+    match (outcome?, id) {
+        (Outcome::Done(revision), _) => committed(revision, streams),
+        (Outcome::NotDone, _) => Err(Failure::Request(
+            "not committed, and it never will be: others have changed what it depends on, or its request was lost"
+                .into(),
+        )),
+        (Outcome::Unknown, Some(id)) => unknown(
+            &format!("nobody can tell now whether it was committed; ask within ten minutes: txn outcome {id}"),
+            streams,
+        ),
+        (Outcome::Unknown, None) => unknown(
+            "nobody can tell whether it was committed: read its keys; only with --id does it leave a record",
+            streams,
+        ),
+    }
+}
+
+/// Rejects commands after the end of the transaction. It does not wait for the end of the input, because a program
+/// may keep its pipe open until it has read the outcome.
+fn check_end(input: &mut Lines<impl Read>, end: &str) -> Result<(), Failure> {
+    while input.has_buffered() || rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|bytes| bytes > 0) {
+        let Some(line) = input.read()? else { break };
+        if !matches!(line.trim_ascii(), "" | "exit" | "quit") {
+            return Err(Failure::Usage(format!(
+                "line {} comes after {end}: run txn begin once for each transaction; nothing was written",
+                input.number
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Runs `txn outcome`.
+pub(crate) async fn outcome(id: &str, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    // Whoever has lost a lock, or a member, needs the answer most.
+    let plain = Settings { fences: Vec::new(), ack: Ack::Majority, ..settings.clone() };
+    let client = client::Client::over(Reached(Client::new(&plain)));
+    match client.outcome(&TxnId::new(id)).await.map_err(failed) {
+        Ok(Recorded::Done(revision)) => committed(revision, streams),
+        Ok(Recorded::NotRecently) => Err(Failure::Request(
+            "not committed in the last ten minutes, and a commit that is on its way will be refused; the record of an \
+             older one may have expired. Only names given with `txn begin --id` are known here"
+                .to_owned(),
+        )),
+        Err(Failure::Request(reason)) => unknown(&format!("the outcome could not be asked for: {reason}"), streams),
+        Err(failure) => Err(failure),
+    }
+}
+
+fn unknown(reason: &str, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    // With standard error closed the exit code still says it.
+    let _ = writeln!(streams.err, "Error: {reason}");
+    Err(Failure::Exit(UNKNOWN_OUTCOME))
+}
+
+fn committed(revision: i64, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    // A closed output must not make a commit look like a failure.
+    let _ = writeln!(streams.out, "committed at revision {revision}");
+    Ok(())
+}
+
+/// Does what a line says. Answers with what it reads.
+async fn step(txn: &mut Transaction<Reached>, line: &str) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+    let plain = |is_plain: bool| match is_plain {
+        true => Ok(()),
+        false => {
+            Err(Failure::Usage(format!("{line}: here keys, values, ranges and --prefix can be given, nothing else")))
+        }
+    };
+    match parse_operation(line).map_err(Failure::Usage)?.request {
+        Some(Request::RequestPut(put)) => {
+            plain(put.lease == 0 && !put.prev_kv && !put.ignore_value && !put.ignore_lease)?;
+            txn.put(put.key, put.value);
+        }
+        Some(Request::RequestDeleteRange(delete)) => {
+            plain(!delete.prev_kv)?;
+            if delete.range_end.is_empty() {
+                txn.delete(delete.key);
+            } else {
+                let found = txn.range(delete.key, delete.range_end).await.map_err(failed)?;
+                found.into_iter().for_each(|(key, _)| txn.delete(key));
+            }
+        }
+        Some(Request::RequestRange(range)) => {
+            let RangeRequest { key, range_end, .. } = range.clone();
+            plain(range == RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() })?;
+            if !range_end.is_empty() {
+                return txn.range(key, range_end).await.map_err(failed);
+            }
+            let value = txn.get(key.clone()).await.map_err(failed)?;
+            return Ok(value.map(|value| (key, value)).into_iter().collect());
+        }
+        _ => plain(false)?,
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,62 @@
+//! The text of a transaction, line by line.
+//!
+//! Invariant: no more is read than the largest request can take as text, so endless input cannot exhaust memory.
+
+use std::io::{BufRead as _, BufReader, Read};
+
+use base::limits::REQUEST_BYTES_CEILING;
+use connect::Failure;
+
+/// Bytes of the text of one transaction. An escaped byte takes four.
+const TEXT_BYTES_MAX: usize = 4 * REQUEST_BYTES_CEILING;
+/// Lines of one section, or writes of `txn begin`. Servers accept far fewer unless `--max-txn-ops` is raised.
+const OPERATIONS_MAX: usize = 100_000;
+
+/// Reads lines of UTF-8, without the byte order mark that may precede the first.
+pub(crate) struct Lines<R> {
+    input: BufReader<R>,
+    bytes_left: usize,
+    /// The number of the line that was read last.
+    pub(crate) number: usize,
+}
+
+impl<R: Read> Lines<R> {
+    pub(crate) fn new(input: R) -> Self {
+        Self { input: BufReader::new(input), bytes_left: TEXT_BYTES_MAX, number: 0 }
+    }
+
+    /// The next line with its line break, if it has one. `None` at the end of the input.
+    pub(crate) fn read(&mut self) -> Result<Option<String>, Failure> {
+        let mut line = Vec::new();
+        let count = (&mut self.input).take(self.bytes_left as u64 + 1).read_until(b'\n', &mut line)?;
+        self.bytes_left = self.bytes_left.checked_sub(count).ok_or_else(|| {
+            let limit = TEXT_BYTES_MAX >> 20;
+            Failure::Usage(format!("the transaction exceeds the limit of {limit} MiB of text; nothing was written"))
+        })?;
+        self.number += 1;
+        let number = self.number;
+        let line = str::from_utf8(&line).map_err(|_| {
+            Failure::Usage(format!(
+                "line {number} is not UTF-8: save the file as UTF-8, and write other bytes like \"\\xff\"; nothing \
+                 was written"
+            ))
+        })?;
+        let line = line.strip_prefix('\u{feff}').filter(|_| number == 1).unwrap_or(line);
+        Ok((count > 0).then(|| line.to_owned()))
+    }
+
+    /// Whether more input has been received already.
+    pub(crate) fn has_buffered(&self) -> bool {
+        !self.input.buffer().is_empty()
+    }
+}
+
+/// Rejects more operations than the limit.
+pub(crate) fn check_count(operations: usize) -> Result<(), Failure> {
+    match operations <= OPERATIONS_MAX {
+        true => Ok(()),
+        false => Err(Failure::Usage(format!(
+            "the transaction exceeds the limit of {OPERATIONS_MAX} operations; nothing was written"
+        ))),
+    }
+}

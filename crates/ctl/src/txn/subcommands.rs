@@ -1,0 +1,224 @@
+//! The verbs of `txn`: `begin` and `outcome` for those who type transactions, `list`, `show` and `resolve` for
+//! operators of several partitions.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use api::sinew::v1::transaction_part::State;
+use api::sinew::v1::{ListTransactionsRequest, ListTransactionsResponse, Transaction, TransactionPart};
+use clap::Subcommand;
+use client::Isolation;
+use connect::{Client, Failure, Format, Settings};
+use serde_json::{Value, json};
+
+use super::interactive;
+use crate::streams::Streams;
+
+/// How often it is looked whether a transaction has ended, and for how long.
+const LOOK: Duration = Duration::from_millis(100);
+const LOOKS_MAX: usize = 50;
+
+/// What can be done about transactions, beside sending one.
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum OpenVerb {
+    /// Type a transaction line by line: get, put and del at one snapshot, then commit or abort
+    Begin {
+        /// Commit unless others have changed what is written; what was read may change
+        #[arg(long)]
+        snapshot: bool,
+        /// Its name, for `txn outcome`, never used before; needs read and write permission for the key sinew-txn/ID
+        #[arg(long)]
+        id: Option<String>,
+    },
+    /// Whether a transaction was committed in the last ten minutes; if it has not come by now it never will be
+    Outcome {
+        /// Its name, as given to `txn begin --id`
+        id: String,
+    },
+    /// Transactions over several partitions that are open, and who waits for whom
+    List,
+    /// How far one is in each of its partitions, and who waits for whom; `sinew explain` tells what it took
+    Show {
+        /// As listed
+        id: String,
+    },
+    /// End one whose member is gone, whichever way it has to end; the partitions do that by themselves after seconds
+    Resolve {
+        /// As listed
+        id: String,
+    },
+}
+
+/// Runs them.
+pub(crate) async fn run(verb: &OpenVerb, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let is_json = match settings.style.format {
+        Format::Json if matches!(verb, OpenVerb::Begin { .. } | OpenVerb::Outcome { .. }) => {
+            return Err(Failure::Usage("txn begin and txn outcome print text; the exit code tells the outcome".into()));
+        }
+        Format::Json => true,
+        Format::Simple => false,
+        _ => return Err(Failure::Usage("transactions are shown as simple or json".to_owned())),
+    };
+    let client = Client::new(settings);
+    let found = match verb {
+        OpenVerb::Begin { snapshot, id } => {
+            let isolation = if *snapshot { Isolation::Snapshot } else { Isolation::Serializable };
+            return interactive::run(isolation, id.as_deref(), std::io::stdin().is_terminal(), settings, streams).await;
+        }
+        OpenVerb::Outcome { id } => return interactive::outcome(id, settings, streams).await,
+        OpenVerb::List => warned(client.transactions(ListTransactionsRequest::default()).await?, streams)?,
+        OpenVerb::Show { id } => vec![only(warned(client.transactions(named(id)).await?, streams)?, id)?],
+        OpenVerb::Resolve { id } => {
+            client.resolve(id.clone()).await?;
+            let mut found = one(&client, id).await?;
+            for _ in 0..LOOKS_MAX {
+                if found.age_ms == 0 {
+                    break;
+                }
+                tokio::time::sleep(LOOK).await;
+                found = one(&client, id).await?;
+            }
+            if found.age_ms > 0 {
+                return Err(Failure::Request(format!(
+                    "{id} is still open: a partition that it needs may have no leader; see `sinew txn show {id}`"
+                )));
+            }
+            vec![found]
+        }
+    };
+    match is_json {
+        true => writeln!(streams.out, "{}", found.iter().map(as_json).collect::<Value>())?,
+        false => {
+            write!(streams.out, "{}", table(&found))?;
+            // Both sides of a wait tell of it.
+            let waits: String = found.iter().map(who_waits).collect();
+            let lines: BTreeSet<&str> = waits.lines().collect();
+            lines.iter().try_for_each(|line| writeln!(streams.out, "{line}"))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn one(client: &Client, id: &str) -> Result<Transaction, Failure> {
+    only(client.transactions(named(id)).await?.transactions, id)
+}
+
+fn named(id: &str) -> ListTransactionsRequest {
+    ListTransactionsRequest { id: id.to_owned(), revision: 0 }
+}
+
+fn only(mut found: Vec<Transaction>, id: &str) -> Result<Transaction, Failure> {
+    let unknown = || format!("no transaction {id} is known there: it was forgotten, or never was");
+    found.pop().ok_or_else(|| Failure::Request(unknown()))
+}
+
+/// The transactions of an answer, after a warning if that may be incomplete.
+fn warned(answer: ListTransactionsResponse, streams: &mut Streams<'_>) -> Result<Vec<Transaction>, Failure> {
+    for member in answer.silent {
+        writeln!(streams.err, "Warning: member {member:x} did not answer; what only it knows is missing")?;
+    }
+    Ok(answer.transactions)
+}
+
+pub(crate) fn state(part: &TransactionPart) -> String {
+    match part.state() {
+        State::Unknown => "unknown".to_owned(),
+        State::Prepared => format!("prepared@{}", part.revision),
+        State::Committed => format!("committed@{}", part.revision),
+        State::Aborted => "aborted".to_owned(),
+    }
+}
+
+fn table(transactions: &[Transaction]) -> String {
+    let mut out =
+        format!("{:<34} {:<16} {:>8} {:<12} {:>8}  partitions\n", "id", "coordinator", "age", "protocol", "waiting");
+    for txn in transactions {
+        let age = if txn.age_ms == 0 { "over".to_owned() } else { format!("{:.1} s", txn.age_ms as f64 / 1000.0) };
+        let parts: Vec<_> = txn.parts.iter().map(|part| format!("{} {}", part.partition, state(part))).collect();
+        let (id, protocol, parts) = (&txn.id, &txn.commit_protocol, parts.join(", "));
+        // A String takes everything.
+        let _ = writeln!(out, "{id:<34} {:<16x} {age:>8} {protocol:<12} {:>8}  {parts}", txn.coordinator, txn.waiting);
+    }
+    out
+}
+
+/// Who waits for whom, a line for each pair and partition.
+pub(crate) fn who_waits(txn: &Transaction) -> String {
+    let mut out = String::new();
+    for part in &txn.parts {
+        let (id, partition) = (&txn.id, part.partition);
+        // A String takes everything.
+        for other in &part.waits_for {
+            let _ = writeln!(out, "{id} waits for {other} in partition {partition}");
+        }
+        for other in &part.waiting {
+            let _ = writeln!(out, "{other} waits for {id} in partition {partition}");
+        }
+        if part.waiting_writes > 0 {
+            let _ = writeln!(out, "requests of partition {partition} alone wait for {id}: {}", part.waiting_writes);
+        }
+    }
+    out
+}
+
+pub(crate) fn as_json(txn: &Transaction) -> Value {
+    let part = |part: &TransactionPart| {
+        json!({
+            "partition": part.partition,
+            "state": part.state().as_str_name().to_lowercase(),
+            "revision": part.revision,
+            "leader": part.leader,
+            "waits_for": part.waits_for,
+            "waiting": part.waiting,
+            "waiting_writes": part.waiting_writes,
+            "locked_us": part.locked_us,
+            "stamped_us": part.stamped_us,
+            "prepared_us": part.prepared_us,
+            "finished_us": part.finished_us,
+        })
+    };
+    json!({
+        "id": txn.id,
+        "coordinator": txn.coordinator,
+        "age_ms": txn.age_ms,
+        "commit_protocol": txn.commit_protocol,
+        "waiting": txn.waiting,
+        "tries": txn.tries,
+        "rounds": txn.rounds,
+        "took_us": txn.took_us,
+        "parts": txn.parts.iter().map(part).collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transactions_are_told_to_people() {
+        let part = |partition, state: State, revision| TransactionPart {
+            partition,
+            state: state.into(),
+            revision,
+            ..Default::default()
+        };
+        let txn = Transaction {
+            id: "ab-1".to_owned(),
+            coordinator: 0xab,
+            age_ms: 1500,
+            commit_protocol: "parallel".to_owned(),
+            parts: vec![part(1, State::Prepared, 7), part(2, State::Unknown, 0)],
+            waiting: 2,
+            ..Default::default()
+        };
+        let over = Transaction { age_ms: 0, parts: vec![part(3, State::Committed, 9)], ..txn.clone() };
+        assert_eq!(
+            table(&[txn, over]),
+            "id                                 coordinator           age protocol      waiting  partitions\n\
+             ab-1                               ab                  1.5 s parallel            2  1 prepared@7, 2 unknown\n\
+             ab-1                               ab                   over parallel            2  3 committed@9\n"
+        );
+    }
+}

@@ -1,0 +1,240 @@
+//! `auth` and `user`: whether users count, who they are, and their roles.
+
+use std::io::Read;
+
+use api::authpb::UserAddOptions;
+use api::etcdserverpb as pb;
+use clap::{Args, Subcommand};
+use connect::client::Kind;
+use connect::flags::go_bool;
+use connect::{Client, Failure, Settings, prompt};
+
+use crate::print::UsersAnswer;
+use crate::streams::Streams;
+
+/// Arguments of `auth`.
+#[derive(Debug, Args)]
+#[command(after_help = "Before users count there must be one who may change them:
+  sinew user add root
+  sinew auth enable
+From then on every verb needs --user, or SINEW_USER and SINEW_PASSWORD.")]
+pub struct AuthArgs {
+    #[command(subcommand)]
+    verb: AuthVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum AuthVerb {
+    /// From now on everybody must say who he is
+    Enable,
+    /// From now on nobody is asked
+    Disable,
+    /// Do users count?
+    Status,
+}
+
+/// Arguments of `user`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sinew user add alice                  asks for the password
+  sinew user add alice:secret
+  sinew user grant-role alice readers
+  sinew user get alice --detail")]
+pub struct UserArgs {
+    #[command(subcommand)]
+    verb: UserVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum UserVerb {
+    /// Add a user
+    Add {
+        /// Its name, or name:password
+        name: String,
+        /// Ask for the password on the terminal; false reads it from standard input
+        #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
+            value_parser = go_bool)]
+        interactive: bool,
+        /// The password
+        #[arg(long, value_name = "PASSWORD")]
+        new_user_password: Option<String>,
+        /// Let the user in by certificate only
+        #[arg(long)]
+        no_password: bool,
+    },
+    /// Delete a user
+    Delete {
+        /// Its name
+        name: String,
+    },
+    /// Show the roles of a user
+    Get {
+        /// Its name
+        name: String,
+        /// Show what the roles allow
+        #[arg(long)]
+        detail: bool,
+    },
+    /// List all users
+    List,
+    /// Change a password
+    Passwd {
+        /// Whose
+        name: String,
+        /// Ask for the password on the terminal; false reads it from standard input
+        #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
+            value_parser = go_bool)]
+        interactive: bool,
+    },
+    /// Give a role to a user
+    GrantRole {
+        /// The user
+        #[arg(id = "whose", value_name = "USER")]
+        user: String,
+        /// The role
+        role: String,
+    },
+    /// Take a role from a user
+    RevokeRole {
+        /// The user
+        #[arg(id = "whose", value_name = "USER")]
+        user: String,
+        /// The role
+        role: String,
+    },
+}
+
+/// Sends one message to one call of the service, and waits for the answer.
+macro_rules! ask {
+    ($client:expr, $kind:expr, $call:ident, $message:expr) => {
+        $client
+            .call($kind, $message, async |channel, request| {
+                api::etcdserverpb::auth_client::AuthClient::new(channel).$call(request).await
+            })
+            .await
+    };
+}
+pub(crate) use ask;
+
+/// Runs `auth`.
+pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let client = Client::new(settings);
+    match arguments.verb {
+        AuthVerb::Enable => {
+            enable(&client).await?;
+            writeln!(streams.out, "Authentication Enabled")?;
+        }
+        AuthVerb::Disable => {
+            ask!(client, Kind::Write, auth_disable, pb::AuthDisableRequest {})?;
+            writeln!(streams.out, "Authentication Disabled")?;
+        }
+        AuthVerb::Status => {
+            let answer = ask!(client, Kind::Read, auth_status, pb::AuthStatusRequest {})?;
+            streams.show_users(&UsersAnswer::Status(answer), settings)?;
+        }
+    }
+    Ok(())
+}
+
+/// A root user without the root role gets it, as with etcdctl.
+async fn enable(client: &Client) -> Result<(), Failure> {
+    let enable = async || ask!(client, Kind::Write, auth_enable, pb::AuthEnableRequest {}).map(drop);
+    match enable().await {
+        Err(Failure::Request(reason)) if reason == "etcdserver: root user does not have root role" => {}
+        Err(Failure::Request(reason)) if reason == "etcdserver: root user does not exist" => {
+            return Err(Failure::Request(reason + "; add it first: user add root"));
+        }
+        other => return other,
+    }
+    let root = || "root".to_owned();
+    match ask!(client, Kind::Write, role_add, pb::AuthRoleAddRequest { name: root() }) {
+        Err(Failure::Request(reason)) if reason == "etcdserver: role name already exists" => {}
+        other => drop(other?),
+    }
+    let grant = pb::AuthUserGrantRoleRequest { user: root(), role: root() };
+    ask!(client, Kind::Write, user_grant_role, grant)?;
+    enable().await
+}
+
+/// Longer than any password.
+const PIPED_BYTES_MAX: u64 = 64 * 1024;
+
+/// The first line of standard input, without its line ending.
+fn piped_password(streams: &mut Streams<'_>) -> Result<String, Failure> {
+    let mut text = String::new();
+    Read::take(&mut *streams.input, PIPED_BYTES_MAX).read_to_string(&mut text)?;
+    let password = text.lines().next().unwrap_or_default();
+    if password.is_empty() && !text.trim().is_empty() {
+        return Err(Failure::Usage("the first line of standard input is empty: put the password there".to_owned()));
+    }
+    Ok(password.to_owned())
+}
+
+fn ask_for_new(name: &str, interactive: bool, streams: &mut Streams<'_>) -> Result<String, Failure> {
+    if interactive { prompt::new_password(name) } else { piped_password(streams) }
+}
+
+/// Runs `user`.
+pub(crate) async fn user(arguments: &UserArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let client = Client::new(settings);
+    let answer = match &arguments.verb {
+        UserVerb::Add { name, interactive, new_user_password, no_password } => {
+            let (name, password) = match (no_password, new_user_password, name.split_once(':')) {
+                (true, ..) => (name.as_str(), String::new()),
+                (false, Some(password), _) => (name.as_str(), password.clone()),
+                (false, None, Some(("", _))) => {
+                    return Err(Failure::Usage("empty user name is not allowed".to_owned()));
+                }
+                (false, None, Some((name, password))) => (name, password.to_owned()),
+                (false, None, None) => (name.as_str(), ask_for_new(name, *interactive, streams)?),
+            };
+            let options = Some(UserAddOptions { no_password: *no_password });
+            let add = pb::AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() };
+            UsersAnswer::UserAdd(name.to_owned(), ask!(client, Kind::Write, user_add, add)?)
+        }
+        UserVerb::Delete { name } => {
+            let delete = pb::AuthUserDeleteRequest { name: name.clone() };
+            UsersAnswer::UserDelete(name.clone(), ask!(client, Kind::Write, user_delete, delete)?)
+        }
+        UserVerb::Get { name, detail } => {
+            let answer = ask!(client, Kind::Read, user_get, pb::AuthUserGetRequest { name: name.clone() })?;
+            if *detail {
+                return show_roles(&client, name, answer.roles, settings, streams).await;
+            }
+            UsersAnswer::UserGet(name.clone(), answer)
+        }
+        UserVerb::List => UsersAnswer::UserList(ask!(client, Kind::Read, user_list, pb::AuthUserListRequest {})?),
+        UserVerb::Passwd { name, interactive } => {
+            let password = ask_for_new(name, *interactive, streams)?;
+            let change = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
+            UsersAnswer::Password(ask!(client, Kind::Write, user_change_password, change)?)
+        }
+        UserVerb::GrantRole { user, role } => {
+            let grant = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
+            let answer = ask!(client, Kind::Write, user_grant_role, grant)?;
+            UsersAnswer::Grant(user.clone(), role.clone(), answer)
+        }
+        UserVerb::RevokeRole { user, role } => {
+            let revoke = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
+            let answer = ask!(client, Kind::Write, user_revoke_role, revoke)?;
+            UsersAnswer::Revoke(user.clone(), role.clone(), answer)
+        }
+    };
+    streams.show_users(&answer, settings)
+}
+
+async fn show_roles(
+    client: &Client,
+    name: &str,
+    roles: Vec<String>,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    writeln!(streams.out, "User: {name}")?;
+    for role in roles {
+        writeln!(streams.out)?;
+        let answer = ask!(client, Kind::Read, role_get, pb::AuthRoleGetRequest { role: role.clone() })?;
+        streams.show_users(&UsersAnswer::RoleGet(role, answer), settings)?;
+    }
+    Ok(())
+}

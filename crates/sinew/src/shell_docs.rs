@@ -1,0 +1,131 @@
+//! What shells and `man` are told of the command line: `sinew completion` and `sinew manual`.
+//!
+//! Invariant: both are made from the grammar that reads the words, so neither can say anything else than `--help`.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Command};
+use clap_complete::Shell;
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
+use connect::Failure;
+
+/// Arguments of `completion`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  source <(sinew completion bash)          in this shell
+  sinew completion bash > ~/.local/share/bash-completion/completions/sinew
+  sinew completion fish > ~/.config/fish/completions/sinew.fish")]
+pub(crate) struct CompletionArgs {
+    /// Which shell is to understand it
+    shell: Shell,
+}
+
+/// Arguments of `manual`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  sinew manual ~/.local/share/man/man1     then `man sinew` and `man sinew-serve`")]
+pub(crate) struct ManualArgs {
+    /// The folder for the pages; it is created if it is missing
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+}
+
+/// Prints the script for a shell.
+///
+/// # Errors
+/// Nobody reads it.
+pub(crate) fn completion(arguments: &CompletionArgs, grammar: Command) -> Result<(), Failure> {
+    io::stdout().lock().write_all(&script(arguments.shell, grammar))?;
+    Ok(())
+}
+
+/// In memory first: the generator panics when it cannot write.
+fn script(shell: Shell, grammar: Command) -> Vec<u8> {
+    let mut script = Vec::new();
+    // `sinew help VERB` would make it twice as long.
+    clap_complete::generate(shell, &mut grammar.disable_help_subcommand(true), "sinew", &mut script);
+    script
+}
+
+/// Writes a page for each command.
+///
+/// # Errors
+/// The folder or a page in it cannot be written.
+pub(crate) fn manual(arguments: &ManualArgs, grammar: Command) -> Result<(), Failure> {
+    let failed = |path: &Path, error: io::Error| Failure::Request(format!("cannot write {}: {error}", path.display()));
+    std::fs::create_dir_all(&arguments.folder).map_err(|error| failed(&arguments.folder, error))?;
+    for (name, page) in pages(grammar)? {
+        let path = arguments.folder.join(name);
+        std::fs::write(&path, page).map_err(|error| failed(&path, error))?;
+    }
+    Ok(())
+}
+
+/// The pages of all commands, with the names of their files.
+fn pages(grammar: Command) -> io::Result<Vec<(String, Vec<u8>)>> {
+    // Its verbs have pages under their own names.
+    let mut grammar = grammar.disable_help_subcommand(true).mut_subcommand("ctl", |ctl| ctl.hide(true));
+    grammar.build();
+    let (mut pages, mut left) = (Vec::new(), vec![grammar]);
+    while let Some(command) = left.pop() {
+        left.extend(command.get_subcommands().filter(|inner| !inner.is_hide_set()).cloned());
+        pages.push(page(command)?);
+    }
+    Ok(pages)
+}
+
+/// The page of one command and its file's name.
+fn page(command: Command) -> io::Result<(String, Vec<u8>)> {
+    let more = command.get_after_long_help().or_else(|| command.get_after_help()).map(ToString::to_string);
+    // Examples keep their lines; the generator would fill them up like a paragraph.
+    let man = Man::new(command.after_help(None::<&str>).after_long_help(None::<&str>))
+        .source(concat!("sinew ", env!("CARGO_PKG_VERSION")))
+        .manual("Sinew");
+    let mut page = Vec::new();
+    man.render(&mut page)?;
+    if let Some(more) = more {
+        let mut section = Roff::new();
+        section.control("SH", ["NOTES"]).control("nf", []);
+        for line in more.lines() {
+            section.text([roman(line)]);
+        }
+        page.extend_from_slice(section.control("fi", []).to_roff().as_bytes());
+    }
+    Ok((man.get_filename(), page))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shells_are_told_of_verbs_and_flags_but_not_of_those_without_effect() {
+        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+            let script = String::from_utf8(script(shell, crate::cli::documented())).expect("text");
+            for word in ["compare-protocols", "move-leader", "endpoints", "initial-cluster-state"] {
+                assert!(script.contains(word), "{shell}: no {word}");
+            }
+            assert!(!script.contains("snapshot-count"), "{shell}: a flag without effect is offered");
+        }
+    }
+
+    #[test]
+    fn every_command_has_a_page_and_its_examples_keep_their_lines() {
+        let pages = pages(crate::cli::documented()).expect("written to memory");
+        let page = |name: &str| {
+            let (_, page) = pages.iter().find(|(known, _)| known == name).unwrap_or_else(|| panic!("no {name}"));
+            String::from_utf8(page.clone()).expect("text")
+        };
+        assert!(page("sinew.1").contains("sinew\\-serve"), "{}", page("sinew.1"));
+        assert!(page("sinew-endpoint-status.1").contains("endpoints"));
+        let demo = page("sinew-demo.1");
+        let examples = demo.split_once(".nf\n").expect("kept as typed").1;
+        assert!(
+            examples.lines().any(|line| line.trim() == "sinew demo \\-\\-nodes 5 \\-\\-base\\-port 4000"),
+            "{demo}"
+        );
+        assert!(pages.iter().all(|(name, _)| !name.contains("ctl")), "the same verb twice");
+    }
+}

@@ -1,0 +1,333 @@
+//! Takes a snapshot from the member that suits best.
+//!
+//! Invariant: among several members, only one that holds all that was acknowledged before is good enough. A member that
+//! may lack something is taken only if it is the only one named, and then the answer says so.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use api::etcdserverpb::maintenance_client::MaintenanceClient;
+use api::etcdserverpb::{RangeRequest, SnapshotRequest};
+use bytes::Bytes;
+use connect::client::describe;
+use connect::{Client, Failure, Settings, for_each, private_files};
+use server::Summary;
+use storage::disk::sync_name;
+
+/// What an endpoint said about its member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Member {
+    cluster: u64,
+    is_leader: bool,
+    revision: i64,
+    /// Why it may lack something: a read that every acknowledged write shows in was not possible there.
+    lack: Option<String>,
+}
+
+/// An endpoint, and why there is no answer from it.
+type Asked = (String, Result<Member, String>);
+
+/// A member to take a snapshot from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Choice {
+    pub(super) endpoint: String,
+    pub(super) member: Member,
+}
+
+/// Where to take a snapshot from.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) cluster: u64,
+    /// The best first, never empty.
+    choices: Vec<Choice>,
+}
+
+/// A snapshot that was taken and verified.
+#[derive(Debug)]
+pub(super) struct Taken {
+    pub(super) from: Choice,
+    pub(super) summary: Summary,
+    /// What went wrong on the way, and what the snapshot may lack.
+    pub(super) warnings: Vec<String>,
+}
+
+impl Taken {
+    /// Whose it is, for people.
+    pub(super) fn origin(&self) -> String {
+        let role = if self.from.member.is_leader { "the leader" } else { "not the leader" };
+        format!("{} ({role})", self.from.endpoint)
+    }
+}
+
+/// Asks all endpoints how they stand, and decides.
+pub(super) async fn plan(settings: &Settings) -> Result<Plan, Failure> {
+    let client = Client::new(settings);
+    let asked = for_each(&settings.endpoints, |endpoint| {
+        let client = client.only(&endpoint);
+        async move { (endpoint, ask(&client).await) }
+    });
+    decide(asked.await)
+}
+
+async fn ask(client: &Client) -> Result<Member, String> {
+    let status = client.status().await.map_err(words)?;
+    let header = status.header.unwrap_or_default();
+    let mut member = Member {
+        cluster: header.cluster_id,
+        is_leader: status.leader == header.member_id,
+        revision: header.revision,
+        lack: None,
+    };
+    if status.leader == 0 {
+        member.lack = Some("it knows no leader".to_owned());
+        return Ok(member);
+    }
+    // Any key will do: a member answers once it has applied all that was acknowledged before.
+    let read = RangeRequest { key: Bytes::from_static(b"health"), count_only: true, ..Default::default() };
+    match client.range(read).await {
+        Ok(answer) => member.revision = answer.header.map_or(member.revision, |header| header.revision),
+        Err(failure) => member.lack = Some(words(failure)),
+    }
+    Ok(member)
+}
+
+fn words(failure: Failure) -> String {
+    match failure {
+        Failure::Request(reason) | Failure::Usage(reason) => reason,
+        Failure::Silent | Failure::Exit(_) => "unknown error".to_owned(),
+    }
+}
+
+/// How a server refuses a user.
+const DENIED: &str = "permission denied";
+
+/// Which members to take a snapshot from, and in which order.
+fn decide(asked: Vec<Asked>) -> Result<Plan, Failure> {
+    let is_alone = asked.len() == 1;
+    let (mut choices, mut reasons) = (Vec::new(), Vec::new());
+    for (endpoint, answer) in asked {
+        match answer {
+            Ok(member) => choices.push(Choice { endpoint, member }),
+            Err(reason) if is_alone => return Err(Failure::Request(reason)),
+            // Some reasons name it themselves.
+            Err(reason) if reason.contains(&endpoint) => reasons.push(reason),
+            Err(reason) => reasons.push(format!("{endpoint}: {reason}")),
+        }
+    }
+    let Some(first) = choices.first() else {
+        return Err(Failure::Request(format!("no member can be asked ({})", reasons.join("; "))));
+    };
+    let cluster = first.member.cluster;
+    if let Some(other) = choices.iter().find(|choice| choice.member.cluster != cluster) {
+        let (one, other) = (&first.endpoint, &other.endpoint);
+        return Err(Failure::Usage(format!("{one} and {other} belong to different clusters: name members of one")));
+    }
+    if !is_alone {
+        let furthest = choices.iter().max_by_key(|choice| choice.member.revision).cloned();
+        for Choice { endpoint, member } in &choices {
+            reasons.extend(member.lack.iter().map(|lack| format!("{endpoint}: {lack}")));
+        }
+        choices.retain(|choice| choice.member.lack.is_none());
+        if choices.is_empty() && reasons.iter().all(|reason| reason.contains(DENIED)) {
+            return Err(Failure::Request(format!(
+                "a snapshot has everything, so it is root's ({})",
+                reasons.join("; ")
+            )));
+        }
+        if let (true, Some(Choice { endpoint, member })) = (choices.is_empty(), furthest) {
+            return Err(Failure::Request(format!(
+                "no member is sure to have everything ({}); to save what there is up to revision {}, name one alone: \
+                 --endpoints {endpoint}",
+                reasons.join("; "),
+                member.revision,
+            )));
+        }
+    }
+    // A stable sort: among equals the order is the user's.
+    choices.sort_by_key(|choice| choice.member.is_leader);
+    Ok(Plan { cluster, choices })
+}
+
+/// A file in the making, which goes unless it gets its name.
+pub(super) struct Part(PathBuf);
+
+impl Part {
+    /// Makes room for the file: one of an interrupted save may be there.
+    pub(super) fn new(path: PathBuf) -> Result<Self, Failure> {
+        remove(&path)?;
+        Ok(Self(path))
+    }
+
+    /// Where the file is until it gets its name.
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Gives the file its name.
+    pub(super) fn complete(self, file: &Path) -> Result<(), Failure> {
+        if file.exists() {
+            return Err(Failure::Usage(format!("{} exists: a snapshot is never written over", file.display())));
+        }
+        std::fs::rename(&self.0, file)?;
+        sync_name(file).map_err(|fault| Failure::Request(fault.to_string()))
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        // If this fails, the next save removes the file or says why it cannot.
+        let _ = remove(&self.0);
+    }
+}
+
+fn remove(path: &Path) -> Result<(), Failure> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(Failure::Request(format!("cannot remove {}: {error}", path.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Why a member's snapshot is not there.
+enum Trouble {
+    /// Another member may do better.
+    There(String),
+    /// This machine cannot keep the file, whoever sends it.
+    Here(std::io::Error),
+}
+
+/// Takes a snapshot from the first member of the plan that gives a whole one.
+pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result<Taken, Failure> {
+    let client = Client::new(settings);
+    let is_alone = settings.endpoints.len() == 1;
+    let mut warnings = Vec::new();
+    for from in plan.choices {
+        let Choice { endpoint, member } = &from;
+        let summary = match receive(&client.only(endpoint), &part.0).await {
+            // Behind one address there may be several members.
+            Ok(summary) if summary.revision < member.revision => Err(Trouble::There(format!(
+                "its snapshot ends at revision {}, although it had answered at revision {}",
+                summary.revision, member.revision
+            ))),
+            other => other,
+        };
+        match (summary, &member.lack) {
+            (Ok(summary), lack) => {
+                warnings.extend(lack.as_ref().map(|lack| {
+                    format!(
+                        "{endpoint} may lack something ({lack}): the snapshot ends at revision {}, and what other \
+                         members have written later is not in it",
+                        summary.revision
+                    )
+                }));
+                return Ok(Taken { from, summary, warnings });
+            }
+            (Err(Trouble::There(reason)), _) if is_alone => return Err(Failure::Request(reason)),
+            (Err(Trouble::There(reason)), _) => warnings.push(format!("no snapshot from {endpoint}: {reason}")),
+            (Err(Trouble::Here(error)), _) => {
+                return Err(Failure::Request(format!("cannot write {}: {error}", part.0.display())));
+            }
+        }
+    }
+    Err(Failure::Request(warnings.join("; ")))
+}
+
+/// Receives a snapshot and verifies it.
+async fn receive(client: &Client, part: &Path) -> Result<Summary, Trouble> {
+    let refused = |status: tonic::Status| Trouble::There(describe(&status));
+    let connected = client.connected(SnapshotRequest {}).await;
+    let (channel, request) = connected.map_err(|failure| Trouble::There(words(failure)))?;
+    let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut pieces = client.snapshot(request).await.map_err(refused)?.into_inner();
+    let mut output = private_files::create(part).map_err(Trouble::Here)?;
+    while let Some(piece) = pieces.message().await.map_err(refused)? {
+        output.write_all(&piece.blob).map_err(Trouble::Here)?;
+    }
+    output.sync_all().map_err(Trouble::Here)?;
+    // What was received is what will be restored: it is read again, from the disk.
+    server::summary(part).map_err(|fault| Trouble::There(fault.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use api::etcdserverpb::SnapshotResponse;
+    use prost::Message as _;
+
+    use super::*;
+    use connect::Globals;
+    use fake_server::{Reply, frame, start};
+
+    fn member(is_leader: bool, revision: i64, lack: &str) -> Result<Member, String> {
+        let lack = Some(lack.to_owned()).filter(|lack| !lack.is_empty());
+        Ok(Member { cluster: 1, is_leader, revision, lack })
+    }
+
+    fn decided(answers: Vec<Result<Member, String>>) -> Result<Vec<String>, Failure> {
+        let asked = answers.into_iter().zip(["a", "b", "c"]).map(|(answer, name)| (name.to_owned(), answer));
+        decide(asked.collect()).map(|plan| plan.choices.into_iter().map(|choice| choice.endpoint).collect())
+    }
+
+    #[test]
+    fn followers_that_have_everything_come_before_the_leader_and_others_not_at_all() {
+        let down = || Err("refused".to_owned());
+        for (answers, expected) in [
+            (vec![member(true, 9, ""), member(false, 9, ""), member(false, 8, "")], &["b", "c", "a"][..]),
+            (vec![member(true, 9, ""), member(false, 7, "slow"), down()], &["a"]),
+            (vec![member(false, 7, "slow"), member(false, 9, ""), member(true, 9, "")], &["b", "c"]),
+            (vec![member(true, 9, "")], &["a"]),
+            // The only one named is taken as it is.
+            (vec![member(false, 7, "no leader")], &["a"]),
+        ] {
+            assert_eq!(decided(answers.clone()).expect("a plan"), expected, "{answers:?}");
+        }
+    }
+
+    #[test]
+    fn without_a_good_member_the_reasons_are_told_and_what_can_be_done() {
+        let down = || Err("refused".to_owned());
+        let other = Member { cluster: 2, is_leader: true, revision: 9, lack: None };
+        for (answers, expected) in [
+            (vec![down()], &["refused"][..]),
+            (vec![down(), down()], &["a: refused; b: refused"]),
+            (
+                vec![member(false, 5, "x"), member(false, 7, "y"), down()],
+                &["revision 7", "--endpoints b", "a: x", "b: y"],
+            ),
+            (vec![member(true, 9, ""), Ok(other)], &["a and b", "different clusters"]),
+        ] {
+            let (Failure::Request(said) | Failure::Usage(said)) = decided(answers.clone()).expect_err("no plan") else {
+                panic!("{answers:?}: nothing is said");
+            };
+            assert!(expected.iter().all(|part| said.contains(part)), "{answers:?}: {said}");
+        }
+    }
+
+    #[tokio::test]
+    async fn if_a_member_gives_no_whole_snapshot_the_next_one_is_asked() {
+        let saved = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/first-release/snapshot");
+        let whole = Bytes::from(std::fs::read(saved).expect("a snapshot"));
+        let half = whole.slice(..whole.len() / 2);
+        let mut choices = Vec::new();
+        for (blob, status) in [(half.clone(), "14"), (half, "0"), (whole, "0")] {
+            let piece = frame(&SnapshotResponse { blob, ..Default::default() }.encode_to_vec());
+            let server = start(move |_, _| Reply::Pieces(vec![piece.clone()], status, "going down")).await;
+            let member = Member { cluster: 1, is_leader: false, revision: 1, lack: None };
+            choices.push(Choice { endpoint: server, member });
+        }
+        let endpoints: Vec<String> = choices.iter().map(|choice| choice.endpoint.clone()).collect();
+        let settings =
+            Settings { endpoints: endpoints.clone(), ..Globals::default().settings().expect("the defaults") };
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let part = Part::new(folder.path().join("part")).expect("nothing is in the way");
+        let taken = take(&settings, Plan { cluster: 1, choices }, &part).await.expect("the third is whole");
+        assert_eq!(taken.from.endpoint, endpoints[2]);
+        let reasons = [(&endpoints[0], "going down"), (&endpoints[1], "cut short")];
+        assert_eq!(taken.warnings.len(), reasons.len());
+        for (warning, (endpoint, reason)) in taken.warnings.iter().zip(reasons) {
+            assert!(warning.contains(endpoint) && warning.contains(reason), "{warning}");
+        }
+        part.complete(&folder.path().join("file")).expect("a name");
+        assert_eq!(std::fs::read_dir(folder.path()).expect("a folder").count(), 1);
+    }
+}
