@@ -12,8 +12,29 @@ use super::paths::paths;
 use super::source::{SourceFile, is_generated};
 
 /// The crates in which this holds. It grows, crate by crate, and never shrinks.
-const LAYERED_CRATES: &[&str] =
-    &["api", "base", "check", "client", "explore", "fuzz", "placement", "server", "storage", "tls", "txn"];
+const LAYERED_CRATES: &[&str] = &[
+    "api",
+    "base",
+    "bench",
+    "check",
+    "check_cluster",
+    "client",
+    "connect",
+    "ctl",
+    "explore",
+    "fake_server",
+    "fuzz",
+    "jobs",
+    "mvcc",
+    "node",
+    "placement",
+    "server",
+    "sinew",
+    "storage",
+    "tls",
+    "txn",
+    "watch_hub",
+];
 
 /// For each room the rooms that it names, each with the first place, file and line.
 type Arrows = BTreeMap<String, BTreeMap<String, (PathBuf, usize)>>;
