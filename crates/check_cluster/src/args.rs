@@ -70,7 +70,7 @@ pub struct CheckArgs {
     #[arg(long, value_parser = value_parser!(u64).range(1..), value_name = "N")]
     search_steps: Option<u64>,
     #[command(subcommand)]
-    pub(crate) verb: Option<Verb>,
+    pub(crate) verb: Option<Command>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -84,7 +84,7 @@ enum NumberingArg {
 }
 
 #[derive(Subcommand, Clone, Debug)]
-pub(crate) enum Verb {
+pub(crate) enum Command {
     /// Drive load against a running cluster, let it be broken meanwhile, and judge every answer
     Cluster(ClusterArgs),
     /// Does the cluster carry a load of writes? As etcdctl asks

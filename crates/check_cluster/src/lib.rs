@@ -29,7 +29,7 @@ use check::{History, Options, Property, Verdict, check_all, history};
 use connect::{Failure, Format, Settings};
 
 pub use args::CheckArgs;
-use args::Verb;
+use args::Command;
 use report::Report;
 
 /// Judges a file, or a cluster.
@@ -38,7 +38,7 @@ use report::Report;
 /// There is no verdict ([`Failure::Usage`], whatever the reason), or it is not "possible" ([`Failure::Silent`]).
 pub fn run(arguments: CheckArgs, settings: &Settings) -> Result<(), Failure> {
     // Not a verdict on answers, and with exit codes of its own.
-    if let Some(Verb::Perf(arguments)) = &arguments.verb {
+    if let Some(Command::Perf(arguments)) = &arguments.verb {
         return perf::run(arguments, settings);
     }
     let report = verdict(arguments, settings).map_err(|failure| match failure {
@@ -59,8 +59,8 @@ fn verdict(arguments: CheckArgs, settings: &Settings) -> Result<Report, Failure>
     };
     let options = arguments.options();
     let report = match (arguments.verb, arguments.history) {
-        (Some(Verb::Perf(_)), _) => unreachable!("has run already"),
-        (Some(Verb::Cluster(arguments)), _) => cluster::run(&arguments, settings, &options)?,
+        (Some(Command::Perf(_)), _) => unreachable!("has run already"),
+        (Some(Command::Cluster(arguments)), _) => cluster::run(&arguments, settings, &options)?,
         (None, Some(path)) => Report { judged: judge(read(&path)?, &options), run: None },
         (None, None) => return Err(Failure::Usage("name a file with a history, or write `check cluster`".to_owned())),
     };

@@ -29,11 +29,11 @@ Examples:
   sinew alarm disarm")]
 pub struct AlarmArgs {
     #[command(subcommand)]
-    verb: AlarmVerb,
+    verb: AlarmCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum AlarmVerb {
+enum AlarmCommand {
     /// All alarms that are up
     List,
     /// Clear all alarms
@@ -58,11 +58,11 @@ pub struct DefragArgs {
 #[command(after_help = "Here for scripts: this version can go back to no other one, and says so.")]
 pub struct DowngradeArgs {
     #[command(subcommand)]
-    verb: DowngradeVerb,
+    verb: DowngradeCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum DowngradeVerb {
+enum DowngradeCommand {
     /// Could the cluster go back to a version?
     Validate {
         /// Major and minor number, like 3.6
@@ -94,7 +94,7 @@ pub(crate) async fn alarm(
 ) -> Result<(), Failure> {
     let client = Client::new(settings);
     let mut answer = client.alarms().await?;
-    if matches!(arguments.verb, AlarmVerb::Disarm) {
+    if matches!(arguments.verb, AlarmCommand::Disarm) {
         for AlarmMember { member_id, alarm } in std::mem::take(&mut answer.alarms) {
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
             answer.alarms.extend(client.alarm(request).await?.alarms);
@@ -143,9 +143,9 @@ pub(crate) async fn downgrade(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let (word, action, version) = match &arguments.verb {
-        DowngradeVerb::Validate { version } => ("validate", DowngradeAction::Validate, version.clone()),
-        DowngradeVerb::Enable { version } => ("enable", DowngradeAction::Enable, version.clone()),
-        DowngradeVerb::Cancel => ("cancel", DowngradeAction::Cancel, String::new()),
+        DowngradeCommand::Validate { version } => ("validate", DowngradeAction::Validate, version.clone()),
+        DowngradeCommand::Enable { version } => ("enable", DowngradeAction::Enable, version.clone()),
+        DowngradeCommand::Cancel => ("cancel", DowngradeAction::Cancel, String::new()),
     };
     let answer = Client::new(settings).downgrade(DowngradeRequest { action: action as i32, version }).await?;
     writeln!(streams.out, "Downgrade {word} success, cluster version {}", answer.version)?;

@@ -15,7 +15,7 @@ const API_VERSION: &str = "3.7";
 
 /// What to do.
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum Command {
     /// Write a key
     Put(kv::PutArgs),
     /// Read a key or a range of keys
@@ -69,52 +69,52 @@ pub enum Verb {
 /// # Errors
 /// See [`Failure`].
 pub(crate) async fn run(
-    verb: Verb,
+    verb: Command,
     mut settings: Settings,
     snapshots: &dyn SnapshotFiles,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     // Before the request: a write must not be done and then called an error. A new verb without a table belongs here.
-    let has_rows = matches!(&verb, Verb::Get(arguments) if arguments.history);
+    let has_rows = matches!(&verb, Command::Get(arguments) if arguments.history);
     if settings.style.format == Format::Table
         && !has_rows
         && matches!(
             verb,
-            Verb::Put(_)
-                | Verb::Get(_)
-                | Verb::Del(_)
-                | Verb::Txn(_)
-                | Verb::Lease(_)
-                | Verb::Lock(_)
-                | Verb::Elect(_)
-                | Verb::Alarm(_)
-                | Verb::Auth(_)
-                | Verb::User(_)
-                | Verb::Role(_)
+            Command::Put(_)
+                | Command::Get(_)
+                | Command::Del(_)
+                | Command::Txn(_)
+                | Command::Lease(_)
+                | Command::Lock(_)
+                | Command::Elect(_)
+                | Command::Alarm(_)
+                | Command::Auth(_)
+                | Command::User(_)
+                | Command::Role(_)
         )
     {
         return Err(Failure::Usage("table not supported as output format".to_owned()));
     }
     match verb {
-        Verb::Put(arguments) if arguments.is_old_value() => {
+        Command::Put(arguments) if arguments.is_old_value() => {
             history::put_back(&arguments, &settings, snapshots, streams).await
         }
-        Verb::Put(arguments) => {
+        Command::Put(arguments) => {
             let request = arguments.request(streams.input)?;
             let answer = Client::new(&settings).put(request).await?;
             streams.show(&Answer::Put(answer), &settings)
         }
-        Verb::Get(arguments) if arguments.is_about_past() => {
+        Command::Get(arguments) if arguments.is_about_past() => {
             history::get(&arguments, settings, snapshots, streams).await
         }
-        Verb::Get(arguments) => {
+        Command::Get(arguments) => {
             let request = arguments.any_request()?;
             settings.consistency = arguments.level()?;
             arguments.check_format(&mut settings.style)?;
             let answer = Client::new(&settings).range(request).await?;
             streams.show(&Answer::Get(answer), &settings)
         }
-        Verb::Del(arguments) => {
+        Command::Del(arguments) => {
             let request = arguments.request()?;
             arguments.give_time_to_think(streams.err).await?;
             let client = Client::new(&settings);
@@ -124,39 +124,39 @@ pub(crate) async fn run(
             };
             streams.show(&Answer::Delete(answer), &settings)
         }
-        Verb::Txn(txn::TxnArgs { interactive: true, verb: Some(_) }) => {
+        Command::Txn(txn::TxnArgs { interactive: true, verb: Some(_) }) => {
             Err(Failure::Usage("-i asks for a transaction in three sections: leave it out here".to_owned()))
         }
-        Verb::Txn(txn::TxnArgs { verb: Some(verb), .. }) => txn::subcommands::run(&verb, &settings, streams).await,
-        Verb::Txn(arguments) => {
+        Command::Txn(txn::TxnArgs { verb: Some(verb), .. }) => txn::subcommands::run(&verb, &settings, streams).await,
+        Command::Txn(arguments) => {
             let request = arguments.request(streams)?;
             let answer = Client::new(&settings).txn(request).await?;
             streams.show(&Answer::Txn(answer), &settings)
         }
-        Verb::Explain(arguments) => explain::run(&arguments, &settings, streams).await,
-        Verb::Watch(arguments) => watch::run(&arguments, &settings, streams).await,
-        Verb::Compaction(arguments) => {
+        Command::Explain(arguments) => explain::run(&arguments, &settings, streams).await,
+        Command::Watch(arguments) => watch::run(&arguments, &settings, streams).await,
+        Command::Compaction(arguments) => {
             let request = arguments.request()?;
             Client::new(&settings).compact(request).await?;
             writeln!(streams.out, "compacted revision {}", request.revision)?;
             Ok(())
         }
-        Verb::Lease(arguments) => lease::run(&arguments, &settings, streams).await,
-        Verb::Lock(arguments) => lock::lock(&arguments, &settings, streams).await,
-        Verb::Elect(arguments) => lock::elect(&arguments, &settings, streams).await,
-        Verb::Job(arguments) => job::run(arguments, &settings, streams).await,
-        Verb::Endpoint(arguments) => endpoint::run(&arguments, settings, streams).await,
-        Verb::Member(arguments) => member::run(&arguments, &settings, streams).await,
-        Verb::Partition(arguments) => partition::run(&arguments, &settings, streams).await,
-        Verb::Auth(arguments) => users::auth(&arguments, &settings, streams).await,
-        Verb::User(arguments) => users::user(&arguments, &settings, streams).await,
-        Verb::Role(arguments) => role::run(&arguments, &settings, streams).await,
-        Verb::Alarm(arguments) => admin::alarm(&arguments, &settings, streams).await,
-        Verb::Defrag(arguments) => admin::defrag(&arguments, settings, streams).await,
-        Verb::Snapshot(arguments) => snapshot::run(&arguments, &settings, snapshots, streams).await,
-        Verb::Downgrade(arguments) => admin::downgrade(&arguments, &settings, streams).await,
-        Verb::MoveLeader(arguments) => admin::move_leader(&arguments, &settings, streams).await,
-        Verb::Version => {
+        Command::Lease(arguments) => lease::run(&arguments, &settings, streams).await,
+        Command::Lock(arguments) => lock::lock(&arguments, &settings, streams).await,
+        Command::Elect(arguments) => lock::elect(&arguments, &settings, streams).await,
+        Command::Job(arguments) => job::run(arguments, &settings, streams).await,
+        Command::Endpoint(arguments) => endpoint::run(&arguments, settings, streams).await,
+        Command::Member(arguments) => member::run(&arguments, &settings, streams).await,
+        Command::Partition(arguments) => partition::run(&arguments, &settings, streams).await,
+        Command::Auth(arguments) => users::auth(&arguments, &settings, streams).await,
+        Command::User(arguments) => users::user(&arguments, &settings, streams).await,
+        Command::Role(arguments) => role::run(&arguments, &settings, streams).await,
+        Command::Alarm(arguments) => admin::alarm(&arguments, &settings, streams).await,
+        Command::Defrag(arguments) => admin::defrag(&arguments, settings, streams).await,
+        Command::Snapshot(arguments) => snapshot::run(&arguments, &settings, snapshots, streams).await,
+        Command::Downgrade(arguments) => admin::downgrade(&arguments, &settings, streams).await,
+        Command::MoveLeader(arguments) => admin::move_leader(&arguments, &settings, streams).await,
+        Command::Version => {
             writeln!(streams.out, "sinew version: {}", env!("CARGO_PKG_VERSION"))?;
             writeln!(streams.out, "API version: {API_VERSION}")?;
             Ok(())

@@ -20,11 +20,11 @@ pub struct EndpointArgs {
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
-    verb: EndpointVerb,
+    verb: EndpointCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum EndpointVerb {
+enum EndpointCommand {
     /// Can a read go through a quorum from here?
     Health,
     /// Version, size, role and progress of each member
@@ -47,9 +47,9 @@ pub(crate) async fn run(
         settings.endpoints = cluster_endpoints(&settings).await?;
     }
     match arguments.verb {
-        EndpointVerb::Health => health(&settings, streams).await,
-        EndpointVerb::Status => status(&settings, streams).await,
-        EndpointVerb::Hashkv { rev } => hash_kv(&settings, rev, streams).await,
+        EndpointCommand::Health => health(&settings, streams).await,
+        EndpointCommand::Status => status(&settings, streams).await,
+        EndpointCommand::Hashkv { rev } => hash_kv(&settings, rev, streams).await,
     }
 }
 

@@ -24,11 +24,11 @@ use crate::streams::Streams;
   sinew lease revoke ID                    ends it and deletes its keys")]
 pub struct LeaseArgs {
     #[command(subcommand)]
-    verb: LeaseVerb,
+    verb: LeaseCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum LeaseVerb {
+enum LeaseCommand {
     /// Make a lease that lives so many seconds without a renewal
     Grant {
         /// Seconds
@@ -71,19 +71,21 @@ fn lease_id(text: &str) -> Result<i64, Failure> {
 pub(crate) async fn run(arguments: &LeaseArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
     let answer = match &arguments.verb {
-        LeaseVerb::Grant { ttl } => {
+        LeaseCommand::Grant { ttl } => {
             let ttl = ttl.parse().map_err(|_| Failure::Usage(format!("bad TTL '{ttl}', expecting seconds")))?;
             Answer::LeaseGrant(client.lease_grant(ttl).await.map_err(|failure| failed("grant", failure))?)
         }
-        LeaseVerb::Revoke { id } => {
+        LeaseCommand::Revoke { id } => {
             let id = lease_id(id)?;
             Answer::LeaseRevoke(id, client.lease_revoke(id).await.map_err(|failure| failed("revoke", failure))?)
         }
-        LeaseVerb::Timetolive { id, keys } => {
+        LeaseCommand::Timetolive { id, keys } => {
             Answer::LeaseTimeToLive(client.lease_time_to_live(lease_id(id)?, *keys).await?, *keys)
         }
-        LeaseVerb::List => Answer::Leases(client.leases().await?),
-        LeaseVerb::KeepAlive { id, once } => return keep_alive(&client, lease_id(id)?, *once, settings, streams).await,
+        LeaseCommand::List => Answer::Leases(client.leases().await?),
+        LeaseCommand::KeepAlive { id, once } => {
+            return keep_alive(&client, lease_id(id)?, *once, settings, streams).await;
+        }
     };
     streams.show(&answer, settings)
 }

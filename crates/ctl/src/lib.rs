@@ -33,7 +33,7 @@ use std::io;
 
 use connect::{Failure, Globals};
 
-pub use command::Verb;
+pub use command::Command;
 pub use partition_flags::PartitionFlags;
 pub use print::SnapshotSummary;
 pub use snapshot::{Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};
@@ -44,8 +44,8 @@ pub use top::TopArgs;
 ///
 /// # Errors
 /// The flags are invalid, or the subcommand failed.
-pub fn run(verb: Verb, globals: Globals, snapshots: &dyn SnapshotFiles) -> Result<(), Failure> {
-    if matches!(&verb, Verb::Job(job) if job.needs_init()) {
+pub fn run(verb: Command, globals: Globals, snapshots: &dyn SnapshotFiles) -> Result<(), Failure> {
+    if matches!(&verb, Command::Job(job) if job.needs_init()) {
         return runtime()?.block_on(job::run_as_init());
     }
     let settings = globals.settings()?;

@@ -19,11 +19,11 @@ The second prints what the third needs. A new member gets the data first and vot
 soon as it has it; with --learner it does not vote until it is promoted.")]
 pub struct MemberArgs {
     #[command(subcommand)]
-    verb: MemberVerb,
+    verb: MemberCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum MemberVerb {
+enum MemberCommand {
     /// Id, status, name, peer URLs, client URLs and whether it is a learner, for every member
     List {
         /// l: linearizable; s: serializable, from the asked member's own state, possibly old
@@ -64,17 +64,17 @@ enum MemberVerb {
 /// Runs `member`.
 pub(crate) async fn run(arguments: &MemberArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let changes = !matches!(arguments.verb, MemberVerb::List { .. });
+    let changes = !matches!(arguments.verb, MemberCommand::List { .. });
     if changes && settings.style.format == Format::Table {
         return Err(Failure::Usage("table not supported as output format".to_owned()));
     }
     match &arguments.verb {
-        MemberVerb::List { consistency } => {
+        MemberCommand::List { consistency } => {
             let linearizable = !is_serializable(consistency)?;
             let answer = client.members(linearizable).await?;
             streams.show(&Answer::Members(answer), settings)
         }
-        MemberVerb::Add { name, peer_urls, learner } => {
+        MemberCommand::Add { name, peer_urls, learner } => {
             let request = MemberAddRequest { peer_urls: urls(peer_urls), is_learner: *learner };
             let answer = client.member_add(request).await.map_err(advise)?;
             let environment = environment(name, peer_urls, &answer);
@@ -84,17 +84,17 @@ pub(crate) async fn run(arguments: &MemberArgs, settings: &Settings, streams: &m
             }
             Ok(())
         }
-        MemberVerb::Promote { id } => {
+        MemberCommand::Promote { id } => {
             let id = member_id(id)?;
             let answer = client.member_promote(id).await.map_err(advise)?;
             streams.show(&Answer::MemberPromote(id, answer), settings)
         }
-        MemberVerb::Remove { id } => {
+        MemberCommand::Remove { id } => {
             let id = member_id(id)?;
             let answer = client.member_remove(id).await.map_err(advise)?;
             streams.show(&Answer::MemberRemove(id, answer), settings)
         }
-        MemberVerb::Update { id, peer_urls } => {
+        MemberCommand::Update { id, peer_urls } => {
             let id = member_id(id)?;
             let request = MemberUpdateRequest { id, peer_urls: urls(peer_urls) };
             let answer = client.member_update(request).await.map_err(advise)?;

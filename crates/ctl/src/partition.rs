@@ -23,11 +23,11 @@ Examples:
   sinew partition rule add events/=keys")]
 pub struct PartitionArgs {
     #[command(subcommand)]
-    verb: PartitionVerb,
+    verb: PartitionCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum PartitionVerb {
+enum PartitionCommand {
     /// All partitions: who leads them, what they hold, and which replicas are missing
     List,
     /// Where keys lie, and which rule says so; they need not exist
@@ -38,11 +38,11 @@ enum PartitionVerb {
     },
     /// Rules for what lies together
     #[command(subcommand)]
-    Rule(RuleVerb),
+    Rule(RuleCommand),
 }
 
 #[derive(Debug, Subcommand)]
-enum RuleVerb {
+enum RuleCommand {
     /// Add one for a prefix that holds no key yet: PREFIX=PARTS or PREFIX=keys
     Add {
         /// The rule
@@ -65,7 +65,7 @@ pub(crate) async fn run(
     };
     let client = Client::new(settings);
     match &arguments.verb {
-        PartitionVerb::List => {
+        PartitionCommand::List => {
             let listed = client.partitions().await?;
             if is_json {
                 writeln!(streams.out, "{}", list_json(&listed))?
@@ -73,11 +73,11 @@ pub(crate) async fn run(
                 write!(streams.out, "{}", list(&listed))?
             }
         }
-        PartitionVerb::Rule(RuleVerb::Add { rule }) => {
+        PartitionCommand::Rule(RuleCommand::Add { rule }) => {
             client.add_rule(rule.clone()).await?;
             writeln!(streams.out, "{rule} is in force")?;
         }
-        PartitionVerb::Rule(RuleVerb::List) => {
+        PartitionCommand::Rule(RuleCommand::List) => {
             let rules = client.partitions().await?.rules;
             match is_json {
                 true => writeln!(streams.out, "{}", json!(rules))?,
@@ -87,7 +87,7 @@ pub(crate) async fn run(
                 false => rules.iter().try_for_each(|rule| writeln!(streams.out, "{rule}"))?,
             }
         }
-        PartitionVerb::Show { keys } => {
+        PartitionCommand::Show { keys } => {
             let located = client.locate(keys.iter().map(|key| bytes_of(key).into()).collect()).await?;
             if is_json {
                 writeln!(streams.out, "{}", show_json(keys, &located))?;

@@ -25,7 +25,7 @@ use crate::users::ask;
   sinew role revoke-permission readers --prefix config/")]
 pub struct RoleArgs {
     #[command(subcommand)]
-    verb: RoleVerb,
+    verb: RoleCommand,
 }
 
 /// Which keys a permission is for.
@@ -45,7 +45,7 @@ struct Keys {
 }
 
 #[derive(Debug, Subcommand)]
-enum RoleVerb {
+enum RoleCommand {
     /// Add a role
     Add {
         /// Its name
@@ -119,27 +119,27 @@ fn kind(text: &str) -> Result<Type, Failure> {
 pub(crate) async fn run(arguments: &RoleArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
     let answer = match &arguments.verb {
-        RoleVerb::Add { name } => {
+        RoleCommand::Add { name } => {
             let add = pb::AuthRoleAddRequest { name: name.clone() };
             UsersAnswer::RoleAdd(name.clone(), ask!(client, Kind::Write, role_add, add)?)
         }
-        RoleVerb::Delete { name } => {
+        RoleCommand::Delete { name } => {
             let delete = pb::AuthRoleDeleteRequest { role: name.clone() };
             UsersAnswer::RoleDelete(name.clone(), ask!(client, Kind::Write, role_delete, delete)?)
         }
-        RoleVerb::Get { name } => {
+        RoleCommand::Get { name } => {
             let get = pb::AuthRoleGetRequest { role: name.clone() };
             UsersAnswer::RoleGet(name.clone(), ask!(client, Kind::Read, role_get, get)?)
         }
-        RoleVerb::List => UsersAnswer::RoleList(ask!(client, Kind::Read, role_list, pb::AuthRoleListRequest {})?),
-        RoleVerb::GrantPermission { role, permission, keys } => {
+        RoleCommand::List => UsersAnswer::RoleList(ask!(client, Kind::Read, role_list, pb::AuthRoleListRequest {})?),
+        RoleCommand::GrantPermission { role, permission, keys } => {
             let kind = kind(permission)?;
             let (key, range_end) = keys.span()?;
             let perm = Some(Permission { perm_type: kind as i32, key, range_end });
             let grant = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm };
             UsersAnswer::Allow(role.clone(), ask!(client, Kind::Write, role_grant_permission, grant)?)
         }
-        RoleVerb::RevokePermission { role, keys } => {
+        RoleCommand::RevokePermission { role, keys } => {
             let (key, range_end) = keys.span()?;
             let revoke = pb::AuthRoleRevokePermissionRequest {
                 role: role.clone(),

@@ -48,11 +48,11 @@ one is compacted there. It has the partitions and rules of the old one, unless -
 or --partition-rule say otherwise.")]
 pub struct SnapshotArgs {
     #[command(subcommand)]
-    verb: SnapshotVerb,
+    verb: SnapshotCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum SnapshotVerb {
+enum SnapshotCommand {
     /// Save the state of the cluster, once or regularly
     #[command(after_help = SAVE_HELP)]
     Save {
@@ -181,12 +181,12 @@ pub(crate) async fn run(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     match &arguments.verb {
-        SnapshotVerb::Save { file, series } => {
+        SnapshotCommand::Save { file, series } => {
             let schedule = series.every.zip(series.keep).map(|(every, keep)| SaveSchedule { every, keep });
             snapshots.save(file, schedule, settings, streams).await
         }
-        SnapshotVerb::Status { file } => streams.show(&Answer::SnapshotStatus(snapshots.summary(file)?), settings),
-        SnapshotVerb::Restore(arguments) => {
+        SnapshotCommand::Status { file } => streams.show(&Answer::SnapshotStatus(snapshots.summary(file)?), settings),
+        SnapshotCommand::Restore(arguments) => {
             if arguments.skip_hash_check {
                 writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
             }

@@ -20,11 +20,11 @@ use crate::streams::Streams;
 From then on every verb needs --user, or SINEW_USER and SINEW_PASSWORD.")]
 pub struct AuthArgs {
     #[command(subcommand)]
-    verb: AuthVerb,
+    verb: AuthCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum AuthVerb {
+enum AuthCommand {
     /// From now on everybody must say who he is
     Enable,
     /// From now on nobody is asked
@@ -42,11 +42,11 @@ enum AuthVerb {
   sinew user get alice --detail")]
 pub struct UserArgs {
     #[command(subcommand)]
-    verb: UserVerb,
+    verb: UserCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum UserVerb {
+enum UserCommand {
     /// Add a user
     Add {
         /// Its name, or name:password
@@ -120,15 +120,15 @@ pub(crate) use ask;
 pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
     match arguments.verb {
-        AuthVerb::Enable => {
+        AuthCommand::Enable => {
             enable(&client).await?;
             writeln!(streams.out, "Authentication Enabled")?;
         }
-        AuthVerb::Disable => {
+        AuthCommand::Disable => {
             ask!(client, Kind::Write, auth_disable, pb::AuthDisableRequest {})?;
             writeln!(streams.out, "Authentication Disabled")?;
         }
-        AuthVerb::Status => {
+        AuthCommand::Status => {
             let answer = ask!(client, Kind::Read, auth_status, pb::AuthStatusRequest {})?;
             streams.show_users(&UsersAnswer::Status(answer), settings)?;
         }
@@ -178,7 +178,7 @@ fn ask_for_new(name: &str, interactive: bool, streams: &mut Streams<'_>) -> Resu
 pub(crate) async fn user(arguments: &UserArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
     let answer = match &arguments.verb {
-        UserVerb::Add { name, interactive, new_user_password, no_password } => {
+        UserCommand::Add { name, interactive, new_user_password, no_password } => {
             let (name, password) = match (no_password, new_user_password, name.split_once(':')) {
                 (true, ..) => (name.as_str(), String::new()),
                 (false, Some(password), _) => (name.as_str(), password.clone()),
@@ -192,29 +192,29 @@ pub(crate) async fn user(arguments: &UserArgs, settings: &Settings, streams: &mu
             let add = pb::AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() };
             UsersAnswer::UserAdd(name.to_owned(), ask!(client, Kind::Write, user_add, add)?)
         }
-        UserVerb::Delete { name } => {
+        UserCommand::Delete { name } => {
             let delete = pb::AuthUserDeleteRequest { name: name.clone() };
             UsersAnswer::UserDelete(name.clone(), ask!(client, Kind::Write, user_delete, delete)?)
         }
-        UserVerb::Get { name, detail } => {
+        UserCommand::Get { name, detail } => {
             let answer = ask!(client, Kind::Read, user_get, pb::AuthUserGetRequest { name: name.clone() })?;
             if *detail {
                 return show_roles(&client, name, answer.roles, settings, streams).await;
             }
             UsersAnswer::UserGet(name.clone(), answer)
         }
-        UserVerb::List => UsersAnswer::UserList(ask!(client, Kind::Read, user_list, pb::AuthUserListRequest {})?),
-        UserVerb::Passwd { name, interactive } => {
+        UserCommand::List => UsersAnswer::UserList(ask!(client, Kind::Read, user_list, pb::AuthUserListRequest {})?),
+        UserCommand::Passwd { name, interactive } => {
             let password = ask_for_new(name, *interactive, streams)?;
             let change = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
             UsersAnswer::Password(ask!(client, Kind::Write, user_change_password, change)?)
         }
-        UserVerb::GrantRole { user, role } => {
+        UserCommand::GrantRole { user, role } => {
             let grant = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
             let answer = ask!(client, Kind::Write, user_grant_role, grant)?;
             UsersAnswer::Grant(user.clone(), role.clone(), answer)
         }
-        UserVerb::RevokeRole { user, role } => {
+        UserCommand::RevokeRole { user, role } => {
             let revoke = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
             let answer = ask!(client, Kind::Write, user_revoke_role, revoke)?;
             UsersAnswer::Revoke(user.clone(), role.clone(), answer)

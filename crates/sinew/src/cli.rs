@@ -14,7 +14,7 @@ use connect::Globals;
 use connect::flags::{go_style, with_environment};
 use connect::identity::IdentityArgs;
 use connect::security::TlsArgs;
-use ctl::{TopArgs, Verb};
+use ctl::TopArgs;
 
 use crate::cert::CertArgs;
 use crate::demo::DemoArgs;
@@ -90,23 +90,23 @@ Examples:
     /// The client verbs under one roof, as etcdctl has them
     Ctl {
         #[command(subcommand)]
-        verb: CtlVerb,
+        verb: CtlCommand,
     },
     /// Print what a shell needs to complete these words
     Completion(CompletionArgs),
     /// Write the manual pages of all commands
     Manual(ManualArgs),
     #[command(flatten)]
-    Verb(Verb),
+    Client(ctl::Command),
 }
 
 /// All that etcdctl has.
 #[derive(Debug, Subcommand)]
-enum CtlVerb {
+enum CtlCommand {
     /// Ask whether a cluster carries a load
     Check(CheckArgs),
     #[command(flatten)]
-    Verb(Verb),
+    Client(ctl::Command),
 }
 
 /// What the words mean.
@@ -137,7 +137,7 @@ pub(crate) enum Invocation {
     /// Tell `man` about them.
     Manual(ManualArgs),
     /// Ask the cluster something.
-    Client(Box<Verb>, Box<Globals>),
+    Client(Box<ctl::Command>, Box<Globals>),
 }
 
 /// Reads the words, the program's name first. `lookup` reads one environment variable.
@@ -168,10 +168,10 @@ pub(crate) fn parse(
         Action::CompareProtocols(arguments) => Invocation::CompareProtocols(Box::new(arguments)),
         Action::Completion(arguments) => Invocation::Completion(arguments),
         Action::Manual(arguments) => Invocation::Manual(arguments),
-        Action::Check(arguments) | Action::Ctl { verb: CtlVerb::Check(arguments) } => {
+        Action::Check(arguments) | Action::Ctl { verb: CtlCommand::Check(arguments) } => {
             Invocation::Check(Box::new(arguments), globals()?)
         }
-        Action::Ctl { verb: CtlVerb::Verb(verb) } | Action::Verb(verb) => {
+        Action::Ctl { verb: CtlCommand::Client(verb) } | Action::Client(verb) => {
             Invocation::Client(Box::new(verb), globals()?)
         }
     })
@@ -200,7 +200,7 @@ fn with_globals(verb: Command) -> Command {
 }
 
 fn verbs() -> Vec<String> {
-    let holder = Verb::augment_subcommands(Command::new("verbs"));
+    let holder = ctl::Command::augment_subcommands(Command::new("verbs"));
     holder.get_subcommands().map(|verb| verb.get_name().to_owned()).collect()
 }
 

@@ -38,18 +38,18 @@ use crate::streams::Streams;
   sinew job result rollout")]
 pub struct JobArgs {
     #[command(subcommand)]
-    verb: JobVerb,
+    verb: JobCommand,
 }
 
 impl JobArgs {
     /// Whether this is a worker that has to start through [`run_as_init`].
     pub(crate) fn needs_init(&self) -> bool {
-        matches!(self.verb, JobVerb::Work(_)) && signals::adopts_orphans()
+        matches!(self.verb, JobCommand::Work(_)) && signals::adopts_orphans()
     }
 }
 
 #[derive(Debug, Subcommand)]
-enum JobVerb {
+enum JobCommand {
     /// Make a job out of a list of tasks
     Submit(Box<submit::SubmitArgs>),
     /// Run a command for task after task
@@ -82,17 +82,17 @@ pub(crate) async fn run(arguments: JobArgs, settings: &Settings, streams: &mut S
         return Err(Failure::Usage("jobs are printed with -w simple or json".to_owned()));
     }
     match arguments.verb {
-        JobVerb::Submit(arguments) => submit::run(&arguments, settings, streams).await,
-        JobVerb::Work(arguments) => work::run(&arguments, settings, streams).await,
-        JobVerb::Status(arguments) => status::run(&arguments, settings, streams).await,
-        JobVerb::List => status::list(settings, streams).await,
-        JobVerb::Result(arguments) => result::run(&arguments, settings, streams).await,
-        JobVerb::Retry(arguments) => change::retry(&arguments, settings, streams).await,
-        JobVerb::Cancel(arguments) => change::cancel(&arguments, settings, streams).await,
-        JobVerb::Pause(arguments) => change::pause(&arguments, settings, streams).await,
-        JobVerb::Resume(arguments) => change::resume(&arguments, settings, streams).await,
-        JobVerb::Remove(arguments) => change::remove(&arguments, settings, streams).await,
-        JobVerb::Verify(arguments) => verify::run(&arguments, settings, streams).await,
-        JobVerb::Schedule(arguments) => schedule::run(&arguments, settings, streams).await,
+        JobCommand::Submit(arguments) => submit::run(&arguments, settings, streams).await,
+        JobCommand::Work(arguments) => work::run(&arguments, settings, streams).await,
+        JobCommand::Status(arguments) => status::run(&arguments, settings, streams).await,
+        JobCommand::List => status::list(settings, streams).await,
+        JobCommand::Result(arguments) => result::run(&arguments, settings, streams).await,
+        JobCommand::Retry(arguments) => change::retry(&arguments, settings, streams).await,
+        JobCommand::Cancel(arguments) => change::cancel(&arguments, settings, streams).await,
+        JobCommand::Pause(arguments) => change::pause(&arguments, settings, streams).await,
+        JobCommand::Resume(arguments) => change::resume(&arguments, settings, streams).await,
+        JobCommand::Remove(arguments) => change::remove(&arguments, settings, streams).await,
+        JobCommand::Verify(arguments) => verify::run(&arguments, settings, streams).await,
+        JobCommand::Schedule(arguments) => schedule::run(&arguments, settings, streams).await,
     }
 }

@@ -27,7 +27,7 @@ use connect::Failure;
 use connect::flags::go_style;
 
 use self::lines::{Lines, check_count};
-use self::subcommands::OpenVerb;
+use self::subcommands::TxnCommand;
 use crate::kv::{DelArgs, GetArgs, PutArgs, parse_hex};
 use crate::quote::unquote;
 use crate::streams::Streams;
@@ -48,7 +48,7 @@ pub struct TxnArgs {
     #[arg(long, short = 'i')]
     pub(crate) interactive: bool,
     #[command(subcommand)]
-    pub(crate) verb: Option<OpenVerb>,
+    pub(crate) verb: Option<TxnCommand>,
 }
 
 impl TxnArgs {

@@ -22,7 +22,7 @@ const LOOKS_MAX: usize = 50;
 
 /// What can be done about transactions, beside sending one.
 #[derive(Debug, Clone, Subcommand)]
-pub(crate) enum OpenVerb {
+pub(crate) enum TxnCommand {
     /// Type a transaction line by line: get, put and del at one snapshot, then commit or abort
     Begin {
         /// Commit unless others have changed what is written; what was read may change
@@ -52,9 +52,9 @@ pub(crate) enum OpenVerb {
 }
 
 /// Runs them.
-pub(crate) async fn run(verb: &OpenVerb, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+pub(crate) async fn run(verb: &TxnCommand, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let is_json = match settings.style.format {
-        Format::Json if matches!(verb, OpenVerb::Begin { .. } | OpenVerb::Outcome { .. }) => {
+        Format::Json if matches!(verb, TxnCommand::Begin { .. } | TxnCommand::Outcome { .. }) => {
             return Err(Failure::Usage("txn begin and txn outcome print text; the exit code tells the outcome".into()));
         }
         Format::Json => true,
@@ -63,14 +63,14 @@ pub(crate) async fn run(verb: &OpenVerb, settings: &Settings, streams: &mut Stre
     };
     let client = Client::new(settings);
     let found = match verb {
-        OpenVerb::Begin { snapshot, id } => {
+        TxnCommand::Begin { snapshot, id } => {
             let isolation = if *snapshot { Isolation::Snapshot } else { Isolation::Serializable };
             return interactive::run(isolation, id.as_deref(), std::io::stdin().is_terminal(), settings, streams).await;
         }
-        OpenVerb::Outcome { id } => return interactive::outcome(id, settings, streams).await,
-        OpenVerb::List => warned(client.transactions(ListTransactionsRequest::default()).await?, streams)?,
-        OpenVerb::Show { id } => vec![only(warned(client.transactions(named(id)).await?, streams)?, id)?],
-        OpenVerb::Resolve { id } => {
+        TxnCommand::Outcome { id } => return interactive::outcome(id, settings, streams).await,
+        TxnCommand::List => warned(client.transactions(ListTransactionsRequest::default()).await?, streams)?,
+        TxnCommand::Show { id } => vec![only(warned(client.transactions(named(id)).await?, streams)?, id)?],
+        TxnCommand::Resolve { id } => {
             client.resolve(id.clone()).await?;
             let mut found = one(&client, id).await?;
             for _ in 0..LOOKS_MAX {
