@@ -13,101 +13,64 @@
 //!
 //! Several groups may share an engine: each has a [`GroupEngine`], which is an engine to everything here.
 //!
-//! | module | what it has |
-//! |---|---|
-//! | [`command`], [`outcome`], [`reject`], [`validate`] | what can be asked, and what comes back |
-//! | [`machine`], `txn`, `writer`, `staged` | applies commands: one atomic batch of rows |
-//! | `keys`, `rows`, [`state`], [`space`] | where each fact lies in the engine, and its bytes; the rows of each group |
-//! | [`engine`] | what the state machine needs of a storage engine |
-//! | [`range`], [`stream`], [`history`], `scan`, `versions`, `read_plan` | reads of now and of the past |
-//! | [`compact`], `key_counts`, [`hash`] | removes old versions; numbers of keys; comparison of members |
-//! | [`sample`], [`reserve`] | what takes the space, and what is kept free |
-//! | [`lease`], [`alarm`], [`auth`], [`member`], [`level`], [`rules`] | what is replicated beside keys |
-//! | [`joined`], [`cross_partition`] | several partitions: read as one store; transactions over them |
-//! | [`saved`], [`split`], [`restore`], [`verify`] | several partitions as one snapshot, and back |
+//! The modules form layers. Each imports only from those above it in this table.
 //!
-//! The crate is in layer 1: no clock, file, thread or randomness.
+//! | module | contents |
+//! |---|---|
+//! | [`model`] | commands, outcomes and rejects, with their validation and encoding |
+//! | [`store`] | the engine interface, the layout of rows, the key prefix of each group, the sweep after a compaction |
+//! | [`read`] | ranges, watch history, key counts and hashes, of one partition or of several |
+//! | [`metadata`] | leases, alarms, members, users, partition rules and reservations |
+//! | [`apply`] | the state machine, and transactions within one partition or [across several](cross_partition) |
+//! | [`snapshot`] | merges partitions into a snapshot, splits one into partitions, restores and verifies it |
+//!
+//! The crate is in layer 1: it uses no clock, file, thread or randomness.
 
-pub mod alarm;
-pub mod auth;
-mod budget;
-mod clock;
-pub mod cluster_version;
-pub mod command;
-mod command_codec;
-pub mod compact;
-mod compare;
-pub mod cross_partition;
-pub mod engine;
-pub mod hash;
-pub mod history;
-pub mod joined;
-mod key_counts;
-mod keys;
-pub mod lease;
-pub mod machine;
-pub mod member;
-pub mod outcome;
-mod outcome_codec;
-pub mod range;
-mod read_plan;
-pub mod reject;
-pub mod reserve;
-pub mod restore;
-mod rows;
-pub mod rules;
-pub mod sample;
-pub mod saved;
-mod scan;
-pub mod space;
-pub mod span;
-pub mod split;
-mod staged;
-pub mod state;
-pub mod stream;
-mod txn;
-pub mod validate;
-pub mod verify;
-mod versions;
-mod writer;
+pub mod apply;
+pub mod metadata;
+pub mod model;
+pub mod read;
+pub mod snapshot;
+pub mod store;
 
-pub use self::txn::read_txn;
-pub use alarm::{Alarm, AlarmKind, alarms};
-pub use auth::{Auth, AuthChange, ByUser, Identity, Need, Permission, Right, Secret, User};
-pub use clock::reserved_revisions;
-pub use cluster_version::level;
-pub use command::{
+pub use apply::cross_partition;
+pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, txn_records};
+pub use apply::txn::read_txn;
+pub use metadata::alarm::{Alarm, AlarmKind, alarms};
+pub use metadata::auth::{Auth, AuthChange, ByUser, Identity, Need, Permission, ROOT, Right, Secret, User, is_secret};
+pub use metadata::lease::{Lease, LeaseChange, attached, lease, lease_hash, leases};
+pub use metadata::member::{MemberRecord, members};
+pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, RuleStep, meets as prefix_overlaps};
+pub use metadata::reserved_revisions::reserved_revisions;
+pub use model::command::{
     AlarmChange, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseExpire,
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, Txn,
 };
-pub use command_codec::{changes_users, reserves, stamp, weigh};
-pub use compact::{Sweep, sweep};
-pub use engine::{Batch, Engine, MemEngine, Scan, View};
-pub use hash::{StateHash, hash};
-pub use history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
-pub use joined::Joined;
-pub use keys::{
-    ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,
-    HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS,
-};
-pub use lease::{Lease, LeaseChange, attached, lease, lease_hash, leases};
-pub use machine::{Apply, Machine, TxnRecords, TxnStep, txn_records};
-pub use member::{MemberRecord, members};
-pub use outcome::{
+pub use model::command_codec::{changes_users, reserves, stamp, weigh};
+pub use model::outcome::{
     Change, CompactResult, DeleteResult, Event, EventKind, KeyValue, LeaseGrantResult, OpOutcome, OpResult, Outcome,
     OutcomeResult, PutResult, RangeResult, TxnResult,
 };
-pub use range::{RangeResponse, ReadError, range, range_whole, range_within};
-pub use reject::{Class, Reject};
-pub use restore::{is_about, is_origin, restored, state_in, with_origin};
-pub use rules::{AddedRule, AddedRules, RuleFate, RuleStep};
-pub use sample::{Sampled, sample};
-pub use saved::Saved;
-pub use space::{GroupEngine, Space};
-pub use span::{Span, end_of_prefix};
-pub use split::Splitter;
-pub use state::{State, mark, state};
-pub use stream::{Chunk, ChunkEnd, RangeStream};
-pub use validate::Limits;
-pub use verify::Verifier;
+pub use model::reject::{Class, Reject};
+pub use model::span::{Span, end_of_prefix};
+pub use model::validate::Limits;
+pub use read::hash::{StateHash, append as append_hash, hash};
+pub use read::history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
+pub use read::multi_partition::{Joined, newest as newest_state};
+pub use read::range::{RangeResponse, ReadError, range, range_whole, range_within};
+pub use read::sample::{Sampled, sample};
+pub use read::stream::{Chunk, ChunkEnd, RangeStream};
+pub use snapshot::merge_partitions::Saved;
+pub use snapshot::restore::{is_about, is_origin, restored, state_in, with_origin};
+pub use snapshot::split_partitions::Splitter;
+pub use snapshot::verify::Verifier;
+pub use store::cluster_version::level;
+pub use store::engine::{Batch, Engine, MemEngine, Scan, View, bounds_cross};
+pub use store::group_prefix::{FIRST_ROW, GroupEngine, Space, kind as row_kind};
+pub use store::keys::{
+    ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,
+    HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS,
+};
+pub use store::state::{State, mark, state};
+pub use store::sweep::{Sweep, sweep};

@@ -4,9 +4,9 @@
 #[cfg(test)]
 mod access;
 #[cfg(test)]
-mod across;
-#[cfg(test)]
 mod codec;
+#[cfg(test)]
+mod cross_partition;
 #[cfg(test)]
 mod driver;
 #[cfg(test)]
@@ -16,9 +16,9 @@ mod generate;
 #[cfg(test)]
 mod group;
 #[cfg(test)]
-mod joined;
-#[cfg(test)]
 mod model;
+#[cfg(test)]
+mod multi_partition_reads;
 #[cfg(test)]
 mod past_cost;
 #[cfg(test)]
@@ -26,6 +26,6 @@ mod random;
 #[cfg(test)]
 mod rules;
 #[cfg(test)]
-mod saved;
+mod snapshots;
 #[cfg(test)]
 mod store;

@@ -1,0 +1,291 @@
+//! What a store has where a transaction over several groups compares, reads and writes; and what follows from that.
+//!
+//! Invariant: which lists run follows from the evaluations of all parts alone, so whoever has them decides alike.
+//! What cannot run is refused before anything is written anywhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use base::codec::put_varint;
+use base::{DecodeError, Fault, LeaseId, Reader, Revision, Threshold, limits};
+use bytes::Bytes;
+
+use super::part::{Part, failure_of, success_of};
+use crate::apply::txn::{check_put, check_range, needs_existing};
+use crate::apply::writer::deleted_bytes;
+use crate::model::command::{DeleteRange, Op, Put, RangeRequest, SortTarget};
+use crate::model::outcome::KeyValue;
+use crate::model::reject::Reject;
+use crate::model::span::Span;
+use crate::read::compare;
+use crate::read::range::{ReadError, stored_bytes};
+use crate::read::scan;
+use crate::read::stream::RangeStream;
+use crate::store::engine::View;
+use crate::store::rows;
+use crate::store::state::State;
+
+/// Bytes of pairs that one group finds for a transaction over several: they travel to the member that has the client.
+pub const FOUND_BYTES_MAX: usize = Threshold::FoundBytes.production();
+/// Pairs that it may read from the past.
+pub const PAST_PAIRS_MAX: usize = Threshold::PastPairs.production();
+
+/// What one group found.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Evaluation {
+    /// As in the [`Part`].
+    pub(super) nested_in: Vec<u32>,
+    pub(super) compared: Vec<Compared>,
+    pub(super) refused: Vec<Refused>,
+    /// Keys that were only to be counted before they are deleted.
+    pub(super) counted: u64,
+    /// What is there now.
+    pub(super) pairs: Vec<KeyValue>,
+    /// What was there at revisions that were asked for.
+    pub(super) past: Vec<(Revision, KeyValue)>,
+}
+
+/// A list that cannot run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Refused {
+    pub(super) list: u32,
+    /// Only if this one runs before it.
+    pub(super) after: Option<u32>,
+    pub(super) why: Reject,
+}
+
+/// How a compare went in one group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Compared {
+    pub(super) number: u32,
+    pub(super) level: u32,
+    /// There are keys to compare.
+    pub(super) found: bool,
+    /// All of them pass; or a missing key would, if there are none.
+    pub(super) holds: bool,
+}
+
+/// The lists of operations that run.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Chosen(pub(super) BTreeSet<u32>);
+
+impl Chosen {
+    pub(crate) fn contains(&self, list: u32) -> bool {
+        self.0.contains(&list)
+    }
+
+    /// Its bytes.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(self.0.len());
+        self.0.iter().for_each(|list| put_varint(&mut out, u64::from(*list)));
+        out.into()
+    }
+
+    /// Reads all of `bytes`.
+    ///
+    /// # Errors
+    /// They are something else.
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        let mut chosen = BTreeSet::new();
+        while reader.remaining() > 0 {
+            let list = reader.varint("list of operations")?;
+            chosen.insert(u32::try_from(list).map_err(|_| reader.error("list of operations"))?);
+        }
+        Ok(Self(chosen))
+    }
+}
+
+/// Which lists run, by what all parts found.
+///
+/// # Errors
+/// One of them cannot run, so nothing is to be done.
+pub fn judge<'a>(evaluations: impl IntoIterator<Item = &'a Evaluation>) -> Result<Chosen, Reject> {
+    let evaluations: Vec<&Evaluation> = evaluations.into_iter().collect();
+    // A range over several groups passes if all keys do that there are, anywhere.
+    let mut compares: BTreeMap<u32, Compared> = BTreeMap::new();
+    for next in evaluations.iter().flat_map(|evaluation| &evaluation.compared) {
+        let joined = compares.entry(next.number).or_insert(*next);
+        (joined.found, joined.holds) = match (joined.found, next.found) {
+            (true, false) => (true, joined.holds),
+            (false, true) => (true, next.holds),
+            (found, _) => (found, joined.holds && next.holds),
+        };
+    }
+    let failed: BTreeSet<u32> =
+        compares.values().filter(|compare| !compare.holds).map(|compare| compare.level).collect();
+    let list_of = |level: u32| if failed.contains(&level) { failure_of(level) } else { success_of(level) };
+    let mut chosen = BTreeSet::from([list_of(0)]);
+    let nested_in = evaluations.first().map_or(&[][..], |evaluation| &evaluation.nested_in);
+    for (level, within) in (1..).zip(nested_in) {
+        if chosen.contains(within) {
+            chosen.insert(list_of(level));
+        }
+    }
+    let refused = evaluations.iter().flat_map(|evaluation| &evaluation.refused);
+    let applies = |refused: &&Refused| {
+        chosen.contains(&refused.list) && refused.after.is_none_or(|after| chosen.contains(&after))
+    };
+    // A part that was not looked at has compared nothing, so the other refusals may be about the wrong lists.
+    let was_looked_at = |refused: &&Refused| !matches!(refused.why, Reject::OldAuthRevision | Reject::Moved);
+    match refused.filter(applies).min_by_key(was_looked_at) {
+        Some(refused) => Err(refused.why),
+        None => Ok(Chosen(chosen)),
+    }
+}
+
+impl Evaluation {
+    /// The part cannot run, whichever lists are chosen.
+    pub(crate) fn refusing(part: &Part, why: Reject) -> Self {
+        let lists = [success_of(0), failure_of(0)];
+        let refused = lists.map(|list| Refused { list, after: None, why }).into();
+        Self { nested_in: part.nested_in.clone(), refused, ..Self::default() }
+    }
+}
+
+/// Looks at everything that the part is about. `state` is that of just before the transaction.
+pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Evaluation, Fault> {
+    if part.is_unauthorized {
+        return Ok(Evaluation::refusing(part, Reject::OldAuthRevision));
+    }
+    let mut compared = Vec::with_capacity(part.compares.len());
+    for (number, level, compare) in &part.compares {
+        let (found, holds) = compare::judge(view, compare)?;
+        compared.push(Compared { number: *number, level: *level, found, holds });
+    }
+    let mut look = Look {
+        view,
+        state,
+        counts_only: part.counts_only,
+        deleted: Vec::new(),
+        room: Threshold::FoundBytes.get(),
+        room_to_delete: limits::DELETE_BYTES_MAX,
+        pairs: BTreeMap::new(),
+        found: Evaluation { nested_in: part.nested_in.clone(), compared, ..Evaluation::default() },
+    };
+    for (list, op) in &part.ops {
+        let seen = match op {
+            Op::Range(range) => look.range(range),
+            Op::Put(put) => look.put(*list, put),
+            Op::DeleteRange(delete) => look.delete(*list, delete),
+            Op::Txn(_) | Op::Empty => Err(Reject::KeyNotFound.into()),
+        };
+        match seen {
+            Ok(()) => {}
+            Err(ReadError::Reject(why)) => look.found.refused.push(Refused { list: *list, after: None, why }),
+            Err(ReadError::Fault(fault)) => return Err(fault),
+        }
+    }
+    let Look { pairs, found, .. } = look;
+    Ok(Evaluation { pairs: pairs.into_values().collect(), ..found })
+}
+
+struct Look<'a> {
+    view: &'a dyn View,
+    state: &'a State,
+    counts_only: bool,
+    /// What operations before delete, if their lists run.
+    deleted: Vec<(u32, Span)>,
+    room: usize,
+    room_to_delete: usize,
+    pairs: BTreeMap<Bytes, KeyValue>,
+    found: Evaluation,
+}
+
+impl Look<'_> {
+    fn range(&mut self, range: &RangeRequest) -> Result<(), ReadError> {
+        check_range(self.state, range)?;
+        let span = Span::new(&range.key, &range.range_end);
+        if range.revision.0 <= 0 {
+            return self.take(&span, self.values_needed(range));
+        }
+        let (mut past, pairs_max) = (Vec::new(), Threshold::PastPairs.get());
+        scan::visit(self.view, &span, Some(range.revision.0), &mut |key, row| {
+            past.push((range.revision, rows::read_version(key, &row)?));
+            Ok(if past.len() > pairs_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        let bytes: usize = past.iter().map(|(_, kv)| stored_bytes(kv)).sum();
+        if Threshold::PastPairs.is_exceeded_by(past.len() + self.found.past.len()) || bytes > self.room {
+            return Err(Reject::TooMuchToRead.into());
+        }
+        self.room -= bytes;
+        self.found.past.append(&mut past);
+        Ok(())
+    }
+
+    fn put(&mut self, list: u32, put: &Put) -> Result<(), ReadError> {
+        check_put(self.view, put)?;
+        if needs_existing(put) {
+            // Only reachable through the gaps in the check for duplicate keys.
+            let deleted = self.deleted.iter().filter(|(_, span)| span.contains(&put.key));
+            let refused = |(after, _): &(u32, Span)| Refused { list, after: Some(*after), why: Reject::KeyNotFound };
+            self.found.refused.extend(deleted.map(refused));
+        }
+        self.take(&Span::Key(put.key.clone()), usize::from(put.prev_kv))
+    }
+
+    fn delete(&mut self, list: u32, delete: &DeleteRange) -> Result<(), ReadError> {
+        let span = Span::new(&delete.key, &delete.range_end);
+        let (room, mut fits, mut count) = (&mut self.room_to_delete, true, 0);
+        scan::visit(self.view, &span, None, &mut |key, row| {
+            let bytes = deleted_bytes(&key, &row);
+            fits = bytes <= *room || count == 0;
+            *room = room.saturating_sub(bytes);
+            count += 1;
+            Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        if !fits {
+            return Err(Reject::TooMuchToDelete.into());
+        }
+        if self.counts_only {
+            self.found.counted += count;
+            return Ok(());
+        }
+        self.deleted.push((list, span.clone()));
+        self.take(&span, if delete.prev_kv { usize::MAX } else { 0 })
+    }
+
+    /// The present pairs of a span, the first `values` of them with their values. What does not fit takes no room:
+    /// it may stand in a list that does not run.
+    fn take(&mut self, span: &Span, values: usize) -> Result<(), ReadError> {
+        let (mut taken, mut bytes, mut seen) = (Vec::new(), 0, 0);
+        scan::visit(self.view, span, None, &mut |key, row| {
+            let kv = pair(key, &row, seen < values)?;
+            seen += 1;
+            let more = stored_bytes(&kv).saturating_sub(self.pairs.get(&kv.key).map_or(0, stored_bytes));
+            if more > 0 {
+                bytes += more;
+                taken.push((kv.key.clone(), kv));
+            }
+            Ok(if bytes <= self.room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Threshold::FoundBytes.record(bytes > self.room);
+        self.room = self.room.checked_sub(bytes).ok_or(Reject::TooMuchToRead)?;
+        self.pairs.extend(taken);
+        Ok(())
+    }
+
+    /// Of how many pairs, in the order of their keys, a range may show the values or be sorted by them.
+    fn values_needed(&self, range: &RangeRequest) -> usize {
+        if range.count_only || range.keys_only && range.sort_target != SortTarget::Value {
+            return 0;
+        }
+        // A delete before it may take the first keys away.
+        let shows_first = range.limit > 0 && RangeStream::supports(range) && self.deleted.is_empty();
+        usize::try_from(range.limit).ok().filter(|_| shows_first).unwrap_or(usize::MAX)
+    }
+}
+
+fn pair(key: Bytes, row: &Bytes, with_value: bool) -> Result<KeyValue, Fault> {
+    let kv = rows::read_version(key, row)?;
+    Ok(if with_value { kv } else { KeyValue { value: Bytes::new(), ..kv } })
+}
+
+/// The leases that a put may name.
+pub(super) fn lease_of(op: &Op) -> Option<LeaseId> {
+    match op {
+        Op::Put(put) if put.lease.0 != 0 => Some(put.lease),
+        _ => None,
+    }
+}

@@ -1,0 +1,196 @@
+//! What a transaction over several groups asks of one of them.
+//!
+//! Invariant: the levels and compares of a transaction have the same numbers in all its parts. The operations of a part
+//! stand in the order in which they run.
+
+use std::collections::BTreeMap;
+
+use base::{GroupId, Revision};
+use txn::Footprint;
+
+use super::evaluation::Chosen;
+use crate::metadata::auth::{Need, Right};
+use crate::model::command::{Command, Compare, LeaseInstance, Op, Txn};
+use crate::model::span::Span;
+
+/// One level of a transaction has two lists of operations, of which one runs: this one if its compares hold.
+pub(super) const fn success_of(level: u32) -> u32 {
+    2 * level
+}
+
+/// And this one if they do not.
+pub(super) const fn failure_of(level: u32) -> u32 {
+    2 * level + 1
+}
+
+/// The part of a transaction that concerns the keys of one group.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Part {
+    /// The list in which each nested transaction stands, by level. The outermost transaction is level 0, and stands in
+    /// none.
+    pub(super) nested_in: Vec<u32>,
+    /// The compares, each with its number and level.
+    pub(super) compares: Vec<(u32, u32, Compare)>,
+    /// The operations, each with its list. None of them is a transaction.
+    pub(super) ops: Vec<(u32, Op)>,
+    /// The answer says nothing but how many keys are deleted.
+    pub(super) counts_only: bool,
+    /// Leases that end, with their keys here: in place of operations. See
+    /// [`LeaseStep::End`](crate::LeaseStep::End).
+    pub(super) ends: Vec<LeaseInstance>,
+    /// How many [rules](crate::metadata::partition_rules) said that these keys lie here.
+    pub(super) rules: u32,
+    /// It does nothing but refuse the transaction, see [`Part::unauthorized`].
+    pub(super) is_unauthorized: bool,
+}
+
+impl Part {
+    /// Ends leases in one partition, while other partitions end theirs.
+    #[must_use]
+    pub fn ending(ends: Vec<LeaseInstance>) -> Self {
+        Self { ends, ..Self::default() }
+    }
+
+    /// Takes the place of a part whose client may have lost its permission: the transaction is refused.
+    #[must_use]
+    pub fn unauthorized() -> Self {
+        Self { is_unauthorized: true, ..Self::default() }
+    }
+
+    /// The same part, made by so many [rules](crate::metadata::partition_rules).
+    #[must_use]
+    pub fn routed(self, rules: u32) -> Self {
+        Self { rules, ..self }
+    }
+
+    pub(crate) const fn rules(&self) -> u32 {
+        self.rules
+    }
+
+    /// The leases that end.
+    #[must_use]
+    pub fn ends(&self) -> &[LeaseInstance] {
+        &self.ends
+    }
+
+    /// The operations of the lists that run, in their order.
+    pub(crate) fn chosen<'a>(&'a self, chosen: &'a Chosen) -> impl Iterator<Item = &'a Op> {
+        self.ops.iter().filter(|(list, _)| chosen.contains(*list)).map(|(_, op)| op)
+    }
+
+    /// What is locked for it.
+    #[must_use]
+    pub fn footprint(&self) -> Footprint {
+        locks_for(self.needs())
+    }
+
+    /// What a user would have to be allowed for it.
+    #[must_use]
+    pub fn needs(&self) -> Vec<Need> {
+        if !self.ends.is_empty() {
+            // Nobody knows yet which keys that are.
+            return vec![Need::Root];
+        }
+        let compares = self.compares.iter().map(|(_, _, compare)| compare.clone()).collect();
+        let success = self.ops.iter().map(|(_, op)| op.clone()).collect();
+        Txn { compares, success, failure: Vec::new() }.needs()
+    }
+}
+
+/// What a command may read and write in its store. Where that is not known before, it is everything.
+#[must_use]
+pub fn footprint(command: &Command) -> Footprint {
+    locks_for(command.needs())
+}
+
+fn locks_for(needs: Vec<Need>) -> Footprint {
+    let mut footprint = Footprint::default();
+    for need in needs {
+        match need {
+            Need::Keys(Right::Read, span) => footprint.shared.push(locked(span)),
+            Need::Keys(Right::Write, span) => footprint.exclusive.push(locked(span)),
+            Need::Root => footprint.exclusive.push(locked(Span::all())),
+            Need::User | Need::Attached(..) | Need::AllAttached(_) => {}
+        }
+    }
+    footprint
+}
+
+fn locked(span: Span) -> txn::Span {
+    match span {
+        Span::Key(key) => txn::Span::Key(key),
+        Span::Range(from, end) => txn::Span::Range(from, Some(end)),
+        Span::From(from) => txn::Span::Range(from, None),
+    }
+}
+
+/// The transaction that does what the command does. Anything but a put, a delete or a transaction does nothing.
+pub(super) fn whole(command: &Command) -> Txn {
+    let only = |op| Txn { success: vec![op], ..Txn::default() };
+    match command {
+        Command::Txn(txn) => txn.clone(),
+        Command::DeleteRange(delete) => only(Op::DeleteRange(delete.clone())),
+        Command::Put(put) => only(Op::Put(put.clone())),
+        _ => Txn::default(),
+    }
+}
+
+/// The groups that may have keys of a span in the state at a revision; 0 is the latest.
+pub type GroupsOf<'a> = dyn Fn(&Span, Revision) -> Vec<GroupId> + 'a;
+
+const LATEST: Revision = Revision(0);
+
+/// Takes a transaction, or a delete, apart.
+#[must_use]
+pub fn split(command: &Command, groups_of: &GroupsOf) -> BTreeMap<GroupId, Part> {
+    let txn = whole(command);
+    let mut taking = Taking { groups_of, parts: BTreeMap::new(), nested_in: Vec::new(), compares: 0 };
+    taking.take(&txn, 0);
+    let Taking { mut parts, nested_in, .. } = taking;
+    for part in parts.values_mut() {
+        (part.nested_in, part.counts_only) = (nested_in.clone(), counts_only(&txn));
+    }
+    parts
+}
+
+struct Taking<'a> {
+    groups_of: &'a GroupsOf<'a>,
+    parts: BTreeMap<GroupId, Part>,
+    nested_in: Vec<u32>,
+    /// How many there were.
+    compares: u32,
+}
+
+impl Taking<'_> {
+    fn take(&mut self, txn: &Txn, level: u32) {
+        for compare in &txn.compares {
+            for group in (self.groups_of)(&Span::new(&compare.key, &compare.range_end), LATEST) {
+                self.parts.entry(group).or_default().compares.push((self.compares, level, compare.clone()));
+            }
+            self.compares += 1;
+        }
+        for (list, ops) in [(success_of(level), &txn.success), (failure_of(level), &txn.failure)] {
+            for op in ops {
+                let (span, revision) = match op {
+                    Op::Range(range) => (Span::new(&range.key, &range.range_end), range.revision),
+                    Op::Put(put) => (Span::Key(put.key.clone()), LATEST),
+                    Op::DeleteRange(delete) => (Span::new(&delete.key, &delete.range_end), LATEST),
+                    Op::Txn(nested) => {
+                        self.nested_in.push(list);
+                        self.take(nested, u32::try_from(self.nested_in.len()).expect("few operations"));
+                        continue;
+                    }
+                    Op::Empty => continue,
+                };
+                for group in (self.groups_of)(&span, revision) {
+                    self.parts.entry(group).or_default().ops.push((list, op.clone()));
+                }
+            }
+        }
+    }
+}
+
+/// A large range is mostly deleted without a look at it: then what was there need not travel.
+fn counts_only(txn: &Txn) -> bool {
+    matches!((&txn.success[..], &txn.failure[..]), ([Op::DeleteRange(delete)], []) if !delete.prev_kv)
+}

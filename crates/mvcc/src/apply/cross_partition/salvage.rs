@@ -1,0 +1,107 @@
+//! What one member has of all partitions, without half a transaction: for a snapshot or a recovery when there is no
+//! majority to end the transactions that are open.
+//!
+//! Invariant: a transaction of which the stores have a record is shown as a whole or not at all. Nothing is written.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base::{Fault, GroupId, Revision};
+use bytes::Bytes;
+use txn::{Entry, Outcome, Progress, Record, Txn};
+
+use super::evaluation::{Evaluation, judge};
+use crate::apply::machine::{Machine, TxnRecords, txn_records};
+use crate::model::command::Command;
+use crate::read::multi_partition::Joined;
+use crate::read::range::ReadError;
+use crate::store::engine::View;
+use crate::store::group_prefix::Space;
+use crate::store::staged::Staged;
+use crate::store::state::{State, state};
+
+/// The partitions in a view of their engine, with all open transactions ended, at the highest revision that shows no
+/// transaction in part.
+///
+/// # Errors
+/// Damage.
+pub fn salvage(shared: &Arc<dyn View>, partitions: &[GroupId]) -> Result<Joined, Fault> {
+    let read = |group: &GroupId| Ok((*group, txn_records(&*Space::of(*group)?.part_of(shared))?));
+    let kept = Kept(partitions.iter().map(read).collect::<Result<_, Fault>>()?);
+    let (mut stores, mut newest, mut floor) = (Vec::new(), State::FRESH.revision, State::FRESH.revision);
+    for (group, here) in &kept.0 {
+        let open = here.records.iter().filter(|record| matches!(record.progress, Progress::Open { .. }));
+        let ends = open.map(|record| Entry::Finish(record.txn.clone(), kept.outcome(&record.txn)));
+        let store = after(shared, Space::of(*group)?, ends)?;
+        let state = state(&*store)?;
+        (newest, floor) = (newest.max(state.revision), floor.max(state.compacted));
+        stores.push(store);
+    }
+    let revision = kept.first_torn().map_or(newest, |torn| Revision(torn.0 - 1));
+    Joined::new(stores, revision.max(floor)).map_err(|error| match error {
+        ReadError::Fault(fault) => fault,
+        ReadError::Reject(reject) => unreachable!("a revision at or above all floors was refused: {reject}"),
+    })
+}
+
+/// A store as it would be after these entries.
+fn after(shared: &Arc<dyn View>, space: Space, entries: impl Iterator<Item = Entry>) -> Result<Box<dyn View>, Fault> {
+    let mut machine = Machine::of_view(&*space.part_of(shared), space)?;
+    let mut apply = machine.begin(space.part_of(shared))?;
+    for entry in entries {
+        apply.execute(&Command::Transaction(Box::new(entry)), false)?;
+    }
+    Ok(Box::new(Staged::with(space.part_of(shared), apply.finish(Bytes::new()).0)))
+}
+
+/// What each partition keeps about transactions.
+struct Kept(BTreeMap<GroupId, TxnRecords>);
+
+impl Kept {
+    fn record(&self, group: GroupId, txn: &Txn) -> Option<&Record> {
+        let records = &self.0.get(&group)?.records;
+        records.binary_search_by_key(&txn.id, |record| record.txn.id).ok().map(|at| &records[at])
+    }
+
+    /// How a transaction ends: as it did anywhere, else as recovery would decide if there were no other replicas.
+    fn outcome(&self, txn: &Txn) -> Outcome {
+        let closed = txn.participants().iter().find_map(|group| match &self.record(*group, txn)?.progress {
+            Progress::Closed(outcome) => Some(outcome.clone()),
+            Progress::Open { .. } => None,
+        });
+        let decided = || {
+            let voted = self.voted(txn)?;
+            if txn.acceptors().is_empty() { Some(voted) } else { self.accepted(txn) }
+        };
+        closed.or_else(decided).unwrap_or(Outcome::Aborted)
+    }
+
+    /// The commit that follows from the votes, if all are here.
+    fn voted(&self, txn: &Txn) -> Option<Outcome> {
+        let vote = |group: &GroupId| self.record(*group, txn)?.vote.as_ref();
+        let votes: Vec<_> = txn.participants().iter().map(vote).collect::<Option<_>>()?;
+        let found = votes.iter().map(|vote| Evaluation::decode(vote.evaluation.clone()).ok());
+        let branch = judge(&found.collect::<Option<Vec<_>>>()?).ok()?.encode();
+        Some(Outcome::Committed { revision: votes.iter().map(|vote| vote.revision).max()?, branch })
+    }
+
+    /// What a decision record has accepted in the highest attempt.
+    fn accepted(&self, txn: &Txn) -> Option<Outcome> {
+        let accepted = txn.acceptors().iter().filter_map(|group| {
+            let decisions = &self.0.get(group)?.decisions;
+            decisions[decisions.binary_search_by_key(&txn.id, |decision| decision.txn.id).ok()?].accepted.as_ref()
+        });
+        accepted.max_by_key(|(attempt, _)| *attempt).map(|(_, outcome)| outcome.clone())
+    }
+
+    /// The lowest revision of a transaction that one partition has written, and whose prepare another one lacks.
+    fn first_torn(&self) -> Option<Revision> {
+        let torn = |Record { txn, progress, .. }: &Record| {
+            let Progress::Closed(Outcome::Committed { revision, .. }) = progress else { return None };
+            let may_be_forgotten = |group| self.0.get(group).is_some_and(|there| txn.begin <= there.floor);
+            let lacks = |group| !may_be_forgotten(group) && self.record(*group, txn).is_none();
+            txn.participants().iter().any(lacks).then_some(*revision)
+        };
+        self.0.values().flat_map(|here| &here.records).filter_map(torn).min()
+    }
+}

@@ -1,0 +1,140 @@
+//! Leases with keys in several partitions: what group 0 and the partitions do for them, see [`crate::lease()`].
+//!
+//! Invariant: a partition has a copy of a lease only while group 0 has it noted there, with the copy's number or a
+//! higher one. So a lease that all noted partitions have seen end has no key left, and gets none.
+
+use base::planted::{Defect, planted};
+use base::{Fault, GroupId, limits};
+use bytes::Bytes;
+
+use super::Apply;
+use crate::metadata::lease::{self, Lease, LeaseChange, lease};
+use crate::model::command::{LeaseInstance, LeaseRevoke, LeaseStep};
+use crate::model::outcome::OutcomeResult;
+use crate::model::reject::Reject;
+use crate::read::range::ReadError;
+use crate::store::keys;
+
+impl Apply<'_> {
+    pub(super) fn lease_spread(&mut self, step: &LeaseStep) -> Result<OutcomeResult, ReadError> {
+        Ok(match step {
+            LeaseStep::Note(notes) => OutcomeResult::LeaseCheckpoint(self.note_partitions(notes)?),
+            LeaseStep::Remove(leases) => OutcomeResult::LeaseExpire(self.remove_closed(leases)?),
+            LeaseStep::Revoke(checked) => self.revoke_checked(checked)?,
+            // The first group has the leases themselves, and no copies.
+            LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_) if self.machine.space.is_first() => {
+                return Err(Reject::LeaseNotFound.into());
+            }
+            LeaseStep::Copy(leases) => OutcomeResult::LeaseCheckpoint(self.copy_leases(leases)?),
+            LeaseStep::Seal(copy) => OutcomeResult::LeaseCheckpoint(u64::from(self.seal_copy(copy)?)),
+            LeaseStep::End(leases) => {
+                OutcomeResult::LeaseExpire(self.end_copies(leases, limits::LEASE_EXPIRE_KEYS_MAX)?)
+            }
+        })
+    }
+
+    /// A lease with keys in other groups is over: its row stays until they have seen that.
+    pub(super) fn close_lease(&mut self, found: Lease) {
+        let closing = Lease { is_closing: true, ..found };
+        self.staged.put(keys::lease(closing.id).into(), closing.encode());
+        self.lease_changes.push(LeaseChange::Closing(closing));
+    }
+
+    /// Revokes a lease, unless keys may have been attached to it since the user's permissions were checked.
+    fn revoke_checked(&mut self, checked: &LeaseInstance) -> Result<OutcomeResult, ReadError> {
+        if lease(&self.staged, checked.id)?.is_some_and(|found| found.highest_number() > checked.instance) {
+            // As after a change of roles: nothing was done, and the request must be authorized again.
+            return Err(Reject::OldAuthRevision.into());
+        }
+        self.lease_revoke(&LeaseRevoke { id: checked.id })
+    }
+
+    /// Returns whether a copy was sealed. One that has not arrived yet is created sealed, so that it cannot arrive
+    /// later and accept keys.
+    fn seal_copy(&mut self, noted: &LeaseInstance) -> Result<bool, Fault> {
+        self.copy_leases(&[*noted])?;
+        let Some(copy) = lease(&self.staged, noted.id)?.filter(|copy| copy.instance <= noted.instance) else {
+            return Ok(false);
+        };
+        self.staged.put(keys::lease(copy.id).into(), Lease { is_sealed: true, ..copy }.encode());
+        Ok(true)
+    }
+
+    fn note_partitions(&mut self, notes: &[(LeaseInstance, GroupId)]) -> Result<u64, Fault> {
+        let mut written = 0;
+        for (expected, partition) in notes {
+            let Some(mut found) = self.open_lease(expected)? else { continue };
+            found.note(*partition, self.next_instance()?);
+            self.staged.put(keys::lease(found.id).into(), found.encode());
+            self.lease_changes.push(LeaseChange::Noted(found));
+            written += 1;
+        }
+        Ok(written)
+    }
+
+    fn remove_closed(&mut self, leases: &[LeaseInstance]) -> Result<u64, Fault> {
+        let mut removed = 0;
+        for expected in leases {
+            let found = lease(&self.staged, expected.id)?;
+            if found.is_some_and(|found| found.instance == expected.instance && found.is_closing) {
+                let (_, is_gone) = self.end_lease(expected.id, &mut { limits::DELETE_BYTES_MAX })?;
+                removed += u64::from(is_gone);
+            }
+        }
+        Ok(removed)
+    }
+
+    fn copy_leases(&mut self, leases: &[LeaseInstance]) -> Result<u64, Fault> {
+        let ended = lease::ended(&self.staged)?;
+        let (mut made, mut is_late) = (0, false);
+        for LeaseInstance { id, instance } in leases.iter().copied() {
+            if lease(&self.staged, id)?.is_some_and(|copy| copy.instance >= instance) {
+                continue;
+            }
+            if instance <= ended {
+                is_late = true;
+                continue;
+            }
+            let copy = Lease { id, instance, ..Lease::default() };
+            self.staged.put(keys::lease(id).into(), copy.encode());
+            self.lease_changes.push(LeaseChange::Granted(copy));
+            made += 1;
+        }
+        if is_late {
+            self.lease_changes.push(LeaseChange::Ended(ended));
+        }
+        Ok(made)
+    }
+
+    /// Stops after `keys_max` keys like the end of leases in a cluster with one partition. What it did not come to is
+    /// not remembered as ended, so it comes again.
+    pub(super) fn end_copies(&mut self, leases: &[LeaseInstance], keys_max: usize) -> Result<u64, Fault> {
+        let before = lease::ended(&self.staged)?;
+        let (mut ended, mut gone) = (before, 0);
+        let (mut deleted, mut room) = (0, limits::DELETE_BYTES_MAX);
+        for end in leases {
+            if deleted >= keys_max {
+                break;
+            }
+            let copy = lease(&self.staged, end.id)?;
+            if copy.is_some_and(|copy| copy.instance <= end.instance || planted(Defect::EndById)) {
+                if deleted > 0 && !lease::is_deletable(&self.staged, end.id, room)? {
+                    break;
+                }
+                let (keys, is_gone) = self.end_lease(end.id, &mut room)?;
+                deleted += keys;
+                if !is_gone {
+                    break;
+                }
+                gone += 1;
+            }
+            ended = ended.max(end.instance);
+        }
+        if ended > before && !planted(Defect::EndForgotten) {
+            self.staged.put(Bytes::from_static(keys::LEASES_ENDED), lease::encode_counter(ended));
+        }
+        // Told every time: whoever brings the end sees that this entry is through.
+        self.lease_changes.push(LeaseChange::Ended(ended));
+        Ok(gone)
+    }
+}

@@ -1,0 +1,255 @@
+//! Transactions over several groups, as their entries in the log of one group change its store (see [`txn`]).
+//!
+//! Invariant: the store is complete up to its revision. A transaction that has prepared may still write at the revision
+//! that it prepared at, or at a later one, so until it is over the revision stays below that. Others go on meanwhile:
+//! [`State::ahead`](crate::State::ahead) says how far. Their changes are told when everything before them is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{Fault, Revision};
+use bytes::Bytes;
+use txn::{Decision, Entry, Progress, Record, Store, TxnId};
+
+use super::Apply;
+use crate::apply::cross_partition::{self, Chosen, Part};
+use crate::metadata::lease;
+use crate::model::command::Op;
+use crate::model::outcome::{Change, OutcomeResult};
+use crate::model::reject::Reject;
+use crate::model::response_budget::Budget;
+use crate::read::history;
+use crate::read::range::ReadError;
+use crate::store::engine::View;
+use crate::store::keys;
+use crate::store::state::State;
+
+/// What a group keeps about transactions over several groups.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct TxnRecords {
+    /// The records, by name.
+    pub records: Vec<Record>,
+    /// The decision records, by name.
+    pub decisions: Vec<Decision>,
+    /// See [`Store::floor`].
+    pub floor: Revision,
+}
+
+/// What one entry did about a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TxnStep {
+    /// The entry.
+    pub entry: Entry,
+    /// The group's answer to it.
+    pub answer: Option<txn::Answer>,
+    /// The record of the transaction after it.
+    pub record: Option<Record>,
+}
+
+/// The transactions that have prepared and are not over, by the revision that they prepared at.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Prepared(BTreeSet<(Revision, TxnId)>);
+
+/// Changes behind the store's revision.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct HeldBack(BTreeMap<Revision, Change>);
+
+/// Everything that a store keeps about transactions over several groups.
+///
+/// # Errors
+/// Damage.
+pub fn txn_records(view: &dyn View) -> Result<TxnRecords, Fault> {
+    let mut kept = TxnRecords { floor: floor(view)?, ..TxnRecords::default() };
+    let (from, to) = keys::transaction_bounds();
+    for row in view.scan(from, to) {
+        let (row_key, row) = row?;
+        match keys::is_decision(&row_key) {
+            false => kept.records.push(decoded(&row_key, row, Record::decode)?),
+            true => kept.decisions.push(decoded(&row_key, row, Decision::decode)?),
+        }
+    }
+    Ok(kept)
+}
+
+fn decoded<T>(row_key: &[u8], row: Bytes, decode: fn(Bytes) -> Result<T, base::DecodeError>) -> Result<T, Fault> {
+    let place = || format!("row {}", row_key.escape_ascii());
+    decode(row).map_err(|error| Fault::Corrupt { place: place(), detail: error.to_string() })
+}
+
+fn floor(view: &dyn View) -> Result<Revision, Fault> {
+    let floor = lease::counter(view, keys::TXN_FLOOR)?;
+    Ok(Revision(i64::try_from(floor).unwrap_or(i64::MAX)))
+}
+
+impl Prepared {
+    pub(super) fn load(view: &dyn View, state: &State) -> Result<Self, Fault> {
+        let mut prepared = Self::default();
+        // The revision is below that of everything that has prepared.
+        if state.ahead > 0 {
+            txn_records(view)?.records.iter().for_each(|record| prepared.follow(record));
+        }
+        Ok(prepared)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn follow(&mut self, record: &Record) {
+        let Some(vote) = &record.vote else { return };
+        match record.progress {
+            Progress::Open { .. } => self.0.insert((vote.revision, record.txn.id)),
+            Progress::Closed(_) => self.0.remove(&(vote.revision, record.txn.id)),
+        };
+    }
+
+    /// How far a store is complete that has got writes up to `newest`.
+    fn complete_to(&self, newest: Revision) -> Revision {
+        txn::complete_to(self.0.first().map(|(prepared, _)| *prepared), newest)
+    }
+}
+
+impl HeldBack {
+    pub(super) fn load(view: &dyn View, state: &State) -> Result<Self, Fault> {
+        let changes = if state.ahead > 0 { history::behind(view, state)? } else { Vec::new() };
+        Ok(Self(changes.into_iter().map(|change| (change.revision, change)).collect()))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Takes new changes, and gives those that nothing can come before any more.
+    pub(super) fn release(&mut self, changes: Vec<Change>, complete_to: Revision) -> Vec<Change> {
+        for change in changes {
+            match self.0.get_mut(&change.revision) {
+                Some(held) => held.events.extend(change.events),
+                None => drop(self.0.insert(change.revision, change)),
+            }
+        }
+        let later = self.0.split_off(&Revision(complete_to.0 + 1));
+        std::mem::replace(&mut self.0, later).into_values().collect()
+    }
+}
+
+impl Apply<'_> {
+    /// What the entries so far did about transactions over several groups, since the last call.
+    pub fn take_txn_steps(&mut self) -> Vec<TxnStep> {
+        std::mem::take(&mut self.txn_steps)
+    }
+
+    pub(super) fn transaction(&mut self, entry: &Entry) -> Result<OutcomeResult, Fault> {
+        let revision = Revision(self.stamp.map_or(0, |(revision, _)| revision));
+        let answer = txn::apply(&mut Records(self), entry, revision)?;
+        let record = entry.txn().map(|txn| Records(self).record(txn.id)).transpose()?.flatten();
+        self.txn_steps.push(TxnStep { entry: entry.clone(), answer, record });
+        if self.stamp.is_none() {
+            self.place(self.state.newest());
+        }
+        Ok(OutcomeResult::Transaction)
+    }
+
+    /// Does something at `revision`. What it reads is the state of just before, whatever was written elsewhere since
+    /// the last command.
+    pub(super) fn at<T>(&mut self, revision: Revision, run: impl FnOnce(&mut Self) -> T) -> T {
+        let newest = self.state.newest().max(revision);
+        (self.state.revision, self.state.ahead) = (Revision(revision.0 - 1), 0);
+        self.stamp = Some((revision.0, 0));
+        let result = run(self);
+        self.stamp = None;
+        self.place(newest);
+        result
+    }
+
+    /// The store has got writes up to `newest`.
+    fn place(&mut self, newest: Revision) {
+        self.state.revision = self.prepared.complete_to(newest);
+        self.state.ahead = (newest.0 - self.state.revision.0).unsigned_abs();
+    }
+
+    fn write_chosen(&mut self, part: &Part, chosen: &Chosen) -> Result<(), Fault> {
+        let mut writer = self.writer();
+        for op in part.chosen(chosen) {
+            let written = match op {
+                Op::Put(put) => writer.put(put, &mut Budget::none()).map(drop),
+                Op::DeleteRange(delete) => {
+                    writer.delete_range(delete, &mut { usize::MAX }, &mut Budget::none()).map(drop)
+                }
+                Op::Range(_) | Op::Txn(_) | Op::Empty => Ok(()),
+            };
+            match written {
+                Ok(()) => {}
+                Err(ReadError::Fault(fault)) => return Err(fault),
+                Err(ReadError::Reject(why)) => {
+                    let detail = format!("it was found to be possible when it prepared, and is refused now: {why}");
+                    return Err(Fault::Corrupt { place: "a committed transaction".into(), detail });
+                }
+            }
+        }
+        let written = writer.finish();
+        self.keep(written);
+        if !part.ends().is_empty() {
+            self.end_copies(part.ends(), usize::MAX)?;
+        }
+        Ok(())
+    }
+}
+
+/// The store, as `txn` sees it.
+struct Records<'a, 'b>(&'a mut Apply<'b>);
+
+impl Records<'_, '_> {
+    fn set(&mut self, row_key: Vec<u8>, row: Option<Vec<u8>>) {
+        match row {
+            Some(row) => self.0.staged.put(row_key.into(), row.into()),
+            None => self.0.staged.delete(row_key.into()),
+        }
+    }
+}
+
+impl Store for Records<'_, '_> {
+    fn record(&self, id: TxnId) -> Result<Option<Record>, Fault> {
+        let row_key = keys::txn_record(id);
+        self.0.staged.get(&row_key)?.map(|row| decoded(&row_key, row, Record::decode)).transpose()
+    }
+
+    fn set_record(&mut self, id: TxnId, record: Option<Record>) {
+        record.iter().for_each(|record| self.0.prepared.follow(record));
+        if !self.0.prepared.is_empty() {
+            // What follows is told when this is over.
+            self.0.changes.get_or_insert_default();
+        }
+        self.set(keys::txn_record(id), record.map(|record| record.encode()));
+    }
+
+    fn decision(&self, id: TxnId) -> Result<Option<Decision>, Fault> {
+        let row_key = keys::txn_decision(id);
+        self.0.staged.get(&row_key)?.map(|row| decoded(&row_key, row, Decision::decode)).transpose()
+    }
+
+    fn set_decision(&mut self, id: TxnId, decision: Option<Decision>) {
+        self.set(keys::txn_decision(id), decision.map(|decision| decision.encode()));
+    }
+
+    fn floor(&self) -> Result<Revision, Fault> {
+        floor(&self.0.staged)
+    }
+
+    fn set_floor(&mut self, floor: Revision) {
+        let row = lease::encode_counter(floor.0.unsigned_abs());
+        self.0.staged.put(Bytes::from_static(keys::TXN_FLOOR), row);
+    }
+
+    fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault> {
+        let part = decoded(b"of a prepared transaction", operations.clone(), Part::decode)?;
+        if self.0.have_moved(part.rules(), || part.needs()) {
+            return Ok(cross_partition::Evaluation::refusing(&part, Reject::Moved).encode());
+        }
+        Ok(cross_partition::evaluate(&self.0.staged, &self.0.state, &part)?.encode())
+    }
+
+    fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault> {
+        let part = decoded(b"of a prepared transaction", operations.clone(), Part::decode)?;
+        let chosen = decoded(b"of a committed transaction", branch.clone(), Chosen::decode)?;
+        self.0.at(revision, |apply| apply.write_chosen(&part, &chosen))
+    }
+}

@@ -1,0 +1,269 @@
+//! Executes the writes of one command: puts rows into the overlay and collects events for watches.
+//!
+//! Invariant: everything a writer writes carries one revision, and the state moves only in [`Writer::finish`], and only
+//! if something was written.
+
+use std::ops::ControlFlow;
+
+use base::limits::DELETE_PAIR_BYTES;
+use base::{Fault, LeaseId, Revision};
+use bytes::Bytes;
+
+use crate::apply::txn::needs_existing;
+use crate::model::command::{DeleteRange, Put};
+use crate::model::outcome::{Change, DeleteResult, Event, EventKind, KeyValue};
+use crate::model::reject::Reject;
+use crate::model::response_budget::Budget;
+use crate::model::span::Span;
+use crate::read::key_counts;
+use crate::read::range::{ReadError, stored_bytes};
+use crate::read::scan;
+use crate::store::engine::View;
+use crate::store::keys::{self, Rank};
+use crate::store::rows::{self, Header};
+use crate::store::staged::Staged;
+use crate::store::state::State;
+
+/// What the deletion of a pair is counted for.
+pub(crate) fn deleted_bytes(key: &[u8], row: &[u8]) -> usize {
+    key.len() + row.len() + DELETE_PAIR_BYTES
+}
+
+/// All pairs of a span, to be deleted: what that takes in memory comes off `room`, and is refused if there is less.
+pub(crate) fn current_pairs(view: &dyn View, span: &Span, room: &mut usize) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+    let (mut found, mut fits) = (Vec::new(), true);
+    scan::visit(view, span, None, &mut |key, row| {
+        let bytes = deleted_bytes(&key, &row);
+        fits = bytes <= *room;
+        *room = room.saturating_sub(bytes);
+        found.push((key, row));
+        Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    // A single pair always fits: it was written by one request.
+    if fits || found.len() == 1 { Ok(found) } else { Err(Reject::TooMuchToDelete.into()) }
+}
+
+/// What a writer leaves to the next one at the same revision, and to watches.
+pub(crate) struct Written {
+    /// Events at the revision so far.
+    pub(crate) events: u32,
+    /// The events, if they were wanted and there are any.
+    pub(crate) change: Option<Change>,
+}
+
+/// The writes of one command in the making.
+pub(crate) struct Writer<'a> {
+    staged: &'a mut Staged,
+    state: &'a mut State,
+    revision: i64,
+    /// The first event got this sub number.
+    first_sub: u32,
+    /// The next event gets this one.
+    sub: u32,
+    /// Collected only when a watch wants them.
+    events: Option<Vec<Event>>,
+}
+
+impl<'a> Writer<'a> {
+    /// For writes at `revision`, at which there are `events` already.
+    pub(crate) fn new(
+        staged: &'a mut Staged,
+        state: &'a mut State,
+        (revision, events): (i64, u32),
+        keep_events: bool,
+    ) -> Self {
+        Self { staged, state, revision, first_sub: events, sub: events, events: keep_events.then(Vec::new) }
+    }
+
+    const fn has_written(&self) -> bool {
+        self.sub > self.first_sub
+    }
+
+    pub(crate) fn view(&self) -> &Staged {
+        self.staged
+    }
+
+    /// The state as the next operation sees it: already at the new revision once something was written.
+    pub(crate) fn state(&self) -> State {
+        let revision = if self.has_written() { Revision(self.revision) } else { self.state.revision };
+        State { revision, ..*self.state }
+    }
+
+    /// Writes a pair; answers with the one it replaced if that is asked for and fits.
+    /// Refuses before anything is staged.
+    pub(crate) fn put(&mut self, put: &Put, budget: &mut Budget) -> Result<Option<KeyValue>, ReadError> {
+        // One allocation holds everything that is written, as slices: current row, event row, history key.
+        let mut buffer = Vec::with_capacity(3 * put.key.len() + put.value.len() + 96);
+        keys::write_current(&mut buffer, &put.key);
+        let key_end = buffer.len();
+        let replaced = self.staged.get(&buffer)?;
+        if replaced.is_none() && needs_existing(put) {
+            return Err(Reject::KeyNotFound.into());
+        }
+        let old = match &replaced {
+            Some(row) => Some((rows::read_header(row)?, row)),
+            None => None,
+        };
+        let header = Header {
+            create: old.map_or(self.revision, |(header, _)| header.create),
+            modified: self.revision,
+            version: old.map_or(0, |(header, _)| header.version) + 1,
+            lease: if put.ignore_lease { old.map_or(put.lease, |(header, _)| header.lease) } else { put.lease },
+            value_at: 0,
+        };
+        match old {
+            Some((header_old, row)) if put.ignore_value => {
+                rows::write_version(&mut buffer, &header, &row[header_old.value_at..]);
+            }
+            _ => rows::write_version(&mut buffer, &header, &put.value),
+        }
+        let row_end = buffer.len();
+        keys::write_event(&mut buffer, self.revision, self.sub);
+        let event_key_end = buffer.len();
+        rows::write_event(&mut buffer, EventKind::Put, old.map_or(0, |(header, _)| header.modified), &put.key);
+        let event_end = buffer.len();
+        if let Some((header, _)) = old {
+            keys::write_history(&mut buffer, &put.key, header.modified, self.rank(&header));
+        }
+        let buffer = Bytes::from(buffer);
+        let row = buffer.slice(key_end..row_end);
+
+        let old_lease = old.map_or(LeaseId(0), |(header, _)| header.lease);
+        let prev = old.map(|(header, row)| (header, row.clone()));
+        let mut answer = None;
+        let want_prev = put.prev_kv && budget.is_open();
+        if want_prev || self.events.is_some() {
+            let prev_kv = prev.as_ref().map(|(header, row)| rows::key_value(put.key.clone(), header, row));
+            if let Some(events) = &mut self.events {
+                let kv = rows::read_version(put.key.clone(), &row)?;
+                events.push(Event { kind: EventKind::Put, kv, prev_kv: prev_kv.clone() });
+            }
+            answer = prev_kv.filter(|kv| want_prev && budget.take(stored_bytes(kv)));
+        }
+        self.staged.put(buffer.slice(..key_end), row);
+        match prev {
+            Some((_, row)) => self.staged.put(buffer.slice(event_end..), row),
+            None => {
+                self.state.keys += 1;
+                key_counts::add(self.staged, &put.key)?;
+            }
+        }
+        self.attach(&put.key, old_lease, header.lease);
+        self.staged.put(buffer.slice(row_end..event_key_end), buffer.slice(event_key_end..event_end));
+        self.sub += 1;
+        Ok(answer)
+    }
+
+    /// Moves a key from one lease to another; 0 is none.
+    fn attach(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
+        if from == to {
+            return;
+        }
+        if from.0 != 0 {
+            self.staged.delete(keys::attachment(from, key).into());
+        }
+        if to.0 != 0 {
+            self.staged.put(keys::attachment(to, key).into(), Bytes::from_static(rows::ATTACHED));
+        }
+    }
+
+    /// Deletes keys that are attached to a lease, in key order, until they have used up `room` (see
+    /// [`current_pairs`]); answers with their number, and whether these were all.
+    pub(crate) fn delete_attached(&mut self, id: LeaseId, room: &mut usize) -> Result<(usize, bool), Fault> {
+        let (from, to) = keys::attachment_bounds(id);
+        let mut rows = self.staged.scan(from, to).map(|row| Ok(keys::attached_key(&row?.0)));
+        let keys = rows.by_ref().take(*room / DELETE_PAIR_BYTES).collect::<Result<Vec<_>, Fault>>()?;
+        let are_all = rows.next().transpose()?.is_none();
+        drop(rows);
+        let mut count = 0;
+        for key in keys {
+            if *room == 0 {
+                return Ok((count, false));
+            }
+            let row = scan::point(self.staged, &key, None)?;
+            let header = row.as_ref().map(|row| rows::read_header(row)).transpose()?;
+            match (row, header) {
+                (Some(row), Some(header)) if header.lease == id => {
+                    *room = room.saturating_sub(deleted_bytes(&key, &row));
+                    self.delete(key, &header, row)?;
+                    count += 1;
+                }
+                _ => {
+                    let detail = format!("{key:?} is attached to it and does not know it");
+                    return Err(Fault::Corrupt { place: format!("lease {}", id.0), detail });
+                }
+            }
+        }
+        Ok((count, are_all))
+    }
+
+    /// Deletes all keys of a range; answers with their number, and with the pairs if they are asked for and fit.
+    /// Refuses before anything is staged.
+    pub(crate) fn delete_range(
+        &mut self,
+        delete: &DeleteRange,
+        room: &mut usize,
+        budget: &mut Budget,
+    ) -> Result<DeleteResult, ReadError> {
+        let found = current_pairs(self.staged, &Span::new(&delete.key, &delete.range_end), room)?;
+        let deleted = found.len() as i64;
+        let mut prev_kvs = Vec::new();
+        for (key, row) in found {
+            let header = rows::read_header(&row)?;
+            if delete.prev_kv && budget.is_open() {
+                let kv = rows::key_value(key.clone(), &header, &row);
+                if budget.take(stored_bytes(&kv)) {
+                    prev_kvs.push(kv);
+                }
+            }
+            self.delete(key, &header, row)?;
+        }
+        Ok(DeleteResult { deleted, prev_kvs })
+    }
+
+    fn delete(&mut self, key: Bytes, header: &Header, row: Bytes) -> Result<(), Fault> {
+        if self.events.is_some() {
+            let prev_kv = self.before_this_revision(&key, header, &row)?;
+            let kv = KeyValue { key: key.clone(), mod_revision: Revision(self.revision), ..KeyValue::default() };
+            self.events.get_or_insert_default().push(Event { kind: EventKind::Delete, kv, prev_kv });
+        }
+        self.staged.put(keys::history(&key, header.modified, self.rank(header)).into(), row);
+        self.staged
+            .put(keys::history(&key, self.revision, Rank::Tombstone).into(), Bytes::from_static(rows::TOMBSTONE));
+        self.staged.delete(keys::current(&key).into());
+        self.attach(&key, header.lease, LeaseId(0));
+        let mut event = Vec::with_capacity(key.len() + 11);
+        rows::write_event(&mut event, EventKind::Delete, header.modified, &key);
+        self.staged.put(keys::event(self.revision, self.sub).into(), event.into());
+        assert!(self.state.keys > 0, "deleted {key:?} from a store without keys");
+        self.state.keys -= 1;
+        key_counts::remove(self.staged, &key)?;
+        self.sub += 1;
+        Ok(())
+    }
+
+    /// The pair as a watcher knew it: events report the state one revision before, not one operation before.
+    fn before_this_revision(&self, key: &Bytes, header: &Header, row: &Bytes) -> Result<Option<KeyValue>, Fault> {
+        if header.modified < self.revision {
+            return Ok(Some(rows::key_value(key.clone(), header, row)));
+        }
+        let row = scan::point(self.staged, key, Some(self.revision - 1))?;
+        row.map(|row| rows::read_version(key.clone(), &row)).transpose()
+    }
+
+    /// Under which rank a version is put away when this command replaces it.
+    fn rank(&self, header: &Header) -> Rank {
+        assert!(header.modified <= self.revision, "version {} is newer than {}", header.modified, self.revision);
+        if header.modified == self.revision { Rank::Transient } else { Rank::Version }
+    }
+
+    /// Moves the clock if anything was written.
+    pub(crate) fn finish(self) -> Written {
+        let events = self.sub;
+        if !self.has_written() {
+            return Written { events, change: None };
+        }
+        self.state.revision = Revision(self.revision);
+        Written { events, change: self.events.map(|events| Change { revision: Revision(self.revision), events }) }
+    }
+}

@@ -1,0 +1,178 @@
+//! The rows about users and roles. The layout is in `docs/formats/mvcc.md`.
+
+use base::codec::{put_bytes, put_varint};
+use base::{DecodeError, Fault, Reader};
+use bytes::Bytes;
+
+use super::codec::{read_name, read_permission, write_permission};
+use super::{Auth, Role, Secret, User};
+use crate::model::command_codec::read_flags;
+use crate::store::engine::View;
+use crate::store::keys;
+
+const VERSION: u8 = 1;
+const ENABLED: u8 = 1;
+const HAS_PASSWORD: u8 = 1;
+
+type Row = (Bytes, Option<Bytes>);
+
+pub(super) fn state(auth: &Auth) -> Row {
+    let mut out = vec![VERSION, if auth.enabled { ENABLED } else { 0 }];
+    put_varint(&mut out, auth.revision);
+    (Bytes::from_static(keys::AUTH), Some(out.into()))
+}
+
+pub(super) fn secret(auth: &Auth) -> Row {
+    (Bytes::from_static(keys::TOKEN_SECRET), auth.secret().map(|secret| secret.0.clone()))
+}
+
+pub(super) fn user(name: &str, user: Option<&User>) -> Row {
+    let row = user.map(|user| {
+        let mut out = vec![VERSION, if user.password.is_some() { HAS_PASSWORD } else { 0 }];
+        put_varint(&mut out, user.since);
+        if let Some(password) = &user.password {
+            put_bytes(&mut out, &password.0);
+        }
+        put_varint(&mut out, user.roles.len() as u64);
+        user.roles.iter().for_each(|role| put_bytes(&mut out, role.as_bytes()));
+        Bytes::from(out)
+    });
+    (keys::named(keys::USER, name), row)
+}
+
+pub(super) fn role(name: &str, role: Option<&Role>) -> Row {
+    let row = role.map(|role| {
+        let mut out = vec![VERSION];
+        put_varint(&mut out, role.len() as u64);
+        role.iter().for_each(|permission| write_permission(&mut out, permission));
+        Bytes::from(out)
+    });
+    (keys::named(keys::ROLE, name), row)
+}
+
+pub(super) fn load(view: &dyn View) -> Result<Auth, Fault> {
+    let mut auth = Auth::default();
+    let Some(row) = view.get(keys::AUTH)? else { return Ok(auth) };
+    (auth.enabled, auth.revision) = decoded(keys::AUTH, row, |reader| {
+        let [enabled] = read_flags(reader, "auth flags")?;
+        Ok((enabled, reader.varint("auth revision")?))
+    })?;
+    auth.secret = Secret(view.get(keys::TOKEN_SECRET)?.unwrap_or_default());
+    for (tag, is_user) in [(keys::USER, true), (keys::ROLE, false)] {
+        let (from, to) = keys::named_bounds(tag);
+        for found in view.scan(from, to) {
+            let (row_key, row) = found?;
+            let name = String::from_utf8(row_key[1..].to_vec())
+                .map_err(|error| Fault::Corrupt { place: format!("row {row_key:?}"), detail: error.to_string() })?;
+            if is_user {
+                auth.users.insert(name, decoded(&row_key, row, read_user)?);
+            } else {
+                auth.roles.insert(name, decoded(&row_key, row, read_role)?);
+            }
+        }
+    }
+    Ok(auth)
+}
+
+fn decoded<T>(
+    row_key: &[u8],
+    row: Bytes,
+    read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<T, Fault> {
+    let mut reader = Reader::new(row);
+    let whole = || {
+        if reader.u8("version")? != VERSION {
+            return Err(reader.error("version"));
+        }
+        let value = read(&mut reader)?;
+        reader.finish("end of row")?;
+        Ok(value)
+    };
+    whole().map_err(|error: DecodeError| Fault::Corrupt {
+        place: format!("row {}", row_key.escape_ascii()),
+        detail: error.to_string(),
+    })
+}
+
+/// Each role and permission takes bytes of the input, so a count beyond it ends with the input.
+fn read_user(reader: &mut Reader) -> Result<User, DecodeError> {
+    let [has_password] = read_flags(reader, "user flags")?;
+    let since = reader.varint("revision of a user")?;
+    let password = if has_password { Some(Secret(reader.bytes("password")?)) } else { None };
+    let mut user = User { password, since, ..User::default() };
+    for _ in 0..reader.varint("number of roles")? {
+        user.roles.insert(read_name(reader, "role of a user")?);
+    }
+    Ok(user)
+}
+
+fn read_role(reader: &mut Reader) -> Result<Role, DecodeError> {
+    let mut role = Role::new();
+    for _ in 0..reader.varint("number of permissions")? {
+        role.push(read_permission(reader)?);
+    }
+    Ok(role)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::auth::{AuthChange, Permission};
+    use crate::store::engine::{Batch, Engine as _, MemEngine};
+
+    #[test]
+    fn rows_about_users_have_these_bytes_and_lead_back() {
+        let engine = MemEngine::new();
+        assert_eq!(Auth::load(&*engine.view()).unwrap(), Auth::default());
+        let mut auth = Auth::default();
+        let secret = |text: &'static str| Secret(Bytes::from_static(text.as_bytes()));
+        let text = |text: &str| text.to_owned();
+        let permission = Permission { key: "k".into(), range_end: "l".into(), read: true, write: false };
+        for change in [
+            AuthChange::UserAdd(text("root"), Some(secret("hash"))),
+            AuthChange::UserAdd(text("cn"), None),
+            AuthChange::RoleAdd(text("r")),
+            AuthChange::RoleGrant(text("r"), permission),
+            AuthChange::UserGrant(text("root"), text("root")),
+            AuthChange::UserGrant(text("root"), text("r")),
+            AuthChange::Enable,
+            AuthChange::Secret(secret("seed")),
+        ] {
+            let mut rows = auth.change(&change).unwrap();
+            rows.sort();
+            engine.write(Batch { rows }).unwrap();
+        }
+        assert_eq!(Auth::load(&*engine.view()).unwrap(), auth);
+        let rows: [(&[u8], &[u8]); 5] = [
+            (b"mauth", b"\x01\x01\x07"),
+            (b"mtoken", b"seed"),
+            (b"pr", b"\x01\x01\x01\x01k\x01l"),
+            (b"ucn", b"\x01\0\x03\0"),
+            (b"uroot", b"\x01\x01\x02\x04hash\x02\x01r\x04root"),
+        ];
+        let found = engine.rows();
+        let found: Vec<(&[u8], &[u8])> = found.iter().map(|(key, value)| (&key[..], &value[..])).collect();
+        assert_eq!(found, rows);
+        let shown = format!("{auth:?}");
+        assert!(!shown.contains("hash") && !shown.contains("seed"), "{shown}");
+    }
+
+    #[test]
+    fn damaged_rows_are_faults() {
+        for (key, value) in [
+            ("mauth", &b"\x01\x02\x01"[..]),
+            ("mauth", b"\x02\x01\x01"),
+            ("ua", b"\x01\0\x03\x01"),
+            ("u\u{fffd}", b""),
+            ("pr", b"\x01\x01\x04\x01k\0"),
+            ("pr", b"\x01\0\0"),
+        ] {
+            let engine = MemEngine::new();
+            let row =
+                |key: &str, value: &[u8]| (Bytes::copy_from_slice(key.as_bytes()), Some(Bytes::copy_from_slice(value)));
+            engine.write(Batch { rows: vec![row("mauth", b"\x01\x01\x07")] }).unwrap();
+            engine.write(Batch { rows: vec![row(key, value)] }).unwrap();
+            assert!(Auth::load(&*engine.view()).is_err(), "{key}");
+        }
+    }
+}

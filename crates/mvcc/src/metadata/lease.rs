@@ -1,0 +1,301 @@
+//! Leases, replicated through the log: which exist, their time to live, and the keys attached to them. The commands
+//! that change them are in `machine`.
+//!
+//! Invariant: a key is attached to a lease exactly when its current row names it, so the keys of a lease are found
+//! without looking at others. When a lease ends, all its keys are deleted at one revision, unless they are more than
+//! one request may delete: then the lease stays until its last key is deleted. Time is not tracked here: the leader's
+//! clock decides that a lease is over, and its decision names the *instance* of the lease. Instances are numbered by a
+//! counter of the store, so a decision can never hit a later lease with the same id.
+//!
+//! Where keys are spread over partitions, the leases are those of group 0, and a partition that has keys of a lease has
+//! a *copy* of it, against which it checks puts. The copy's instance is a *number* from the same counter:
+//!
+//! ```text
+//! group 0      grant 7 ─► note 7 with group 3: number 9        end: 7 is closing            ─► remove 7
+//! group 3                            └─► copy 7 as number 9          └─► end 7 up to number 9 ─┘
+//! ```
+//!
+//! A copy is made only after the note, so the end finds every partition. A partition remembers the highest number whose
+//! end it has seen, and makes no copy up to it: what was on the way all the time comes too late.
+//!
+//! Group 0 does not see the keys of a lease, so it cannot tell whether a user may delete them. The copies are therefore
+//! *sealed* first: they accept no more keys, and the keys are checked. Whoever attaches a key after that needs a new
+//! note with a higher number, and group 0 rejects a revocation that was checked up to a lower one. So a seal whose
+//! revocation never arrives needs no cleanup.
+
+use base::codec::put_varint;
+use base::{DecodeError, Fault, GroupId, LeaseId, Reader, limits};
+use bytes::Bytes;
+
+use crate::apply::writer::deleted_bytes;
+use crate::read::hash;
+use crate::read::scan;
+use crate::store::engine::View;
+use crate::store::keys;
+
+const VERSION: u8 = 1;
+/// The same fields, then those about partitions.
+const VERSION_SPREAD: u8 = 2;
+/// The fields of the first version, for a sealed copy.
+const VERSION_SEALED: u8 = 3;
+
+/// A lease that exists, or the copy of one in a partition: that has no times.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Lease {
+    /// The lease.
+    pub id: LeaseId,
+    /// Which grant of that id it is.
+    pub instance: u64,
+    /// Seconds it was granted for, and is good for after each renewal.
+    pub ttl_s: i64,
+    /// Seconds that were left when the leader last wrote it down; 0 if it never did, or the lease was renewed since.
+    pub remaining_s: i64,
+    /// The partitions that may have keys of it, ascending, each with the number of its copy there. None in a cluster
+    /// with one partition.
+    pub noted: Vec<(GroupId, u64)>,
+    /// It is over. Its id is free when all these partitions have seen that.
+    pub is_closing: bool,
+    /// Of a copy: it accepts no more keys until a copy with a higher number replaces it.
+    pub is_sealed: bool,
+}
+
+/// What a command did to the table of leases, for the clock that decides when they are over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LeaseChange {
+    /// It exists now.
+    Granted(Lease),
+    /// Its time left was written down, or cleared.
+    Checkpointed {
+        /// The lease.
+        id: LeaseId,
+        /// Seconds left; 0 means its whole time.
+        remaining_s: i64,
+    },
+    /// It is no more.
+    Gone(LeaseId),
+    /// It was noted that a partition is about to get keys of it.
+    Noted(Lease),
+    /// It is over, and the partitions that were noted are still to see that.
+    Closing(Lease),
+    /// In a partition: leases up to this number have ended, and no copy with such a number is made any more.
+    Ended(u64),
+}
+
+impl Lease {
+    pub(crate) fn encode(&self) -> Bytes {
+        let is_spread = self.is_closing || !self.noted.is_empty();
+        let mut out = Vec::with_capacity(16 + 6 * self.noted.len());
+        out.push(match (is_spread, self.is_sealed) {
+            (true, _) => VERSION_SPREAD,
+            (false, true) => VERSION_SEALED,
+            (false, false) => VERSION,
+        });
+        put_varint(&mut out, self.instance);
+        put_varint(&mut out, self.ttl_s as u64);
+        put_varint(&mut out, self.remaining_s as u64);
+        if is_spread {
+            out.push(u8::from(self.is_closing));
+            put_varint(&mut out, self.noted.len() as u64);
+            for (partition, number) in &self.noted {
+                put_varint(&mut out, partition.0);
+                put_varint(&mut out, *number);
+            }
+        }
+        out.into()
+    }
+
+    fn decode(id: LeaseId, row: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(row);
+        let (is_spread, is_sealed) = match reader.u8("lease version")? {
+            VERSION => (false, false),
+            VERSION_SPREAD => (true, false),
+            VERSION_SEALED => (false, true),
+            _ => return Err(reader.error("lease version")),
+        };
+        let instance = reader.varint("lease instance")?;
+        let mut seconds = |what| i64::try_from(reader.varint(what)?).map_err(|_| reader.error(what));
+        let (ttl_s, remaining_s) = (seconds("lease ttl")?, seconds("lease remaining")?);
+        let mut lease = Self { id, instance, ttl_s, remaining_s, is_sealed, ..Self::default() };
+        if is_spread {
+            lease.read_spread(&mut reader)?;
+        }
+        reader.finish("end of lease")?;
+        Ok(lease)
+    }
+
+    fn read_spread(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+        self.is_closing = match reader.u8("lease flags")? {
+            0 => false,
+            1 => true,
+            _ => return Err(reader.error("lease flags")),
+        };
+        for _ in 0..reader.varint("partitions of a lease")? {
+            let partition = GroupId(reader.varint("noted partition")?);
+            if self.noted.last().is_some_and(|(last, _)| *last >= partition) {
+                return Err(reader.error("order of partitions"));
+            }
+            self.noted.push((partition, reader.varint("number of a copy")?));
+        }
+        if self.noted.is_empty() { Err(reader.error("partitions of a lease")) } else { Ok(()) }
+    }
+
+    /// The highest number that the lease or one of its copies has. Every later note or grant gets a higher one.
+    #[must_use]
+    pub fn highest_number(&self) -> u64 {
+        self.noted.iter().map(|(_, number)| *number).fold(self.instance, u64::max)
+    }
+
+    /// Notes a partition. The number counts from now on.
+    pub(crate) fn note(&mut self, partition: GroupId, number: u64) {
+        match self.noted.binary_search_by_key(&partition, |(noted, _)| *noted) {
+            Ok(at) => self.noted[at].1 = number,
+            Err(at) => self.noted.insert(at, (partition, number)),
+        }
+    }
+}
+
+pub(crate) fn decoded(id: LeaseId, row: Bytes) -> Result<Lease, Fault> {
+    Lease::decode(id, row)
+        .map_err(|error| Fault::Corrupt { place: format!("row of lease {}", id.0), detail: error.to_string() })
+}
+
+/// The lease, if it exists.
+pub fn lease(view: &dyn View, id: LeaseId) -> Result<Option<Lease>, Fault> {
+    view.get(&keys::lease(id))?.map(|row| decoded(id, row)).transpose()
+}
+
+/// Whether a key can be attached to the lease.
+pub(crate) fn accepts_keys(view: &dyn View, id: LeaseId) -> Result<bool, Fault> {
+    Ok(view.get(&keys::lease(id))?.is_some_and(|row| row.first() != Some(&VERSION_SEALED)))
+}
+
+/// The row of a lease as it is where no partitions are noted. One that is closing is about to end there.
+pub(crate) fn alone(row_key: &Bytes, row: Bytes) -> Result<Bytes, Fault> {
+    if row.first() == Some(&VERSION) {
+        return Ok(row);
+    }
+    let lease = decoded(keys::read_lease(row_key)?, row)?;
+    let remaining_s = if lease.is_closing { 1 } else { lease.remaining_s };
+    Ok(Lease { remaining_s, noted: Vec::new(), is_closing: false, ..lease }.encode())
+}
+
+/// All leases, by id; those that are closing, too.
+pub fn leases(view: &dyn View) -> Result<Vec<Lease>, Fault> {
+    let (from, to) = keys::lease_bounds();
+    view.scan(from, to)
+        .map(|found| {
+            let (row_key, row) = found?;
+            decoded(keys::read_lease(&row_key)?, row)
+        })
+        .collect()
+}
+
+/// The keys attached to a lease, in order; nothing if they take more than `bytes_max` together.
+pub fn attached(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option<Vec<Bytes>>, Fault> {
+    let (from, to) = keys::attachment_bounds(id);
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for row in view.scan(from, to) {
+        let key = keys::attached_key(&row?.0);
+        bytes += key.len();
+        if bytes > bytes_max {
+            return Ok(None);
+        }
+        found.push(key);
+    }
+    Ok(Some(found))
+}
+
+/// Whether the keys of a lease can be deleted at once: see [`deleted_bytes`].
+pub(crate) fn is_deletable(view: &dyn View, id: LeaseId, mut room: usize) -> Result<bool, Fault> {
+    let (from, to) = keys::attachment_bounds(id);
+    // So few fit whatever they hold.
+    let sure = room / (limits::ENTRY_BYTES_MAX + limits::DELETE_PAIR_BYTES);
+    if view.scan(from.clone(), to.clone()).nth(sure).is_none() {
+        return Ok(true);
+    }
+    for found in view.scan(from, to) {
+        let key = keys::attached_key(&found?.0);
+        let row = scan::point(view, &key, None)?.unwrap_or_default();
+        match room.checked_sub(deleted_bytes(&key, &row)) {
+            Some(left) => room = left,
+            None => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+/// A fingerprint of all leases and attachments of the latest state. Not part of [`hash`](crate::hash()), which is about
+/// a revision: granting a lease moves none.
+pub fn lease_hash(view: &dyn View) -> Result<u32, Fault> {
+    let mut hash = 0;
+    for (from, to) in [keys::lease_bounds(), keys::all_attachments()] {
+        for found in view.scan(from, to) {
+            let (row_key, row) = found?;
+            hash = hash::append(hash, &row_key, &row);
+        }
+    }
+    Ok(hash)
+}
+
+/// The last instance, or number of a copy, that was given away.
+pub(crate) fn granted(view: &dyn View) -> Result<u64, Fault> {
+    counter(view, keys::LEASES_GRANTED)
+}
+
+/// Up to which number a partition has seen leases end.
+pub(crate) fn ended(view: &dyn View) -> Result<u64, Fault> {
+    counter(view, keys::LEASES_ENDED)
+}
+
+pub(crate) fn encode_counter(count: u64) -> Bytes {
+    let mut out = Vec::new();
+    put_varint(&mut out, count);
+    out.into()
+}
+
+pub(crate) fn counter(view: &dyn View, row_key: &'static [u8]) -> Result<u64, Fault> {
+    let Some(row) = view.get(row_key)? else { return Ok(0) };
+    let read = || {
+        let mut reader = Reader::new(row);
+        let count = reader.varint("counter of leases")?;
+        reader.finish("end of the counter")?;
+        Ok(count)
+    };
+    read().map_err(|error: DecodeError| Fault::Corrupt {
+        place: format!("row {}", row_key.escape_ascii()),
+        detail: error.to_string(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_rows_have_these_bytes() {
+        let lease = Lease { id: LeaseId(7), instance: 300, ttl_s: 60, remaining_s: 5, ..Lease::default() };
+        assert_eq!(lease.encode().as_ref(), b"\x01\xac\x02\x3c\x05");
+        assert_eq!(Lease::decode(LeaseId(7), lease.encode()).as_ref(), Ok(&lease));
+        let sealed = Lease { id: LeaseId(7), instance: 9, is_sealed: true, ..Lease::default() };
+        assert_eq!(sealed.encode().as_ref(), b"\x03\x09\0\0");
+        assert_eq!(Lease::decode(LeaseId(7), sealed.encode()), Ok(sealed));
+        let mut closing = Lease { is_closing: true, ..lease };
+        closing.note(GroupId(300), 301);
+        closing.note(GroupId(2), 302);
+        closing.note(GroupId(300), 303);
+        assert_eq!(closing.encode().as_ref(), b"\x02\xac\x02\x3c\x05\x01\x02\x02\xae\x02\xac\x02\xaf\x02");
+        assert_eq!(Lease::decode(LeaseId(7), closing.encode()), Ok(closing));
+        for bytes in [
+            &b""[..],
+            b"\x04\x01\x01\x01",
+            b"\x01\x01\x01",
+            b"\x01\x01\x01\x01\0",
+            b"\x02\x01\x01\x01",
+            b"\x02\x01\x01\x01\x01\0",
+            b"\x02\x01\x01\x01\x02\x01\x01\x01",
+            b"\x02\x01\x01\x01\0\x02\x02\x01\x02\x01",
+        ] {
+            assert!(Lease::decode(LeaseId(7), Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Replicated state other than keys: leases, alarms, members, users, partition rules and reservations.
+//!
+//! Invariant: it is stored in the same engine as the keys, and changes in the same atomic batches.
+
+pub mod alarm;
+pub mod auth;
+pub mod lease;
+pub mod member;
+pub mod partition_rules;
+pub mod quota_reserve;
+pub(crate) mod reserved_revisions;

@@ -1,0 +1,218 @@
+//! Rules about where keys lie that were added to a running cluster. What they mean is the host's business: a store only
+//! sees to it that nobody writes by an old set of them.
+//!
+//! Invariant: rules have numbers from 1 on, in every store the same. A write says how many its sender knew
+//! ([`Command::encode_routed`]). If it touches a prefix with a rule behind those, it is refused with
+//! [`Reject::Moved`](crate::Reject::Moved) and nothing happens.
+//!
+//! ```text
+//! group 0           Add: proposed ───────────────────────────────► Decide: in force since a revision, or dropped
+//! each partition           Add: who does not know it is refused
+//! host                                                             counts the keys below the prefix: there is none
+//! ```
+
+use base::codec::{put_bytes, put_varint, put_varint_signed};
+use base::{DecodeError, Fault, Reader, Revision};
+use bytes::Bytes;
+
+use crate::metadata::auth::Need;
+use crate::model::span::Span;
+use crate::store::engine::View;
+use crate::store::keys;
+
+/// What became of a rule. Partitions do not hear of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RuleFate {
+    /// Nobody knows yet whether there are keys below its prefix.
+    Proposed,
+    /// It says where keys lie that were written after this revision.
+    InForce(Revision),
+    /// It never had effect.
+    Dropped,
+}
+
+/// A rule.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AddedRule {
+    /// The keys that it is about.
+    pub prefix: Bytes,
+    /// What it says, for the host.
+    pub text: Bytes,
+    /// What became of it.
+    pub fate: RuleFate,
+}
+
+/// A step in the life of a rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RuleStep {
+    /// There is a rule. Without effect if its number is not the next one, or the last one is undecided.
+    Add {
+        /// Its number.
+        number: u32,
+        /// See [`AddedRule::prefix`].
+        prefix: Bytes,
+        /// See [`AddedRule::text`].
+        text: Bytes,
+    },
+    /// What became of it. Without effect if that is known.
+    Decide {
+        /// Its number.
+        number: u32,
+        /// Since when it is in force; nothing if it is dropped.
+        since: Option<Revision>,
+    },
+}
+
+/// The rules of a store.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct AddedRules(Vec<AddedRule>);
+
+impl FromIterator<AddedRule> for AddedRules {
+    fn from_iter<I: IntoIterator<Item = AddedRule>>(rules: I) -> Self {
+        Self(rules.into_iter().collect())
+    }
+}
+
+impl AddedRules {
+    /// Those in `view`.
+    ///
+    /// # Errors
+    /// Damage.
+    pub fn load(view: &dyn View) -> Result<Self, Fault> {
+        let Some(row) = view.get(keys::RULES)? else { return Ok(Self::default()) };
+        let damage = |error: DecodeError| Fault::Corrupt { place: "row mrules".to_owned(), detail: error.to_string() };
+        Self::decode(row).map_err(damage)
+    }
+
+    /// All of them, in the order of their numbers.
+    #[must_use]
+    pub fn all(&self) -> &[AddedRule] {
+        &self.0
+    }
+
+    /// How many there are.
+    #[must_use]
+    pub fn count(&self) -> u32 {
+        u32::try_from(self.0.len()).unwrap_or(u32::MAX)
+    }
+
+    /// The last one, if it is undecided.
+    #[must_use]
+    pub fn proposed(&self) -> Option<&AddedRule> {
+        self.0.last().filter(|rule| rule.fate == RuleFate::Proposed)
+    }
+
+    /// Whether somebody who knows the first `known` of them may be wrong about where these keys lie.
+    pub(crate) fn have_moved(&self, known: u32, needs: &[Need]) -> bool {
+        let newer = self.0.get(usize::try_from(known).unwrap_or(usize::MAX)..).unwrap_or_default();
+        let touches = |rule: &AddedRule| {
+            needs.iter().any(|need| if let Need::Keys(_, span) = need { meets(&rule.prefix, span) } else { false })
+        };
+        newer.iter().any(touches)
+    }
+
+    /// Takes a step; false if that changes nothing. Only in group 0 (`decides`) one rule has to wait for the last.
+    pub(crate) fn step(&mut self, step: &RuleStep, decides: bool) -> bool {
+        match step {
+            RuleStep::Add { number, prefix, text } => {
+                let is_next = *number == self.count() + 1 && (!decides || self.proposed().is_none());
+                if is_next {
+                    self.0.push(AddedRule { prefix: prefix.clone(), text: text.clone(), fate: RuleFate::Proposed });
+                }
+                is_next
+            }
+            RuleStep::Decide { number, since } => {
+                let is_last = *number == self.count() && self.proposed().is_some();
+                if let Some(last) = self.0.last_mut().filter(|_| is_last) {
+                    last.fate = since.map_or(RuleFate::Dropped, RuleFate::InForce);
+                }
+                is_last
+            }
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        for rule in &self.0 {
+            put_bytes(&mut out, &rule.prefix);
+            put_bytes(&mut out, &rule.text);
+            match rule.fate {
+                RuleFate::Proposed => out.push(0),
+                RuleFate::Dropped => out.push(1),
+                RuleFate::InForce(since) => {
+                    out.push(2);
+                    put_varint_signed(&mut out, since.0);
+                }
+            }
+        }
+        out.into()
+    }
+
+    fn decode(row: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(row);
+        let mut rules = Vec::new();
+        while reader.remaining() > 0 {
+            let (prefix, text) = (reader.bytes("prefix of a rule")?, reader.bytes("rule")?);
+            let fate = match reader.u8("fate of a rule")? {
+                0 => RuleFate::Proposed,
+                1 => RuleFate::Dropped,
+                2 => RuleFate::InForce(Revision(reader.varint_signed("revision of a rule")?)),
+                _ => return Err(reader.error("fate of a rule")),
+            };
+            rules.push(AddedRule { prefix, text, fate });
+        }
+        Ok(Self(rules))
+    }
+}
+
+impl RuleStep {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Add { number, prefix, text } => {
+                out.push(1);
+                put_varint(out, u64::from(*number));
+                put_bytes(out, prefix);
+                put_bytes(out, text);
+            }
+            Self::Decide { number, since } => {
+                out.push(2);
+                put_varint(out, u64::from(*number));
+                put_varint_signed(out, since.map_or(0, |since| since.0));
+            }
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let step = reader.u8("step of a rule")?;
+        let number = read_known(reader)?;
+        Ok(match step {
+            1 => Self::Add { number, prefix: reader.bytes("prefix of a rule")?, text: reader.bytes("rule")? },
+            2 => {
+                let since = reader.varint_signed("revision of a rule")?;
+                Self::Decide { number, since: (since != 0).then_some(Revision(since)) }
+            }
+            _ => return Err(reader.error("step of a rule")),
+        })
+    }
+}
+
+/// A number of rules.
+pub(crate) fn read_known(reader: &mut Reader) -> Result<u32, DecodeError> {
+    let number = reader.varint("number of rules")?;
+    u32::try_from(number).map_err(|_| reader.error("number of rules"))
+}
+
+/// Whether a key of the span may begin with the prefix.
+#[must_use]
+pub fn meets(prefix: &[u8], span: &Span) -> bool {
+    let reaches = |from: &Bytes| from.starts_with(prefix) || **from < *prefix;
+    match span {
+        Span::Key(key) => key.starts_with(prefix),
+        Span::Range(from, end) => reaches(from) && **end > *prefix,
+        Span::From(from) => reaches(from),
+    }
+}
+
+#[cfg(test)]
+#[path = "partition_rules_tests.rs"]
+mod tests;

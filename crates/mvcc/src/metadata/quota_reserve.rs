@@ -1,0 +1,54 @@
+//! Space reserved for small writes while a member's quota is exhausted.
+//!
+//! A client often has to write before it can free space: a Kubernetes API server compacts history under a key of its
+//! own, and other clients delete while they hold a lock.
+//!
+//! Invariant: how much of the reserve is used is part of the replicated state, so all members admit the same writes. It
+//! is refilled only when no member is out of space any more.
+
+use base::codec::put_varint;
+use base::limits::{RESERVED_BYTES, RESERVED_WRITE_BYTES_MAX};
+use base::{Fault, Reader};
+use bytes::Bytes;
+
+use crate::model::reject::Reject;
+use crate::store::engine::View;
+use crate::store::keys;
+use crate::store::staged::Staged;
+
+/// Bytes used of the reserve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Reserve(u64);
+
+impl Reserve {
+    /// One that admits nothing.
+    pub(crate) const NONE: Self = Self(RESERVED_BYTES);
+
+    pub(crate) fn load(view: &dyn View) -> Result<Self, Fault> {
+        let Some(row) = view.get(keys::RESERVE)? else { return Ok(Self::default()) };
+        let mut reader = Reader::new(row);
+        let used = reader.varint("used reserve").and_then(|used| reader.finish("end of the reserve").map(|()| used));
+        used.map(Self)
+            .map_err(|error| Fault::Corrupt { place: String::from("row mreserve"), detail: error.to_string() })
+    }
+
+    /// Whether a command that stores so much may run now; what it takes of the reserve.
+    pub(crate) fn admit(self, bytes: u64) -> Result<u64, Reject> {
+        let fits = bytes <= RESERVED_WRITE_BYTES_MAX && self.0.saturating_add(bytes) <= RESERVED_BYTES;
+        if bytes == 0 || fits { Ok(bytes) } else { Err(Reject::NoSpace) }
+    }
+
+    pub(crate) fn take(&mut self, bytes: u64) {
+        self.0 += bytes;
+    }
+
+    pub(crate) fn write(self, staged: &mut Staged) {
+        let row = Bytes::from_static(keys::RESERVE);
+        if self.0 == 0 {
+            return staged.delete(row);
+        }
+        let mut used = Vec::new();
+        put_varint(&mut used, self.0);
+        staged.put(row, used.into());
+    }
+}

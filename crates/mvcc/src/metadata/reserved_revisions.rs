@@ -1,0 +1,58 @@
+//! The revisions that are reserved for the clock of several partitions: a row of group 0.
+//!
+//! Invariant: the row holds the highest reservation in the log so far, so a member that starts from this state knows it
+//! without the log. The clock itself is in `node::revision_oracle`.
+
+use base::codec::put_varint_signed;
+use base::{DecodeError, Fault, Reader, Revision};
+use bytes::Bytes;
+
+use crate::model::outcome::OutcomeResult;
+use crate::store::engine::View;
+use crate::store::keys;
+use crate::store::staged::Staged;
+
+/// The highest revision that is reserved in `view`; `None` before the first reservation.
+///
+/// # Errors
+/// Damage.
+pub fn reserved_revisions(view: &dyn View) -> Result<Option<Revision>, Fault> {
+    let damage = |error: DecodeError| Fault::Corrupt { place: "row mclock".into(), detail: error.to_string() };
+    view.get(keys::CLOCK)?.map(|row| decode(row).map_err(damage)).transpose()
+}
+
+/// Applies [`Command::ReserveRevisions`](crate::Command::ReserveRevisions).
+pub(crate) fn reserve(staged: &mut Staged, until: Revision) -> Result<OutcomeResult, Fault> {
+    if reserved_revisions(staged)? < Some(until) {
+        let mut row = Vec::new();
+        put_varint_signed(&mut row, until.0);
+        staged.put(Bytes::from_static(keys::CLOCK), row.into());
+    }
+    Ok(OutcomeResult::ClusterVersion)
+}
+
+fn decode(row: Bytes) -> Result<Revision, DecodeError> {
+    let mut reader = Reader::new(row);
+    let until = Revision(reader.varint_signed("reserved revision")?);
+    reader.finish("end of the reservation")?;
+    Ok(until)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::engine::{Engine as _, MemEngine};
+
+    #[test]
+    fn the_row_has_these_bytes_and_only_grows() {
+        let mut staged = Staged::new(MemEngine::new().view());
+        assert_eq!(reserved_revisions(&staged), Ok(None));
+        for until in [300, 7] {
+            reserve(&mut staged, Revision(until)).unwrap();
+            assert_eq!(staged.get(b"mclock"), Ok(Some(Bytes::from_static(b"\xd8\x04"))));
+            assert_eq!(reserved_revisions(&staged), Ok(Some(Revision(300))));
+        }
+        staged.put(Bytes::from_static(keys::CLOCK), Bytes::from_static(b"\xd8"));
+        assert!(reserved_revisions(&staged).is_err());
+    }
+}

@@ -1,0 +1,12 @@
+//! The data model: commands, outcomes and rejects, with their validation and encoding.
+//!
+//! Invariant: nothing here reads or writes a store.
+
+pub mod command;
+pub(crate) mod command_codec;
+pub mod outcome;
+pub(crate) mod outcome_codec;
+pub mod reject;
+pub(crate) mod response_budget;
+pub mod span;
+pub mod validate;

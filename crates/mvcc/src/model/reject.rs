@@ -1,0 +1,273 @@
+//! Rejects: deterministic refusals, equal on every replica and part of the answer, never an error of the node.
+//!
+//! Invariant: the text is what etcd sends, to the letter; clients match on it.
+
+use base::{DecodeError, Reader};
+
+/// Why a request was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum Reject {
+    /// A request or compare without a key.
+    #[error("etcdserver: key is not provided")]
+    EmptyKey,
+    /// A key, or the end of a range, longer than [`KEY_BYTES_MAX`](base::limits::KEY_BYTES_MAX). Not known to etcd.
+    #[error("etcdserver: key is too long: at most {} bytes are possible", base::limits::KEY_BYTES_MAX)]
+    KeyTooLong,
+    /// A request that would delete more than [`DELETE_BYTES_MAX`](base::limits::DELETE_BYTES_MAX) at one revision. Not
+    /// known to etcd.
+    #[error("etcdserver: too much to delete at once: at most {} MiB are possible, delete smaller ranges",
+        base::limits::DELETE_BYTES_MAX >> 20)]
+    TooMuchToDelete,
+    /// A transaction over several partitions that would read more than
+    /// [`FOUND_BYTES_MAX`](crate::cross_partition::FOUND_BYTES_MAX) in one of them. Not known to etcd.
+    #[error("etcdserver: a transaction over several partitions may read {} MiB in each, and {} keys of past \
+        revisions: use smaller ranges, or leave out prev_kv",
+        crate::apply::cross_partition::FOUND_BYTES_MAX >> 20, crate::apply::cross_partition::PAST_PAIRS_MAX)]
+    TooMuchToRead,
+    /// `ignore_value` or `ignore_lease` on a key that does not exist, or a transaction operation without content.
+    #[error("etcdserver: key not found")]
+    KeyNotFound,
+    /// `ignore_value` together with a value.
+    #[error("etcdserver: value is provided")]
+    ValueProvided,
+    /// `ignore_lease` together with a lease.
+    #[error("etcdserver: lease is provided")]
+    LeaseProvided,
+    /// More operations than a transaction may have.
+    #[error("etcdserver: too many operations in txn request")]
+    TooManyOperations,
+    /// A transaction that could write one key twice.
+    #[error("etcdserver: duplicate key given in txn request")]
+    DuplicateKey,
+    /// A sort order or target the protocol does not know.
+    #[error("etcdserver: invalid sort option")]
+    InvalidSortOption,
+    /// The revision lies below the compaction floor.
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    Compacted,
+    /// The revision has not been reached.
+    #[error("etcdserver: mvcc: required revision is a future revision")]
+    FutureRevision,
+    /// The lease of a put, or the one to be revoked, does not exist.
+    #[error("etcdserver: requested lease not found")]
+    LeaseNotFound,
+    /// The lease to be granted exists.
+    #[error("etcdserver: lease already exists")]
+    LeaseExists,
+    /// More seconds than a lease may have.
+    #[error("etcdserver: too large lease TTL")]
+    LeaseTtlTooLarge,
+    /// A member is out of space, and the request would take more.
+    #[error("etcdserver: mvcc: database space exceeded")]
+    NoSpace,
+    /// No member has that id.
+    #[error("etcdserver: member not found")]
+    MemberNotFound,
+    /// The id of a new member was given away before.
+    #[error("etcdserver: member ID already exist")]
+    MemberExists,
+    /// Another member wants to be reached at the same place.
+    #[error("etcdserver: Peer URLs already exists")]
+    PeerUrlsExist,
+    /// Nobody is named who asks, or who is to be made.
+    #[error("etcdserver: user name is empty")]
+    UserEmpty,
+    /// A role without a name.
+    #[error("etcdserver: role name is empty")]
+    RoleEmpty,
+    /// Users or roles have changed since the user was recognized.
+    #[error("etcdserver: revision of auth store is old")]
+    OldAuthRevision,
+    /// The root user or role would be lost, or a permission is for no key.
+    #[error("etcdserver: invalid auth management")]
+    InvalidAuthManagement,
+    /// The user may not do this.
+    #[error("etcdserver: permission denied")]
+    PermissionDenied,
+    /// Users cannot count before there is one who may change them.
+    #[error("etcdserver: root user does not exist")]
+    RootUserMissing,
+    /// The root user may not do everything yet.
+    #[error("etcdserver: root user does not have root role")]
+    RootRoleMissing,
+    /// The name is taken.
+    #[error("etcdserver: user name already exists")]
+    UserExists,
+    /// No user has that name.
+    #[error("etcdserver: user name not found")]
+    UserNotFound,
+    /// The name is taken.
+    #[error("etcdserver: role name already exists")]
+    RoleExists,
+    /// No role has that name.
+    #[error("etcdserver: role name not found")]
+    RoleNotFound,
+    /// The user does not have the role.
+    #[error("etcdserver: role is not granted to the user")]
+    RoleNotGranted,
+    /// The role has no permission for exactly these keys.
+    #[error("etcdserver: permission is not granted to the role")]
+    PermissionNotGranted,
+    /// Members, alarms, users, roles and leases change through the log of the first group alone. Not known to etcd.
+    #[error("etcdserver: changes of members, alarms, users and leases belong into group 0")]
+    NotInFirstGroup,
+    /// The keys may lie in another partition by now, and the member that was asked has not heard of it. It asks again.
+    /// Not known to etcd.
+    #[error("etcdserver: a rule for the partitions of these keys is being added, try again")]
+    Moved,
+}
+
+/// The gRPC status a refusal is sent as.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Class {
+    /// `INVALID_ARGUMENT`.
+    InvalidArgument,
+    /// `OUT_OF_RANGE`.
+    OutOfRange,
+    /// `NOT_FOUND`.
+    NotFound,
+    /// `FAILED_PRECONDITION`.
+    FailedPrecondition,
+    /// `RESOURCE_EXHAUSTED`.
+    ResourceExhausted,
+    /// `PERMISSION_DENIED`.
+    PermissionDenied,
+}
+
+impl Reject {
+    /// Every refusal, in the order of the codes they are encoded with.
+    pub const ALL: [Self; 34] = [
+        Self::EmptyKey,
+        Self::KeyNotFound,
+        Self::ValueProvided,
+        Self::LeaseProvided,
+        Self::TooManyOperations,
+        Self::DuplicateKey,
+        Self::InvalidSortOption,
+        Self::Compacted,
+        Self::FutureRevision,
+        Self::LeaseNotFound,
+        Self::KeyTooLong,
+        Self::LeaseExists,
+        Self::LeaseTtlTooLarge,
+        Self::NoSpace,
+        Self::MemberNotFound,
+        Self::MemberExists,
+        Self::PeerUrlsExist,
+        Self::TooMuchToDelete,
+        Self::UserEmpty,
+        Self::RoleEmpty,
+        Self::OldAuthRevision,
+        Self::InvalidAuthManagement,
+        Self::PermissionDenied,
+        Self::RootUserMissing,
+        Self::RootRoleMissing,
+        Self::UserExists,
+        Self::UserNotFound,
+        Self::RoleExists,
+        Self::RoleNotFound,
+        Self::RoleNotGranted,
+        Self::PermissionNotGranted,
+        Self::NotInFirstGroup,
+        Self::TooMuchToRead,
+        Self::Moved,
+    ];
+
+    /// The status it is sent as.
+    #[must_use]
+    pub const fn class(self) -> Class {
+        match self {
+            Self::EmptyKey
+            | Self::KeyTooLong
+            | Self::TooMuchToDelete
+            | Self::TooMuchToRead
+            | Self::KeyNotFound
+            | Self::ValueProvided
+            | Self::LeaseProvided
+            | Self::TooManyOperations
+            | Self::DuplicateKey
+            | Self::InvalidSortOption
+            | Self::UserEmpty
+            | Self::RoleEmpty
+            | Self::OldAuthRevision
+            | Self::InvalidAuthManagement => Class::InvalidArgument,
+            Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Class::OutOfRange,
+            Self::LeaseNotFound | Self::MemberNotFound => Class::NotFound,
+            Self::LeaseExists
+            | Self::MemberExists
+            | Self::PeerUrlsExist
+            | Self::RootUserMissing
+            | Self::RootRoleMissing
+            | Self::UserExists
+            | Self::UserNotFound
+            | Self::RoleExists
+            | Self::RoleNotFound
+            | Self::RoleNotGranted
+            | Self::PermissionNotGranted
+            | Self::NotInFirstGroup
+            | Self::Moved => Class::FailedPrecondition,
+            Self::PermissionDenied => Class::PermissionDenied,
+            Self::NoSpace => Class::ResourceExhausted,
+        }
+    }
+
+    /// The code in an encoded outcome; codes are never reused.
+    pub(crate) const fn code(self) -> u8 {
+        match self {
+            Self::EmptyKey => 1,
+            Self::KeyNotFound => 2,
+            Self::ValueProvided => 3,
+            Self::LeaseProvided => 4,
+            Self::TooManyOperations => 5,
+            Self::DuplicateKey => 6,
+            Self::InvalidSortOption => 7,
+            Self::Compacted => 8,
+            Self::FutureRevision => 9,
+            Self::LeaseNotFound => 10,
+            Self::KeyTooLong => 11,
+            Self::LeaseExists => 12,
+            Self::LeaseTtlTooLarge => 13,
+            Self::NoSpace => 14,
+            Self::MemberNotFound => 15,
+            Self::MemberExists => 16,
+            Self::PeerUrlsExist => 17,
+            Self::TooMuchToDelete => 18,
+            Self::UserEmpty => 19,
+            Self::RoleEmpty => 20,
+            Self::OldAuthRevision => 21,
+            Self::InvalidAuthManagement => 22,
+            Self::PermissionDenied => 23,
+            Self::RootUserMissing => 24,
+            Self::RootRoleMissing => 25,
+            Self::UserExists => 26,
+            Self::UserNotFound => 27,
+            Self::RoleExists => 28,
+            Self::RoleNotFound => 29,
+            Self::RoleNotGranted => 30,
+            Self::PermissionNotGranted => 31,
+            Self::NotInFirstGroup => 32,
+            Self::TooMuchToRead => 33,
+            Self::Moved => 34,
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let code = reader.u8("reject code")?;
+        Self::ALL.into_iter().find(|reject| reject.code() == code).ok_or_else(|| reader.error("reject code"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn codes_are_one_to_one() {
+        for (at, reject) in Reject::ALL.into_iter().enumerate() {
+            assert_eq!(usize::from(reject.code()), at + 1);
+            assert_eq!(Reject::read(&mut Reader::new(vec![reject.code()].into())), Ok(reject));
+        }
+        assert!(Reject::read(&mut Reader::new(vec![0].into())).is_err());
+        assert!(Reject::read(&mut Reader::new(vec![35].into())).is_err());
+    }
+}

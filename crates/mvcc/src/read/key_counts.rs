@@ -1,0 +1,260 @@
+//! Key counts per key range, so that a count need not scan.
+//!
+//! Clients ask for a few keys and are told how many match in all; each page of a long list reports how many keys are
+//! left. So the key space is cut into buckets of some thousand keys, and each has a row with their number. A count
+//! adds up the rows of whole buckets and visits keys only in those that it cuts.
+//!
+//! Invariant: a bucket reaches from its first possible key to that of the next bucket. Its row holds the number of
+//! keys there in the latest state, never 0, and there is no key before the first bucket. Where buckets are cut
+//! depends only on the commands applied, so all members have the same buckets.
+//!
+//! The count at a past revision is the latest count, corrected by the events since: each says whether a key was
+//! created, deleted or only changed.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use base::codec::put_varint;
+use base::planted::{Defect, planted};
+use base::{DecodeError, Fault, Reader, Threshold};
+use bytes::Bytes;
+
+use crate::model::outcome::EventKind;
+use crate::model::span::Span;
+use crate::read::scan;
+use crate::store::engine::{Batch, Scan, View, bounds_cross};
+use crate::store::keys;
+use crate::store::rows;
+use crate::store::staged::Staged;
+use crate::store::state::state;
+
+/// All buckets, for the writer, who looks for one with every new key: their rows as the engine has them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Buckets(Arc<BTreeMap<Bytes, Bytes>>);
+
+impl Buckets {
+    /// Reads them off the store; `keys` is how many keys it says it has.
+    pub(crate) fn load(view: &dyn View, keys: u64) -> Result<Self, Fault> {
+        let (from, to) = keys::bucket_bounds(&Span::all());
+        let rows = view.scan(from, to).collect::<Result<BTreeMap<_, _>, _>>()?;
+        let numbers = rows.iter().map(|(key, row)| read((key.clone(), row.clone())).map(|(_, keys)| keys));
+        let counted = numbers.sum::<Result<u64, _>>()?;
+        if counted != keys {
+            let detail = format!(
+                "{keys} keys exist and {counted} are counted: the data is damaged, or was written by a version before \
+                 the first release; replace this member"
+            );
+            return Err(Fault::Corrupt { place: "buckets of keys".into(), detail });
+        }
+        Ok(Self(Arc::new(rows)))
+    }
+
+    /// `view` with these buckets in place of its own, which are the same.
+    pub(crate) fn over(&self, view: Box<dyn View>) -> Box<dyn View> {
+        Box::new(Known { view, buckets: self.clone() })
+    }
+
+    /// The batch is going to be written. Views that were made before must be gone, or everything is copied.
+    pub(crate) fn write(&mut self, batch: &Batch) {
+        let tag = |row: &(Bytes, Option<Bytes>)| row.0.first().copied();
+        let from = batch.rows.partition_point(|row| tag(row) < Some(keys::BUCKET));
+        let mut rows = batch.rows[from..].iter().take_while(|row| tag(row) == Some(keys::BUCKET)).peekable();
+        if rows.peek().is_none() {
+            return;
+        }
+        let buckets = Arc::make_mut(&mut self.0);
+        for (key, row) in rows {
+            match row {
+                Some(row) => buckets.insert(key.clone(), row.clone()),
+                None => buckets.remove(key),
+            };
+        }
+    }
+}
+
+/// See [`Buckets::over`].
+struct Known {
+    view: Box<dyn View>,
+    buckets: Buckets,
+}
+
+impl View for Known {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        self.view.get(key)
+    }
+
+    fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
+        match &from {
+            Bound::Included(first) if first.first() == Some(&keys::BUCKET) && !bounds_cross(&from, &to) => {
+                let rows = self.buckets.0.range::<Bytes, _>((from, to));
+                Box::new(rows.map(|(key, row)| Ok((key.clone(), row.clone()))))
+            }
+            _ => self.view.scan(from, to),
+        }
+    }
+}
+
+fn encode(keys: u64) -> Bytes {
+    let mut out = Vec::with_capacity(2);
+    put_varint(&mut out, keys);
+    out.into()
+}
+
+fn read((row_key, row): (Bytes, Bytes)) -> Result<(Bytes, u64), Fault> {
+    let parse = |row| -> Result<u64, DecodeError> {
+        let mut reader = Reader::new(row);
+        let keys = reader.varint("keys")?;
+        reader.finish("end of bucket")?;
+        Ok(keys)
+    };
+    let malformed =
+        |error: DecodeError| Fault::Corrupt { place: format!("row {row_key:?}"), detail: error.to_string() };
+    let keys = parse(row).map_err(malformed)?;
+    Ok((row_key, keys))
+}
+
+/// Cuts keys that come in order into buckets, for stores that are not written key by key.
+#[derive(Debug, Default)]
+pub(crate) struct Cutter {
+    /// The row of the last bucket.
+    row_key: Option<Bytes>,
+    keys: u64,
+}
+
+impl Cutter {
+    /// Takes the next key. Answers with the row of the bucket before it, if a new one begins here.
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<(Bytes, Bytes)> {
+        // As many as are left when a bucket is cut in two.
+        let full = if self.keys == Threshold::BucketKeys.get() as u64 / 2 { self.finish() } else { None };
+        let start = if full.is_some() { key } else { b"" };
+        self.row_key.get_or_insert_with(|| keys::bucket(start).into());
+        self.keys += 1;
+        full
+    }
+
+    /// The row of the last bucket, if there was any key.
+    pub(crate) fn finish(&mut self) -> Option<(Bytes, Bytes)> {
+        self.row_key.take().map(|row_key| (row_key, encode(std::mem::take(&mut self.keys))))
+    }
+}
+
+/// All buckets: the first possible key of each, and how many keys it has.
+pub(crate) fn buckets(view: &dyn View) -> Result<Vec<(Bytes, u64)>, Fault> {
+    let (from, to) = keys::bucket_bounds(&Span::all());
+    view.scan(from, to).map(|row| read(row?).map(|(row_key, keys)| (keys::bucket_start(&row_key), keys))).collect()
+}
+
+/// The row of the bucket that `key` lies in, and how many keys it has.
+fn bucket_with(view: &dyn View, key: &[u8]) -> Result<Option<(Bytes, u64)>, Fault> {
+    let (from, to) = (keys::bucket(b"").into(), keys::bucket(key).into());
+    view.scan(Bound::Included(from), Bound::Included(to)).next_back().transpose()?.map(read).transpose()
+}
+
+/// `key` exists from now on; its row is written already.
+pub(crate) fn add(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
+    let (row_key, before) = bucket_with(staged, key)?.unwrap_or_else(|| (keys::bucket(b"").into(), 0));
+    let keys = before + 1;
+    if !Threshold::BucketKeys.is_exceeded_by(keys as usize) {
+        staged.put(row_key, encode(keys));
+        return Ok(());
+    }
+    let first = keys / 2;
+    let (from, to) = keys::current_bounds(&Span::From(keys::bucket_start(&row_key)));
+    let middle = nth_key(staged, (from, to), first)?;
+    staged.put(row_key, encode(first));
+    staged.put(keys::bucket(&middle).into(), encode(keys - first));
+    Ok(())
+}
+
+/// The key of the row that has `before` others between it and the lower bound.
+fn nth_key(view: &dyn View, (from, to): (Bound<Bytes>, Bound<Bytes>), before: u64) -> Result<Bytes, Fault> {
+    let place = usize::try_from(before).expect("a bucket is short");
+    let found = view.scan(from, to).nth(place).transpose()?;
+    found.map(|(row_key, _)| keys::user_key(&row_key)).ok_or_else(|| Fault::Corrupt {
+        place: "buckets of keys".into(),
+        detail: format!("more than {before} keys are counted where fewer are"),
+    })
+}
+
+/// `key` does not exist any more.
+pub(crate) fn remove(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
+    match bucket_with(staged, key)? {
+        Some((row_key, 1)) => staged.delete(row_key),
+        Some((row_key, keys)) if keys > 0 => staged.put(row_key, encode(keys - 1)),
+        found => {
+            let detail = format!("{key:?} existed and is not counted in {found:?}");
+            return Err(Fault::Corrupt { place: "buckets of keys".into(), detail });
+        }
+    }
+    Ok(())
+}
+
+/// How many keys of `span` there are in the latest state, or were at the revision `at`. Stores that are read together
+/// are counted one by one: each has buckets of its own.
+pub(crate) fn count(view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64, Fault> {
+    if !view.stores().is_empty() {
+        return view.stores().iter().map(|store| count(&**store, span, at)).sum();
+    }
+    let now = count_latest(view, span)?;
+    let Some(at) = at else { return Ok(now) };
+    // To look at more events than there are keys would take longer than to visit the keys.
+    let events_max = now.max(Threshold::CountEvents.get() as u64);
+    let grown = grown_since(view, span, at, events_max)?;
+    Threshold::CountEvents.record(grown.is_none());
+    match grown {
+        Some(grown) => Ok(now.saturating_add_signed(-grown)),
+        None => visited(view, span, Some(at)),
+    }
+}
+
+fn count_latest(view: &dyn View, span: &Span) -> Result<u64, Fault> {
+    let (from, to) = keys::bucket_bounds(span);
+    let mut buckets = view.scan(from, to).map(|row| read(row?));
+    let Some(first) = buckets.next().transpose()? else { return visited(view, span, None) };
+    let (mut last, mut keys) = first.clone();
+    let mut whole = 0;
+    for bucket in buckets {
+        whole += keys;
+        (last, keys) = bucket?;
+    }
+    let before = Span::Range(span.start().clone(), keys::bucket_start(&first.0));
+    let behind = match span.end() {
+        Bound::Unbounded => keys,
+        _ => visited(view, &span.starting_at(keys::bucket_start(&last)), None)?,
+    };
+    Ok(visited(view, &before, None)? + whole + behind)
+}
+
+/// Visits every key.
+fn visited(view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64, Fault> {
+    let mut count = 0;
+    scan::visit(view, span, at, &mut |_, _| {
+        count += 1;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(count)
+}
+
+/// By how many keys `span` has grown since the revision `at`. `None` if more than `events_max` events tell.
+fn grown_since(view: &dyn View, span: &Span, at: i64, events_max: u64) -> Result<Option<i64>, Fault> {
+    // Buckets include every write, also those above the store's revision while a transaction is open.
+    let last = if planted(Defect::CountStopsAtPrepared) { state(view)?.revision.0 } else { i64::MAX };
+    let (from, to) = keys::event_bounds(at + 1, 0, last);
+    let (mut grown, mut seen) = (0, 0);
+    for found in view.scan(from, to) {
+        seen += 1;
+        if seen > events_max {
+            return Ok(None);
+        }
+        let event = rows::read_event(&found?.1)?;
+        if span.contains(&event.key) {
+            grown += match event.kind {
+                EventKind::Put if event.replaced == 0 => 1,
+                EventKind::Put => 0,
+                EventKind::Delete => -1,
+            };
+        }
+    }
+    Ok(Some(grown))
+}

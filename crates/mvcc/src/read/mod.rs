@@ -1,0 +1,15 @@
+//! Reads at the latest or a past revision: ranges, compares, watch history, key counts and hashes.
+//!
+//! Invariant: a read depends only on the view that it is given. `key_counts` also maintains the rows that it reads.
+
+pub(crate) mod compare;
+pub mod hash;
+pub mod history;
+pub(crate) mod key_counts;
+pub mod multi_partition;
+mod plan;
+pub mod range;
+pub mod sample;
+pub(crate) mod scan;
+pub mod stream;
+mod versions;

@@ -1,0 +1,218 @@
+//! Finds the version of a key that is visible at a revision: the newest one whose mod revision is not above it.
+//!
+//! Invariant: for every revision from the compaction floor on, the answer is the same before, during and after a sweep.
+//!
+//! A range at a past revision walks the current rows, and seeks in history only for keys that have changed since. Keys
+//! that were deleted since are taken from the events after the revision, which the sweep never touches. If those are
+//! too many, they are taken from the history of the range, at a bounded cost for each key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, ControlFlow};
+
+use base::{Fault, Threshold};
+use bytes::Bytes;
+
+use crate::model::outcome::EventKind;
+use crate::model::span::Span;
+use crate::store::engine::{Scan, View};
+use crate::store::keys::{self, HistoryKey, Rank};
+use crate::store::rows;
+
+/// The version row of `key` visible at revision `at`, or in the latest state.
+pub(crate) fn point(view: &dyn View, key: &[u8], at: Option<i64>) -> Result<Option<Bytes>, Fault> {
+    let current = view.get(&keys::current(key))?;
+    let Some(at) = at else { return Ok(current) };
+    if let Some(row) = current
+        && rows::read_header(&row)?.modified <= at
+    {
+        return Ok(Some(row));
+    }
+    in_history(view, key, at)
+}
+
+/// The version of `key` visible at revision `at`, given that it is not the current one.
+fn in_history(view: &dyn View, key: &[u8], at: i64) -> Result<Option<Bytes>, Fault> {
+    let (from, to) = keys::history_until(key, at);
+    let Some(newest) = view.scan(from, to).next_back() else { return Ok(None) };
+    let (row_key, row) = newest?;
+    Ok(visible(&keys::read_history(&row_key)?, row))
+}
+
+fn visible(found: &HistoryKey, row: Bytes) -> Option<Bytes> {
+    match found.rank {
+        Rank::Version => Some(row),
+        // A transient row is always followed by what replaced it at the same revision.
+        Rank::Tombstone | Rank::Transient => None,
+    }
+}
+
+/// Calls `each` with key and version row of everything in `span` visible at revision `at`, or in the latest state, in
+/// key order until it breaks. Latest reads touch current rows alone.
+pub(crate) fn visit(
+    view: &dyn View,
+    span: &Span,
+    at: Option<i64>,
+    each: &mut dyn FnMut(Bytes, Bytes) -> Result<ControlFlow<()>, Fault>,
+) -> Result<(), Fault> {
+    if let Span::Key(key) = span {
+        if let Some(row) = point(view, key, at)? {
+            let _ = each(key.clone(), row)?;
+        }
+        return Ok(());
+    }
+    if let Some(at) = at {
+        return visit_past(view, span, at, each);
+    }
+    let (from, to) = keys::current_bounds(span);
+    for found in view.scan(from, to) {
+        let (row_key, row) = found?;
+        if each(keys::user_key(&row_key), row)?.is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Reads each store of the view separately, so that a seek goes to the one store that has the key.
+fn visit_past(
+    view: &dyn View,
+    span: &Span,
+    at: i64,
+    each: &mut dyn FnMut(Bytes, Bytes) -> Result<ControlFlow<()>, Fault>,
+) -> Result<(), Fault> {
+    let stores = match view.stores() {
+        [] => vec![view],
+        stores => stores.iter().map(|store| &**store).collect(),
+    };
+    let events_max = Threshold::PastEvents.get().div_ceil(stores.len());
+    let (mut readers, mut heads) = (Vec::new(), BTreeMap::new());
+    for (number, store) in stores.into_iter().enumerate() {
+        let mut reader = Past::open(store, span, at, events_max)?;
+        heads.extend(reader.next_pair()?.map(|(key, row)| ((key, number), row)));
+        readers.push(reader);
+    }
+    while let Some(((key, number), row)) = heads.pop_first() {
+        if each(key, row)?.is_break() {
+            break;
+        }
+        heads.extend(readers[number].next_pair()?.map(|(key, row)| ((key, number), row)));
+    }
+    Ok(())
+}
+
+/// The pairs that one store had in a span at a past revision.
+struct Past<'a> {
+    store: &'a dyn View,
+    at: i64,
+    current: Scan<'a>,
+    next_current: Option<(Bytes, Bytes)>,
+    deleted: Deleted<'a>,
+    next_deleted: Option<(Bytes, bool)>,
+}
+
+impl<'a> Past<'a> {
+    fn open(store: &'a dyn View, span: &Span, at: i64, events_max: usize) -> Result<Self, Fault> {
+        let (from, to) = keys::current_bounds(span);
+        let mut current = store.scan(from, to);
+        let mut deleted = Deleted::open(store, span, at, events_max)?;
+        let (next_current, next_deleted) = (take_current(&mut current)?, deleted.next_key()?);
+        Ok(Self { store, at, current, next_current, deleted, next_deleted })
+    }
+
+    fn next_pair(&mut self) -> Result<Option<(Bytes, Bytes)>, Fault> {
+        loop {
+            let heads =
+                [self.next_current.as_ref().map(|next| &next.0), self.next_deleted.as_ref().map(|next| &next.0)];
+            let Some(key) = heads.into_iter().flatten().min().cloned() else { return Ok(None) };
+            let mut may_be_in_history = false;
+            if let Some((_, may_be_deleted)) = self.next_deleted.take_if(|next| next.0 == key) {
+                self.next_deleted = self.deleted.next_key()?;
+                may_be_in_history = may_be_deleted;
+            }
+            if let Some((_, row)) = self.next_current.take_if(|next| next.0 == key) {
+                self.next_current = take_current(&mut self.current)?;
+                let header = rows::read_header(&row)?;
+                if header.modified <= self.at {
+                    return Ok(Some((key, row)));
+                }
+                may_be_in_history |= header.create <= self.at;
+            }
+            if may_be_in_history && let Some(row) = in_history(self.store, &key, self.at)? {
+                return Ok(Some((key, row)));
+            }
+        }
+    }
+}
+
+fn take_current(current: &mut Scan<'_>) -> Result<Option<(Bytes, Bytes)>, Fault> {
+    Ok(current.next().transpose()?.map(|(row_key, row)| (keys::user_key(&row_key), row)))
+}
+
+/// Keys of a span in order, among them all that were deleted after a revision.
+enum Deleted<'a> {
+    FromEvents(BTreeSet<Bytes>),
+    FromHistory(HistoryKeys<'a>),
+}
+
+impl<'a> Deleted<'a> {
+    fn open(store: &'a dyn View, span: &Span, at: i64, events_max: usize) -> Result<Self, Fault> {
+        let (from, to) = keys::event_bounds(at + 1, 0, i64::MAX);
+        let mut events = store.scan(from, to);
+        let mut deleted = BTreeSet::new();
+        for found in events.by_ref().take(events_max) {
+            let event = rows::read_event(&found?.1)?;
+            if event.kind == EventKind::Delete && span.contains(&event.key) {
+                deleted.insert(event.key);
+            }
+        }
+        if !Threshold::PastEvents.record(events.next().transpose()?.is_some()) {
+            return Ok(Self::FromEvents(deleted));
+        }
+        let (from, end) = keys::history_bounds(span);
+        let mut rows = store.scan(from, end.clone());
+        let next = take_history(&mut rows)?;
+        Ok(Self::FromHistory(HistoryKeys { store, at, end, rows, next }))
+    }
+
+    /// The next key, and whether it may have been deleted after the revision.
+    fn next_key(&mut self) -> Result<Option<(Bytes, bool)>, Fault> {
+        match self {
+            Self::FromEvents(keys) => Ok(keys.pop_first().map(|key| (key, true))),
+            Self::FromHistory(keys) => keys.next_key(),
+        }
+    }
+}
+
+/// The keys of a span that have history.
+struct HistoryKeys<'a> {
+    store: &'a dyn View,
+    at: i64,
+    end: Bound<Bytes>,
+    rows: Scan<'a>,
+    /// The first row of the next key.
+    next: Option<HistoryKey>,
+}
+
+impl HistoryKeys<'_> {
+    /// See [`Deleted::next_key`]. A seek costs as much as several steps, so a short history is stepped over.
+    fn next_key(&mut self) -> Result<Option<(Bytes, bool)>, Fault> {
+        let Some(key) = self.next.as_ref().map(|first| first.key.clone()) else { return Ok(None) };
+        let (mut seen, mut is_deleted) = (0, false);
+        while let Some(row) = self.next.take_if(|row| row.key == key) {
+            seen += 1;
+            if Threshold::HistoryRows.is_exceeded_by(seen) {
+                let last = keys::history(&key, i64::MAX, Rank::Version);
+                self.rows = self.store.scan(Bound::Excluded(last.into()), self.end.clone());
+                self.next = take_history(&mut self.rows)?;
+                return Ok(Some((key, true)));
+            }
+            is_deleted |= row.rank == Rank::Tombstone && row.revision > self.at;
+            self.next = take_history(&mut self.rows)?;
+        }
+        Ok(Some((key, is_deleted)))
+    }
+}
+
+fn take_history(rows: &mut Scan<'_>) -> Result<Option<HistoryKey>, Fault> {
+    rows.next().map(|row| keys::read_history(&row?.0)).transpose()
+}

@@ -1,0 +1,8 @@
+//! Converts between the stores of a cluster and the rows of a snapshot file, and verifies those rows.
+//!
+//! Invariant: a snapshot file holds the rows of a single store, however many partitions the cluster has.
+
+pub mod merge_partitions;
+pub mod restore;
+pub mod split_partitions;
+pub mod verify;

@@ -1,0 +1,88 @@
+//! Adapts the rows of a snapshot when a new cluster starts from it, and finds those that belong to one key.
+//!
+//! Invariant: the new cluster's revision is higher than any the old one had when the snapshot was taken, by a margin
+//! for what it wrote since, and everything below is compacted. So a client that uses a revision of the old cluster is
+//! told that it is compacted, and never takes an old value for the current one.
+
+use base::planted::{Defect, planted};
+use base::{Fault, Revision};
+use bytes::Bytes;
+
+use crate::model::span::Span;
+use crate::store::engine::{Batch, View};
+use crate::store::keys;
+use crate::store::rows;
+use crate::store::staged::Staged;
+use crate::store::state::State;
+
+/// The value of a row in the new cluster; nothing if the row stays behind: the old cluster's position in its log, its
+/// members and their alarms, where its keys lay, and what it signed tokens with. `bump` is what the revision grows by.
+pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>, Fault> {
+    if stays_behind(row_key) {
+        return Ok(None);
+    }
+    if row_key != keys::STATE {
+        return Ok(Some(row));
+    }
+    let state = State::read(row)?;
+    let bump = if planted(Defect::RestoreWithoutBump) { 0 } else { bump.max(1) };
+    let revision = Revision(state.revision.max(state.compacted).0.saturating_add(bump));
+    Ok(Some(State { revision, compacted: revision, ..state }.encode()))
+}
+
+/// Whether a row means nothing in a new cluster, see [`restored`].
+pub(crate) fn stays_behind(row_key: &[u8]) -> bool {
+    let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::CLOCK, keys::ORIGIN].contains(&row_key);
+    is_left || keys::belongs_to_members(row_key)
+}
+
+/// The state among a snapshot's rows, if this row is it.
+pub fn state_in(row_key: &Bytes, row: &Bytes) -> Result<Option<State>, Fault> {
+    if row_key == keys::STATE { State::read(row.clone()).map(Some) } else { Ok(None) }
+}
+
+/// The rows of a snapshot file: those of `store`, and one that describes the cluster. Its content is the caller's.
+#[must_use]
+pub fn with_origin(store: Box<dyn View>, origin: Bytes) -> Box<dyn View> {
+    Box::new(Staged::with(store, Batch { rows: vec![(Bytes::from_static(keys::ORIGIN), Some(origin))] }))
+}
+
+/// Whether this is the row that [`with_origin`] adds.
+#[must_use]
+pub fn is_origin(row_key: &[u8]) -> bool {
+    row_key == keys::ORIGIN
+}
+
+/// Whether a row of a snapshot is needed to read the keys of `span` and their history: all rows about them, and those
+/// that count keys.
+pub fn is_about(span: &Span, row_key: &Bytes, row: &Bytes) -> Result<bool, Fault> {
+    Ok(match row_key.first() {
+        Some(&keys::CURRENT) => span.contains(&keys::user_key(row_key)),
+        Some(&keys::HISTORY) => span.contains(&keys::read_history(row_key)?.key),
+        Some(&keys::EVENT) => span.contains(&rows::read_event(row)?.key),
+        Some(&keys::BUCKET) => true,
+        _ => row_key == keys::STATE,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_revision_grows_everything_before_is_compacted_and_members_stay_behind() {
+        let old = State { revision: Revision(7), compacted: Revision(-1), keys: 3, ahead: 0 };
+        let new = restored(&Bytes::from_static(keys::STATE), old.encode(), 1000).unwrap().unwrap();
+        let expected = State { revision: Revision(1007), compacted: Revision(1007), keys: 3, ahead: 0 };
+        assert_eq!(State::read(new), Ok(expected));
+        let row = Bytes::from_static(b"x");
+        for gone in [&b"mmark"[..], b"n\0\0\0\0\0\0\0\x01", b"a\0\0\0\0\0\0\0\x01\x01", b"mtoken", b"mrules"] {
+            assert_eq!(restored(&Bytes::copy_from_slice(gone), row.clone(), 1), Ok(None), "{gone:?}");
+        }
+        assert!(stays_behind(b"mclock") && stays_behind(b"morigin"));
+        for kept in [&b"ckey"[..], b"l\0\0\0\0\0\0\0\x01", b"mlease", b"mauth", b"uroot"] {
+            assert_eq!(restored(&Bytes::copy_from_slice(kept), row.clone(), 1), Ok(Some(row.clone())), "{kept:?}");
+        }
+        assert!(restored(&Bytes::from_static(keys::STATE), row, 1).is_err());
+    }
+}

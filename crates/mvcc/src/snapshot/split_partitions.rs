@@ -1,0 +1,157 @@
+//! Spreads the rows of one store over the stores of several groups: a snapshot becomes a cluster with partitions.
+//!
+//! Invariant: the new stores are at one revision, above any of the old store, and compacted there; so only what exists
+//! is taken over, and no past. Together they answer like the old store, and a lease is noted for each partition that
+//! has keys of it, as it is when keys come one by one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{Fault, GroupId, LeaseId, Revision};
+use bytes::Bytes;
+
+use crate::metadata::lease::{Lease, alone, decoded};
+use crate::metadata::partition_rules::AddedRules;
+use crate::read::key_counts::Cutter;
+use crate::snapshot::restore::stays_behind;
+use crate::store::engine::Batch;
+use crate::store::group_prefix::Space;
+use crate::store::keys;
+use crate::store::state::State;
+
+/// What a partition has got so far.
+#[derive(Debug, Default)]
+struct Part {
+    cutter: Cutter,
+    keys: u64,
+}
+
+/// See the head of this file.
+pub struct Splitter<F> {
+    place: F,
+    parts: BTreeMap<Space, Part>,
+    /// Where the keys of leases went whose rows are still to come.
+    holders: BTreeMap<LeaseId, BTreeSet<Space>>,
+    last: Option<Bytes>,
+    /// Rows for the engine that the groups share, in no order.
+    rows: Vec<(Bytes, Option<Bytes>)>,
+    bytes: usize,
+}
+
+impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
+    /// `place` says which of the groups `partitions` holds a key.
+    ///
+    /// # Errors
+    /// Those of [`Space::of`].
+    pub fn new(partitions: impl IntoIterator<Item = GroupId>, place: F) -> Result<Self, Fault> {
+        let parts = partitions.into_iter().map(|group| Ok((Space::of(group)?, Part::default())));
+        let parts = parts.collect::<Result<_, Fault>>()?;
+        Ok(Self { place, parts, holders: BTreeMap::new(), last: None, rows: Vec::new(), bytes: 0 })
+    }
+
+    /// Gives every group the rules that were added to the old cluster. `place` must follow them.
+    pub fn keep_rules(&mut self, rules: &AddedRules) {
+        if rules.count() > 0 {
+            let spaces: Vec<_> = self.parts.keys().copied().chain([Space::FIRST]).collect();
+            spaces.into_iter().for_each(|space| self.write(space, keys::RULES, rules.encode()));
+        }
+    }
+
+    /// Takes the next row of the old store. Rows come in the order of their keys.
+    ///
+    /// # Errors
+    /// Damage.
+    pub fn take(&mut self, row_key: Bytes, row: Bytes) -> Result<(), Fault> {
+        Space::FIRST.check(&row_key)?;
+        if self.last.as_ref().is_some_and(|last| *last >= row_key) {
+            let detail = format!("row {row_key:?} does not follow {:?}", self.last);
+            return Err(Fault::Corrupt { place: "rows of a snapshot".into(), detail });
+        }
+        self.last = Some(row_key.clone());
+        if stays_behind(&row_key) {
+            return Ok(());
+        }
+        match row_key.first() {
+            Some(&keys::CURRENT) => self.current(&row_key, row),
+            Some(&keys::ATTACHMENT) => {
+                let lease = keys::read_attached_lease(&row_key)?;
+                let space = self.space_of(&keys::attached_key(&row_key))?;
+                self.holders.entry(lease).or_default().insert(space);
+                self.write(space, &row_key, row);
+                Ok(())
+            }
+            Some(&keys::LEASE) => self.lease(&row_key, row),
+            // Made anew, or about the past.
+            Some(&(keys::HISTORY | keys::EVENT | keys::BUCKET)) => Ok(()),
+            _ if row_key == keys::STATE || row_key == keys::SWEEP => Ok(()),
+            _ => {
+                if row_key == keys::LEVEL {
+                    let spaces: Vec<_> = self.parts.keys().copied().collect();
+                    spaces.into_iter().for_each(|space| self.write(space, &row_key, row.clone()));
+                }
+                self.write(Space::FIRST, &row_key, row);
+                Ok(())
+            }
+        }
+    }
+
+    fn space_of(&self, key: &[u8]) -> Result<Space, Fault> {
+        Space::of((self.place)(key))
+    }
+
+    fn write(&mut self, space: Space, row_key: &[u8], row: Bytes) {
+        let placed = space.placed(row_key);
+        self.bytes += placed.len() + row.len();
+        self.rows.push((placed, Some(row)));
+    }
+
+    fn current(&mut self, row_key: &Bytes, row: Bytes) -> Result<(), Fault> {
+        let key = keys::user_key(row_key);
+        let space = self.space_of(&key)?;
+        let part = self.parts.get_mut(&space).expect("a key lies in one of the partitions");
+        part.keys += 1;
+        let full = part.cutter.take(&key);
+        if let Some((bucket, count)) = full {
+            self.write(space, &bucket, count);
+        }
+        self.write(space, row_key, row);
+        Ok(())
+    }
+
+    /// Notes the partitions that have keys of a lease. Its copies have the number of the lease itself, which no other
+    /// lease ever had, nor any copy of one.
+    fn lease(&mut self, row_key: &Bytes, row: Bytes) -> Result<(), Fault> {
+        let id = keys::read_lease(row_key)?;
+        let mut lease = decoded(id, alone(row_key, row)?)?;
+        let copy = Lease { id, instance: lease.instance, ..Lease::default() };
+        for space in self.holders.remove(&id).unwrap_or_default() {
+            lease.note(space.group(), copy.instance);
+            self.write(space, row_key, copy.encode());
+        }
+        self.write(Space::FIRST, row_key, lease.encode());
+        Ok(())
+    }
+
+    /// What is to be written, once it is much; the order in which batches are written is of no importance.
+    pub fn batch(&mut self, bytes_min: usize) -> Option<Batch> {
+        let is_much = self.bytes >= bytes_min;
+        is_much.then(|| {
+            self.bytes = 0;
+            Batch::joined([Batch { rows: std::mem::take(&mut self.rows) }])
+        })
+    }
+
+    /// The rest: counts, states at `revision`, and `mark` for each group.
+    #[must_use]
+    pub fn finish(mut self, revision: Revision, mark: &Bytes) -> Batch {
+        let parts = std::mem::take(&mut self.parts);
+        for (space, mut part) in parts.into_iter().chain([(Space::FIRST, Part::default())]) {
+            if let Some((bucket, count)) = part.cutter.finish() {
+                self.write(space, &bucket, count);
+            }
+            let state = State { revision, compacted: revision, keys: part.keys, ahead: 0 };
+            self.write(space, keys::STATE, state.encode());
+            self.write(space, keys::MARK, mark.clone());
+        }
+        Batch::joined([Batch { rows: self.rows }])
+    }
+}

@@ -1,0 +1,12 @@
+//! The storage layout: the engine interface, the keys and values of rows, and the rows that describe a store itself.
+//!
+//! Invariant: the layout is a stored format, specified in `docs/formats/mvcc.md`.
+
+pub mod cluster_version;
+pub mod engine;
+pub mod group_prefix;
+pub(crate) mod keys;
+pub(crate) mod rows;
+pub(crate) mod staged;
+pub mod state;
+pub mod sweep;

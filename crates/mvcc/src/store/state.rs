@@ -1,0 +1,166 @@
+//! The rows about the store itself: its revision, compaction floor and counters, and the caller's mark.
+//!
+//! Invariant: state and mark are written in the same atomic batch as the data they describe, so an engine always knows
+//! which log prefix it holds.
+
+use base::codec::{put_varint, put_varint_signed};
+use base::{DecodeError, Fault, Reader, Revision};
+use bytes::Bytes;
+
+use crate::model::reject::Reject;
+use crate::store::engine::View;
+use crate::store::keys;
+
+const VERSION: u8 = 1;
+/// The same fields, with a floor above the revision.
+const VERSION_IDLE: u8 = 2;
+/// The same fields in any relation, and how far writes are ahead.
+const VERSION_AHEAD: u8 = 3;
+
+/// The store's clock, floor and counters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct State {
+    /// Revision of the last change; 1 in a fresh store. In a group above 0 that of the last command that brought one.
+    pub revision: Revision,
+    /// The compaction floor: state and history below it are gone; -1 before the first compaction. In a group above 0 it
+    /// may lie above the revision, when only others were written to.
+    pub compacted: Revision,
+    /// Number of keys that exist.
+    pub keys: u64,
+    /// How far the newest revision that was written at lies behind `revision`. Not 0 only while a transaction over
+    /// several groups may still write at a lower one: up to `revision` the store has everything.
+    pub ahead: u64,
+}
+
+impl State {
+    /// A store that was never written.
+    pub const FRESH: Self = Self { revision: Revision(1), compacted: Revision(-1), keys: 0, ahead: 0 };
+
+    /// Which state a read asks for: `None` is the latest, otherwise a past revision that is still readable.
+    fn resolve(&self, revision: Revision) -> Result<Option<i64>, Reject> {
+        if revision > self.revision {
+            return Err(Reject::FutureRevision);
+        }
+        if revision.0 <= 0 {
+            return Ok(None);
+        }
+        if revision < self.compacted {
+            return Err(Reject::Compacted);
+        }
+        Ok(Some(revision.0).filter(|_| revision < self.revision))
+    }
+
+    /// The revision the next change will get.
+    #[must_use]
+    pub fn revision_after(&self) -> Revision {
+        Revision(self.revision.0 + 1)
+    }
+
+    /// The newest revision that was written at.
+    #[must_use]
+    pub fn newest(&self) -> Revision {
+        Revision(self.revision.0.saturating_add_unsigned(self.ahead))
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(24);
+        out.push(match self.ahead {
+            0 if self.compacted > self.revision => VERSION_IDLE,
+            0 => VERSION,
+            _ => VERSION_AHEAD,
+        });
+        put_varint_signed(&mut out, self.revision.0);
+        put_varint_signed(&mut out, self.compacted.0);
+        put_varint(&mut out, self.keys);
+        if self.ahead > 0 {
+            put_varint(&mut out, self.ahead);
+        }
+        out.into()
+    }
+
+    pub(crate) fn read(row: Bytes) -> Result<Self, Fault> {
+        Self::decode(row).map_err(|error| Fault::Corrupt { place: "row mstate".into(), detail: error.to_string() })
+    }
+
+    fn decode(row: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(row);
+        let version = reader.u8("state version")?;
+        let mut state = Self {
+            revision: Revision(reader.varint_signed("revision")?),
+            compacted: Revision(reader.varint_signed("compacted")?),
+            keys: reader.varint("keys")?,
+            ahead: 0,
+        };
+        let is_idle = state.compacted > state.revision;
+        let fits = match version {
+            VERSION => !is_idle,
+            VERSION_IDLE => is_idle,
+            VERSION_AHEAD => {
+                state.ahead = reader.varint("newest revision")?;
+                state.ahead > 0
+            }
+            _ => return Err(reader.error("state version")),
+        };
+        if state.revision < Self::FRESH.revision || !fits {
+            return Err(reader.error("state relations"));
+        }
+        reader.finish("end of state")?;
+        Ok(state)
+    }
+}
+
+/// Which state a read of `view` asks for; `state` is what the view shows, or what a transaction sees of it.
+pub(crate) fn resolve(view: &dyn View, state: &State, revision: Revision) -> Result<Option<i64>, Reject> {
+    Ok(state.resolve(revision)?.or_else(|| latest(view)))
+}
+
+/// Where the latest state that `view` is to show is found: in the past if some of its rows are newer.
+pub(crate) fn latest(view: &dyn View) -> Option<i64> {
+    view.shown_at().map(|revision| revision.0)
+}
+
+/// The state in `view`; [`State::FRESH`] if nothing was ever applied.
+pub fn state(view: &dyn View) -> Result<State, Fault> {
+    match view.get(keys::STATE)? {
+        None => Ok(State::FRESH),
+        Some(row) => State::read(row),
+    }
+}
+
+/// What the caller passed to the last [`finish`](crate::Apply::finish) that reached `view`.
+pub fn mark(view: &dyn View) -> Result<Option<Bytes>, Fault> {
+    view.get(keys::MARK)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_row_has_these_bytes() {
+        let state = State { revision: Revision(300), compacted: Revision(-1), keys: 7, ahead: 0 };
+        assert_eq!(state.encode().as_ref(), b"\x01\xd8\x04\x01\x07");
+        assert_eq!(State::decode(state.encode()), Ok(state));
+        let idle = State { compacted: Revision(301), ..state };
+        assert_eq!(idle.encode().as_ref(), b"\x02\xd8\x04\xda\x04\x07");
+        assert_eq!(State::decode(idle.encode()), Ok(idle));
+        let ahead = State { ahead: 5, ..state };
+        assert_eq!(ahead.encode().as_ref(), b"\x03\xd8\x04\x01\x07\x05");
+        assert_eq!((State::decode(ahead.encode()), ahead.newest()), (Ok(ahead), Revision(305)));
+    }
+
+    #[test]
+    fn damaged_state_rows_are_refused() {
+        for bytes in [
+            &b""[..],
+            b"\x02\x02\x01\0",
+            b"\x03\x02\x01\0",
+            b"\x01\0\x01\0",
+            b"\x01\x02\x04\0",
+            b"\x01\x02\x01\0\0",
+            b"\x03\x02\x01\0\0",
+        ] {
+            assert!(State::decode(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
+        }
+    }
+}
