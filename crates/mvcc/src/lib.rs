@@ -36,29 +36,33 @@ pub mod store;
 pub use apply::cross_partition;
 pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, txn_records};
 pub use apply::txn::read_txn;
-pub use metadata::alarm::{Alarm, AlarmKind, alarms};
-pub use metadata::auth::{Auth, AuthChange, ByUser, Identity, Need, Permission, ROOT, Right, Secret, User, is_secret};
+pub use metadata::alarm::alarms;
+pub use metadata::auth::{Auth, ROOT, User, is_secret};
 pub use metadata::lease::{Lease, LeaseChange, attached, lease, lease_hash, leases};
-pub use metadata::member::{MemberRecord, members};
-pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, RuleStep, meets as prefix_overlaps};
+pub use metadata::member::members;
+pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, meets as prefix_overlaps};
 pub use metadata::reserved_revisions::reserved_revisions;
+pub use model::alarm::{Alarm, AlarmKind};
+pub use model::auth::{AuthChange, ByUser, Identity, Need, Permission, Right, Secret};
 pub use model::command::{
     AlarmChange, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseExpire,
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, Txn,
 };
 pub use model::command_codec::{changes_users, reserves, stamp, weigh};
+pub use model::member::MemberRecord;
 pub use model::outcome::{
     Change, CompactResult, DeleteResult, Event, EventKind, KeyValue, LeaseGrantResult, OpOutcome, OpResult, Outcome,
     OutcomeResult, PutResult, RangeResult, TxnResult,
 };
-pub use model::reject::{Class, Reject};
+pub use model::reject::{Class, ReadError, Reject};
+pub use model::rule_step::RuleStep;
 pub use model::span::{Span, end_of_prefix};
 pub use model::validate::Limits;
 pub use read::hash::{StateHash, append as append_hash, hash};
 pub use read::history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
 pub use read::multi_partition::{Joined, newest as newest_state};
-pub use read::range::{RangeResponse, ReadError, range, range_whole, range_within};
+pub use read::range::{RangeResponse, range, range_whole, range_within};
 pub use read::sample::{Sampled, sample};
 pub use read::stream::{Chunk, ChunkEnd, RangeStream};
 pub use snapshot::merge_partitions::Saved;

@@ -12,22 +12,17 @@ use bytes::Bytes;
 use crate::apply::txn::needs_existing;
 use crate::model::command::{DeleteRange, Put};
 use crate::model::outcome::{Change, DeleteResult, Event, EventKind, KeyValue};
-use crate::model::reject::Reject;
+use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
 use crate::model::span::Span;
 use crate::read::key_counts;
-use crate::read::range::{ReadError, stored_bytes};
+use crate::read::range::stored_bytes;
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::keys::{self, Rank};
-use crate::store::rows::{self, Header};
+use crate::store::rows::{self, Header, deleted_bytes};
 use crate::store::staged::Staged;
 use crate::store::state::State;
-
-/// What the deletion of a pair is counted for.
-pub(crate) fn deleted_bytes(key: &[u8], row: &[u8]) -> usize {
-    key.len() + row.len() + DELETE_PAIR_BYTES
-}
 
 /// All pairs of a span, to be deleted: what that takes in memory comes off `room`, and is refused if there is less.
 pub(crate) fn current_pairs(view: &dyn View, span: &Span, room: &mut usize) -> Result<Vec<(Bytes, Bytes)>, ReadError> {

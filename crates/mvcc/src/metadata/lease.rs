@@ -27,11 +27,11 @@ use base::codec::put_varint;
 use base::{DecodeError, Fault, GroupId, LeaseId, Reader, limits};
 use bytes::Bytes;
 
-use crate::apply::writer::deleted_bytes;
 use crate::read::hash;
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::keys;
+use crate::store::rows::deleted_bytes;
 
 const VERSION: u8 = 1;
 /// The same fields, then those about partitions.

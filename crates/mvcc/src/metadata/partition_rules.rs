@@ -11,11 +11,12 @@
 //! host                                                             counts the keys below the prefix: there is none
 //! ```
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
+use base::codec::{put_bytes, put_varint_signed};
 use base::{DecodeError, Fault, Reader, Revision};
 use bytes::Bytes;
 
-use crate::metadata::auth::Need;
+use crate::model::auth::Need;
+use crate::model::rule_step::RuleStep;
 use crate::model::span::Span;
 use crate::store::engine::View;
 use crate::store::keys;
@@ -40,27 +41,6 @@ pub struct AddedRule {
     pub text: Bytes,
     /// What became of it.
     pub fate: RuleFate,
-}
-
-/// A step in the life of a rule.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RuleStep {
-    /// There is a rule. Without effect if its number is not the next one, or the last one is undecided.
-    Add {
-        /// Its number.
-        number: u32,
-        /// See [`AddedRule::prefix`].
-        prefix: Bytes,
-        /// See [`AddedRule::text`].
-        text: Bytes,
-    },
-    /// What became of it. Without effect if that is known.
-    Decide {
-        /// Its number.
-        number: u32,
-        /// Since when it is in force; nothing if it is dropped.
-        since: Option<Revision>,
-    },
 }
 
 /// The rules of a store.
@@ -163,43 +143,6 @@ impl AddedRules {
         }
         Ok(Self(rules))
     }
-}
-
-impl RuleStep {
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Add { number, prefix, text } => {
-                out.push(1);
-                put_varint(out, u64::from(*number));
-                put_bytes(out, prefix);
-                put_bytes(out, text);
-            }
-            Self::Decide { number, since } => {
-                out.push(2);
-                put_varint(out, u64::from(*number));
-                put_varint_signed(out, since.map_or(0, |since| since.0));
-            }
-        }
-    }
-
-    pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let step = reader.u8("step of a rule")?;
-        let number = read_known(reader)?;
-        Ok(match step {
-            1 => Self::Add { number, prefix: reader.bytes("prefix of a rule")?, text: reader.bytes("rule")? },
-            2 => {
-                let since = reader.varint_signed("revision of a rule")?;
-                Self::Decide { number, since: (since != 0).then_some(Revision(since)) }
-            }
-            _ => return Err(reader.error("step of a rule")),
-        })
-    }
-}
-
-/// A number of rules.
-pub(crate) fn read_known(reader: &mut Reader) -> Result<u32, DecodeError> {
-    let number = reader.varint("number of rules")?;
-    u32::try_from(number).map_err(|_| reader.error("number of rules"))
 }
 
 /// Whether a key of the span may begin with the prefix.

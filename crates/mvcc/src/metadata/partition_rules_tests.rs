@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::*;
-use crate::metadata::auth::Right;
+use crate::model::auth::Right;
 
 fn add(number: u32, prefix: &'static str) -> RuleStep {
     RuleStep::Add { number, prefix: prefix.into(), text: Bytes::from_static(b"=keys") }

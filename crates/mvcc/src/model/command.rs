@@ -6,10 +6,10 @@
 use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 
-use crate::metadata::alarm::Alarm;
-use crate::metadata::auth::{AuthChange, ByUser, Need};
-use crate::metadata::member::MemberRecord;
-use crate::metadata::partition_rules::RuleStep;
+use crate::model::alarm::Alarm;
+use crate::model::auth::{AuthChange, ByUser, Need};
+use crate::model::member::MemberRecord;
+use crate::model::rule_step::RuleStep;
 
 /// A request that may change the store.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,15 +8,16 @@ use base::limits::{self, TXN_DEPTH_MAX};
 use base::{ClusterVersion, DecodeError, GroupId, LeaseId, NodeId, Reader, Revision};
 use bytes::Bytes;
 
-use crate::metadata::alarm::{Alarm, AlarmKind};
-use crate::metadata::auth::{AuthChange, ByUser, Identity, read_identity, write_identity};
-use crate::metadata::member::{MemberRecord, read_urls, write_urls};
-use crate::metadata::partition_rules::{RuleStep, read_known};
+use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::auth::codec::{read_identity, write_identity};
+use crate::model::auth::{AuthChange, ByUser, Identity};
 use crate::model::command::{
     AlarmChange, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseExpire,
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, Txn,
 };
+use crate::model::member::{MemberRecord, read_urls, write_urls};
+use crate::model::rule_step::{RuleStep, read_known};
 use crate::model::validate::TXN_OPS_TOTAL_MAX;
 
 const VERSION: u8 = 1;

@@ -2,11 +2,15 @@
 //!
 //! Invariant: nothing here reads or writes a store.
 
+pub mod alarm;
+pub mod auth;
 pub mod command;
 pub(crate) mod command_codec;
+pub mod member;
 pub mod outcome;
 pub(crate) mod outcome_codec;
 pub mod reject;
 pub(crate) mod response_budget;
+pub mod rule_step;
 pub mod span;
 pub mod validate;

@@ -2,7 +2,9 @@
 //!
 //! Invariant: the text is what etcd sends, to the letter; clients match on it.
 
-use base::{DecodeError, Reader};
+use base::{DecodeError, Fault, Reader};
+
+use crate::model::response_budget::{FOUND_BYTES_MAX, PAST_PAIRS_MAX};
 
 /// Why a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -19,10 +21,10 @@ pub enum Reject {
         base::limits::DELETE_BYTES_MAX >> 20)]
     TooMuchToDelete,
     /// A transaction over several partitions that would read more than
-    /// [`FOUND_BYTES_MAX`](crate::cross_partition::FOUND_BYTES_MAX) in one of them. Not known to etcd.
+    /// [`FOUND_BYTES_MAX`] in one of them. Not known to etcd.
     #[error("etcdserver: a transaction over several partitions may read {} MiB in each, and {} keys of past \
         revisions: use smaller ranges, or leave out prev_kv",
-        crate::apply::cross_partition::FOUND_BYTES_MAX >> 20, crate::apply::cross_partition::PAST_PAIRS_MAX)]
+        FOUND_BYTES_MAX >> 20, PAST_PAIRS_MAX)]
     TooMuchToRead,
     /// `ignore_value` or `ignore_lease` on a key that does not exist, or a transaction operation without content.
     #[error("etcdserver: key not found")]
@@ -115,6 +117,17 @@ pub enum Reject {
     /// Not known to etcd.
     #[error("etcdserver: a rule for the partitions of these keys is being added, try again")]
     Moved,
+}
+
+/// Why there is no answer to a read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The request was refused; this is the answer for the client.
+    #[error(transparent)]
+    Reject(#[from] Reject),
+    /// The node cannot go on.
+    #[error(transparent)]
+    Fault(#[from] Fault),
 }
 
 /// The gRPC status a refusal is sent as.

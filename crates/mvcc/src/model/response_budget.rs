@@ -3,6 +3,13 @@
 //! Invariant: once exceeded, the budget stays exceeded, and nothing more is collected for that answer. What a command
 //! writes never depends on it, since only the node that holds the client collects an answer.
 
+use base::Threshold;
+
+/// Bytes of pairs that one group finds for a transaction over several: they travel to the member that has the client.
+pub const FOUND_BYTES_MAX: usize = Threshold::FoundBytes.production();
+/// Pairs that it may read from the past.
+pub const PAST_PAIRS_MAX: usize = Threshold::PastPairs.production();
+
 /// Bytes of pairs that may still go into an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Budget {

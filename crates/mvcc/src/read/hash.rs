@@ -8,8 +8,8 @@ use std::ops::ControlFlow;
 use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
 
+use crate::model::reject::ReadError;
 use crate::model::span::Span;
-use crate::read::range::ReadError;
 use crate::read::scan;
 use crate::read::versions::visit_versions;
 use crate::store::cluster_version::Levels;

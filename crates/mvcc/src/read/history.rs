@@ -6,9 +6,8 @@ use base::{Fault, Revision};
 use bytes::Bytes;
 
 use crate::model::outcome::{Change, Event, EventKind, KeyValue};
-use crate::model::reject::Reject;
+use crate::model::reject::{ReadError, Reject};
 use crate::model::span::Span;
-use crate::read::range::ReadError;
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::keys::{self, Rank};

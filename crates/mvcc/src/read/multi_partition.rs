@@ -21,8 +21,7 @@ use base::planted::{Defect, planted};
 use base::{Fault, Revision};
 use bytes::Bytes;
 
-use crate::model::reject::Reject;
-use crate::read::range::ReadError;
+use crate::model::reject::{ReadError, Reject};
 use crate::store::engine::{Scan, View};
 use crate::store::group_prefix::Space;
 use crate::store::keys;

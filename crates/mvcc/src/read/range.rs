@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::model::command::{RangeRequest, SortOrder, SortTarget};
 use crate::model::outcome::{KeyValue, RangeResult};
-use crate::model::reject::Reject;
+use crate::model::reject::ReadError;
 use crate::model::span::Span;
 use crate::read::key_counts;
 use crate::read::scan;
@@ -21,17 +21,6 @@ use crate::store::state::{State, resolve, state};
 
 /// Revisions, version and lease of a pair, roughly as they are sent.
 const PAIR_OVERHEAD_BYTES: usize = 16;
-
-/// Why there is no answer to a read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    /// The request was refused; this is the answer for the client.
-    #[error(transparent)]
-    Reject(#[from] Reject),
-    /// The node cannot go on.
-    #[error(transparent)]
-    Fault(#[from] Fault),
-}
 
 /// The answer to a read of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,8 +10,9 @@ use bytes::Bytes;
 
 use crate::model::command::{RangeRequest, SortOrder, SortTarget};
 use crate::model::outcome::KeyValue;
+use crate::model::reject::ReadError;
 use crate::model::span::Span;
-use crate::read::range::{ReadError, Tally, has_filters};
+use crate::read::range::{Tally, has_filters};
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::rows;

@@ -33,7 +33,7 @@ use base::{Fault, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use txn::TxnId;
 
-use crate::metadata::alarm::{Alarm, AlarmKind};
+use crate::model::alarm::{Alarm, AlarmKind};
 use crate::model::span::Span;
 
 const ALARM: u8 = b'a';

@@ -9,6 +9,7 @@
 //! it without reading the value. Values are slices of the row.
 
 use base::codec::{put_varint, put_varint_signed};
+use base::limits::DELETE_PAIR_BYTES;
 use base::{Fault, LeaseId, Revision};
 use bytes::Bytes;
 
@@ -80,6 +81,11 @@ pub(crate) fn key_value(key: Bytes, header: &Header, row: &Bytes) -> KeyValue {
 
 pub(crate) fn read_version(key: Bytes, row: &Bytes) -> Result<KeyValue, Fault> {
     Ok(key_value(key, &read_header(row)?, row))
+}
+
+/// What the deletion of a pair is counted for.
+pub(crate) fn deleted_bytes(key: &[u8], row: &[u8]) -> usize {
+    key.len() + row.len() + DELETE_PAIR_BYTES
 }
 
 /// An event row, read.

@@ -12,23 +12,17 @@ use bytes::Bytes;
 
 use super::part::{Part, failure_of, success_of};
 use crate::apply::txn::{check_put, check_range, needs_existing};
-use crate::apply::writer::deleted_bytes;
 use crate::model::command::{DeleteRange, Op, Put, RangeRequest, SortTarget};
 use crate::model::outcome::KeyValue;
-use crate::model::reject::Reject;
+use crate::model::reject::{ReadError, Reject};
 use crate::model::span::Span;
 use crate::read::compare;
-use crate::read::range::{ReadError, stored_bytes};
+use crate::read::range::stored_bytes;
 use crate::read::scan;
 use crate::read::stream::RangeStream;
 use crate::store::engine::View;
-use crate::store::rows;
+use crate::store::rows::{self, deleted_bytes};
 use crate::store::state::State;
-
-/// Bytes of pairs that one group finds for a transaction over several: they travel to the member that has the client.
-pub const FOUND_BYTES_MAX: usize = Threshold::FoundBytes.production();
-/// Pairs that it may read from the past.
-pub const PAST_PAIRS_MAX: usize = Threshold::PastPairs.production();
 
 /// What one group found.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

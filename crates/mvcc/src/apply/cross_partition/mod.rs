@@ -23,7 +23,9 @@ mod response;
 mod salvage;
 
 pub(crate) use evaluation::evaluate;
-pub use evaluation::{Chosen, Evaluation, FOUND_BYTES_MAX, PAST_PAIRS_MAX, judge};
+pub use evaluation::{Chosen, Evaluation, judge};
 pub use part::{GroupsOf, Part, footprint, split};
 pub use response::answer;
 pub use salvage::salvage;
+
+pub use crate::model::response_budget::{FOUND_BYTES_MAX, PAST_PAIRS_MAX};

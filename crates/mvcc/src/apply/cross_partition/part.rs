@@ -9,7 +9,7 @@ use base::{GroupId, Revision};
 use txn::Footprint;
 
 use super::evaluation::Chosen;
-use crate::metadata::auth::{Need, Right};
+use crate::model::auth::{Need, Right};
 use crate::model::command::{Command, Compare, LeaseInstance, Op, Txn};
 use crate::model::span::Span;
 

@@ -11,8 +11,7 @@ use super::Apply;
 use crate::metadata::lease::{self, Lease, LeaseChange, lease};
 use crate::model::command::{LeaseInstance, LeaseRevoke, LeaseStep};
 use crate::model::outcome::OutcomeResult;
-use crate::model::reject::Reject;
-use crate::read::range::ReadError;
+use crate::model::reject::{ReadError, Reject};
 use crate::store::keys;
 
 impl Apply<'_> {

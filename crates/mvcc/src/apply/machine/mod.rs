@@ -19,25 +19,28 @@ use bytes::Bytes;
 
 use crate::apply::txn::{Path, check_lease, read_op};
 use crate::apply::writer::{Writer, Written};
-use crate::metadata::alarm::{self, Alarm, alarms};
-use crate::metadata::auth::{Auth, AuthChange, Need};
+use crate::metadata::alarm::{self, alarms};
+use crate::metadata::auth::Auth;
 use crate::metadata::lease::{self, Lease, LeaseChange, lease};
-use crate::metadata::member::{MemberRecord, members};
-use crate::metadata::partition_rules::{AddedRules, RuleStep};
+use crate::metadata::member::members;
+use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::quota_reserve::Reserve;
+use crate::model::alarm::Alarm;
+use crate::model::auth::{AuthChange, Need};
 use crate::model::command::{
     AlarmChange, Command, Compact, DeleteRange, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke,
     MemberChange, MemberStep, Op, Put, Txn,
 };
+use crate::model::member::MemberRecord;
 use crate::model::outcome::{
     Change, CompactResult, DeleteResult, LeaseGrantResult, OpOutcome, OpResult, Outcome, OutcomeResult, PutResult,
     TxnResult,
 };
-use crate::model::reject::Reject;
+use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
+use crate::model::rule_step::RuleStep;
 use crate::model::validate::Limits;
 use crate::read::key_counts::Buckets;
-use crate::read::range::ReadError;
 use crate::store::cluster_version::Levels;
 use crate::store::engine::{Batch, Engine, View};
 use crate::store::group_prefix::Space;

@@ -1,150 +1,18 @@
-//! What a request needs to be allowed, and whether a user has it.
+//! Checks the permissions that a request needs against the roles of its user.
 //!
-//! Invariant: the needs of a command cover every key that it reads, compares, writes or answers with, on all of its
-//! paths, nested transactions included. A property test runs commands and looks at what they touched.
+//! Invariant: a span is permitted only if the user's permissions together cover every key in it. `model::auth::needs`
+//! determines what a request needs.
 
 use std::ops::Bound;
 
-use base::LeaseId;
 use bytes::Bytes;
 
-use super::{Auth, Identity, Permission, ROOT, User};
-use crate::model::command::{Command, DeleteRange, LeaseStep, Op, Put, RangeRequest, Txn};
-use crate::model::reject::Reject;
+use super::{Auth, ROOT, User};
+use crate::model::auth::{Identity, Need, Permission, Right};
+use crate::model::reject::{ReadError, Reject};
 use crate::model::span::Span;
-use crate::read::range::ReadError;
 use crate::store::engine::View;
 use crate::store::keys;
-
-/// What is done with keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Right {
-    /// They are read, compared or watched.
-    Read,
-    /// They are put or deleted.
-    Write,
-}
-
-/// One thing that a user must be allowed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Need {
-    /// Nothing but to be a user.
-    User,
-    /// The root role.
-    Root,
-    /// A right for all keys of the span.
-    Keys(Right, Span),
-    /// A right for all keys that are attached to a lease.
-    Attached(Right, LeaseId),
-    /// A right for all keys that are attached to any lease.
-    AllAttached(Right),
-}
-
-impl Command {
-    /// What a user must be allowed to have this done.
-    #[must_use]
-    pub fn needs(&self) -> Vec<Need> {
-        let mut needs = Vec::new();
-        match self {
-            Self::Put(put) => of_put(put, &mut needs),
-            Self::DeleteRange(delete) => of_delete(delete, &mut needs),
-            Self::Txn(txn) => of_txn(txn, &mut needs),
-            Self::LeaseGrant(_) => needs.push(Need::User),
-            Self::LeaseRevoke(revoke) => needs.push(Need::Attached(Right::Write, revoke.id)),
-            Self::LeaseStep(LeaseStep::Revoke(lease)) => needs.push(Need::Attached(Right::Write, lease.id)),
-            Self::Compact(_)
-            | Self::LeaseExpire(_)
-            | Self::LeaseCheckpoint(_)
-            | Self::LeaseStep(_)
-            | Self::Transaction(_)
-            | Self::Alarm(_)
-            | Self::Member(_)
-            | Self::ReserveRevisions(_)
-            | Self::ClusterVersion(_)
-            | Self::Rule(_)
-            | Self::Auth(_) => needs.push(Need::Root),
-            Self::ByUser(request) => return request.command.needs(),
-            Self::Stamped(stamped) => return stamped.command.needs(),
-        }
-        needs
-    }
-
-    /// Whether only clients have this done: a member proposes it for a user, or while users do not count.
-    #[must_use]
-    pub fn is_of_clients(&self) -> bool {
-        match self {
-            Self::Put(_) | Self::DeleteRange(_) | Self::Txn(_) | Self::LeaseGrant(_) | Self::LeaseRevoke(_) => true,
-            Self::LeaseStep(step) => matches!(step, LeaseStep::Revoke(_)),
-            Self::Auth(change) => !matches!(change, super::AuthChange::Secret(_)),
-            Self::Compact(_)
-            | Self::LeaseExpire(_)
-            | Self::LeaseCheckpoint(_)
-            | Self::Transaction(_)
-            | Self::Alarm(_)
-            | Self::Member(_)
-            | Self::ReserveRevisions(_)
-            | Self::Rule(_)
-            | Self::ClusterVersion(_) => false,
-            Self::ByUser(_) => true,
-            Self::Stamped(stamped) => stamped.command.is_of_clients(),
-        }
-    }
-}
-
-impl RangeRequest {
-    /// What a user must be allowed to read this.
-    #[must_use]
-    pub fn needs(&self) -> Vec<Need> {
-        vec![Need::Keys(Right::Read, Span::new(&self.key, &self.range_end))]
-    }
-}
-
-impl Txn {
-    /// What a user must be allowed to have this done.
-    #[must_use]
-    pub fn needs(&self) -> Vec<Need> {
-        let mut needs = Vec::new();
-        of_txn(self, &mut needs);
-        needs
-    }
-}
-
-fn of_put(put: &Put, needs: &mut Vec<Need>) {
-    needs.push(Need::Keys(Right::Write, Span::Key(put.key.clone())));
-    if put.prev_kv {
-        needs.push(Need::Keys(Right::Read, Span::Key(put.key.clone())));
-    }
-    if put.lease.0 != 0 {
-        // Who shares a lease can lose his keys with it, and who may not revoke it must not hang anything on it.
-        needs.push(Need::Attached(Right::Write, put.lease));
-    }
-}
-
-fn of_delete(delete: &DeleteRange, needs: &mut Vec<Need>) {
-    let span = Span::new(&delete.key, &delete.range_end);
-    if delete.prev_kv {
-        needs.push(Need::Keys(Right::Read, span.clone()));
-    }
-    needs.push(Need::Keys(Right::Write, span));
-}
-
-fn of_txn(txn: &Txn, needs: &mut Vec<Need>) {
-    // Even one without operations tells something to its sender.
-    needs.push(Need::User);
-    needs.extend(txn.compares.iter().map(|compare| {
-        let span = Span::new(&compare.key, &compare.range_end);
-        Need::Keys(Right::Read, span)
-    }));
-    for op in txn.success.iter().chain(&txn.failure) {
-        match op {
-            Op::Range(range) => needs.append(&mut range.needs()),
-            Op::Put(put) => of_put(put, needs),
-            Op::DeleteRange(delete) => of_delete(delete, needs),
-            Op::Txn(nested) => of_txn(nested, needs),
-            Op::Empty => {}
-        }
-    }
-}
 
 /// How far a permission reaches.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -4,72 +4,12 @@
 
 use bytes::Bytes;
 
-use super::{Auth, Identity, Permission, ROOT, Secret, User, rows};
-use crate::model::command::Command;
+use super::{Auth, ROOT, User, rows};
+use crate::model::auth::{AuthChange, Permission, Secret};
 use crate::model::reject::Reject;
-use crate::model::span::Span;
-use base::limits::KEY_BYTES_MAX;
-
-/// A change of users and roles. Does not move the revision of the store.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AuthChange {
-    /// From now on users count.
-    Enable,
-    /// From now on they do not.
-    Disable,
-    /// A new user with the hash of a password, or without one.
-    UserAdd(String, Option<Secret>),
-    /// A user less.
-    UserDelete(String),
-    /// Another password, as a hash.
-    UserPassword(String, Secret),
-    /// The user gets the role.
-    UserGrant(String, String),
-    /// The user loses the role.
-    UserRevoke(String, String),
-    /// A new role.
-    RoleAdd(String),
-    /// A role less; its users lose it.
-    RoleDelete(String),
-    /// The role may do this.
-    RoleGrant(String, Permission),
-    /// The role has no permission of its own for these keys any more: `key`, `range_end`.
-    RoleRevoke(String, Bytes, Bytes),
-    /// What members sign tokens with from now on, unless they have something already.
-    Secret(Secret),
-}
-
-/// A command, and the user who asks for it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ByUser {
-    /// The user.
-    pub identity: Identity,
-    /// What is to be done; itself not by a user.
-    pub command: Command,
-}
 
 /// The rows that a change writes.
 pub(crate) type Rows = Vec<(Bytes, Option<Bytes>)>;
-
-impl AuthChange {
-    /// The checks that need no state.
-    pub(crate) fn validate(&self) -> Result<(), Reject> {
-        match self {
-            Self::UserAdd(name, _) if name.is_empty() => Err(Reject::UserEmpty),
-            Self::RoleAdd(name) if name.is_empty() => Err(Reject::RoleEmpty),
-            Self::UserAdd(name, _) | Self::RoleAdd(name) if name.len() > KEY_BYTES_MAX => Err(Reject::KeyTooLong),
-            Self::RoleGrant(_, permission) => {
-                let Permission { key, range_end, .. } = permission;
-                let is_empty = matches!(permission.span(), Span::Range(from, end) if from >= end);
-                if key.is_empty() || is_empty {
-                    return Err(Reject::InvalidAuthManagement);
-                }
-                if key.len().max(range_end.len()) > KEY_BYTES_MAX { Err(Reject::KeyTooLong) } else { Ok(()) }
-            }
-            _ => Ok(()),
-        }
-    }
-}
 
 impl Auth {
     /// Makes a change; answers with the rows to write.

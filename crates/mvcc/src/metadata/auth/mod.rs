@@ -10,43 +10,17 @@
 
 mod access;
 mod change;
-mod codec;
 mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use base::Fault;
-use bytes::Bytes;
 
-pub use access::{Need, Right};
-pub use change::{AuthChange, ByUser};
-pub(crate) use codec::{read_identity, write_identity};
-
-use crate::model::span::Span;
+use crate::model::auth::{Permission, Secret};
 use crate::store::engine::View;
 
 /// The user that must exist, and the role that it must have, before users count. The role may do everything.
 pub const ROOT: &str = "root";
-
-/// Bytes that must not show up in a log or an error.
-#[derive(Clone, PartialEq, Eq, Default)]
-pub struct Secret(pub Bytes);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Secret({} bytes)", self.0.len())
-    }
-}
-
-/// Who asks.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    /// The user's name.
-    pub user: String,
-    /// The auth revision at which the user was recognized.
-    pub revision: u64,
-}
 
 /// A user.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -57,27 +31,6 @@ pub struct User {
     pub roles: BTreeSet<String>,
     /// The auth revision at which the user was made, or got the present password. What was signed before is void.
     pub since: u64,
-}
-
-/// What may be done with some keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Permission {
-    /// First key.
-    pub key: Bytes,
-    /// See [`Span::new`].
-    pub range_end: Bytes,
-    /// Reads are allowed.
-    pub read: bool,
-    /// Writes are allowed.
-    pub write: bool,
-}
-
-impl Permission {
-    /// The keys.
-    #[must_use]
-    pub fn span(&self) -> Span {
-        Span::new(&self.key, &self.range_end)
-    }
 }
 
 /// Permissions, sorted by their first key.

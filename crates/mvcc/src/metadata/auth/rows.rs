@@ -4,8 +4,9 @@ use base::codec::{put_bytes, put_varint};
 use base::{DecodeError, Fault, Reader};
 use bytes::Bytes;
 
-use super::codec::{read_name, read_permission, write_permission};
-use super::{Auth, Role, Secret, User};
+use super::{Auth, Role, User};
+use crate::model::auth::Secret;
+use crate::model::auth::codec::{read_name, read_permission, write_permission};
 use crate::model::command_codec::read_flags;
 use crate::store::engine::View;
 use crate::store::keys;
@@ -117,7 +118,7 @@ fn read_role(reader: &mut Reader) -> Result<Role, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::auth::{AuthChange, Permission};
+    use crate::model::auth::{AuthChange, Permission};
     use crate::store::engine::{Batch, Engine as _, MemEngine};
 
     #[test]

@@ -32,13 +32,13 @@ pub(crate) fn read_identity(reader: &mut Reader) -> Result<Identity, DecodeError
     Ok(Identity { user: read_name(reader, "user")?, revision: reader.varint("auth revision")? })
 }
 
-pub(super) fn write_permission(out: &mut Vec<u8>, permission: &Permission) {
+pub(crate) fn write_permission(out: &mut Vec<u8>, permission: &Permission) {
     out.push(if permission.read { READ } else { 0 } | if permission.write { WRITE } else { 0 });
     put_bytes(out, &permission.key);
     put_bytes(out, &permission.range_end);
 }
 
-pub(super) fn read_permission(reader: &mut Reader) -> Result<Permission, DecodeError> {
+pub(crate) fn read_permission(reader: &mut Reader) -> Result<Permission, DecodeError> {
     let flags = reader.u8("permission flags")?;
     if flags & !(READ | WRITE) != 0 {
         return Err(reader.error("permission flags"));
@@ -47,7 +47,7 @@ pub(super) fn read_permission(reader: &mut Reader) -> Result<Permission, DecodeE
     Ok(Permission { key: reader.bytes("permission key")?, range_end: reader.bytes("permission end")?, read, write })
 }
 
-pub(super) fn read_name(reader: &mut Reader, what: &'static str) -> Result<String, DecodeError> {
+pub(crate) fn read_name(reader: &mut Reader, what: &'static str) -> Result<String, DecodeError> {
     let bytes = reader.bytes(what)?;
     String::from_utf8(bytes.to_vec()).map_err(|_| reader.error(what))
 }
