@@ -8,37 +8,33 @@
 //!
 //! [`Stamped`]: crate::Stamped
 
+mod cluster;
 mod lease_copies;
+mod leases;
 mod txn_participant;
 
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, Fault, LeaseId, Revision, limits};
+use base::{ClusterVersion, Fault, Revision, limits};
 use bytes::Bytes;
 
 use crate::apply::txn::{Path, check_lease, read_op};
 use crate::apply::writer::{Writer, Written};
 use crate::metadata::alarm::{self, alarms};
 use crate::metadata::auth::Auth;
-use crate::metadata::lease::{self, Lease, LeaseChange, lease};
-use crate::metadata::member::members;
+use crate::metadata::lease::LeaseChange;
 use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::quota_reserve::Reserve;
+use crate::metadata::reserved_revisions;
 use crate::model::alarm::Alarm;
-use crate::model::auth::{AuthChange, Need};
-use crate::model::command::{
-    AlarmChange, Command, Compact, DeleteRange, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke,
-    MemberChange, MemberStep, Op, Put, Txn,
-};
-use crate::model::member::MemberRecord;
+use crate::model::auth::Need;
+use crate::model::command::{Command, Compact, DeleteRange, Op, Put, Txn};
 use crate::model::outcome::{
-    Change, CompactResult, DeleteResult, LeaseGrantResult, OpOutcome, OpResult, Outcome, OutcomeResult, PutResult,
-    TxnResult,
+    Change, CompactResult, DeleteResult, OpOutcome, OpResult, Outcome, OutcomeResult, PutResult, TxnResult,
 };
 use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
-use crate::model::rule_step::RuleStep;
 use crate::model::validate::Limits;
 use crate::read::key_counts::Buckets;
 use crate::store::cluster_version::Levels;
@@ -353,7 +349,7 @@ impl Apply<'_> {
             Command::Alarm(change) => OutcomeResult::Alarm(self.alarm(*change)),
             Command::Member(change) => self.member(change)?,
             Command::ClusterVersion(level) => self.raise_level(*level)?,
-            Command::ReserveRevisions(until) => crate::metadata::reserved_revisions::reserve(&mut self.staged, *until)?,
+            Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut self.staged, *until)?,
             Command::Auth(change) => self.change_auth(change)?,
             Command::Rule(step) => self.step_rule(step),
             Command::ByUser(_) | Command::Stamped(_) => panic!("a command within another one holds a third"),
@@ -399,175 +395,6 @@ impl Apply<'_> {
         }
         self.state.compacted = compact.revision;
         Ok(CompactResult { compacted: compact.revision })
-    }
-
-    fn lease_grant(&mut self, grant: &LeaseGrant) -> Result<LeaseGrantResult, ReadError> {
-        if lease(&self.staged, grant.id)?.is_some() {
-            return Err(Reject::LeaseExists.into());
-        }
-        let instance = self.next_instance()?;
-        let granted = Lease { id: grant.id, instance, ttl_s: grant.ttl_s.max(1), ..Lease::default() };
-        let result = LeaseGrantResult { id: granted.id, ttl_s: granted.ttl_s };
-        self.staged.put(keys::lease(grant.id).into(), granted.encode());
-        self.lease_changes.push(LeaseChange::Granted(granted));
-        Ok(result)
-    }
-
-    /// A number that no lease, nor any copy of one, ever had.
-    fn next_instance(&mut self) -> Result<u64, Fault> {
-        let instance = lease::granted(&self.staged)? + 1;
-        self.staged.put(Bytes::from_static(keys::LEASES_GRANTED), lease::encode_counter(instance));
-        Ok(instance)
-    }
-
-    fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> Result<OutcomeResult, ReadError> {
-        let found = lease(&self.staged, revoke.id)?.filter(|lease| !lease.is_closing).ok_or(Reject::LeaseNotFound)?;
-        if !found.noted.is_empty() {
-            self.close_lease(found);
-            return Ok(OutcomeResult::LeaseRevoke);
-        }
-        if !lease::is_deletable(&self.staged, revoke.id, limits::DELETE_BYTES_MAX)? {
-            return Err(Reject::TooMuchToDelete.into());
-        }
-        self.end_lease(revoke.id, &mut { limits::DELETE_BYTES_MAX })?;
-        Ok(OutcomeResult::LeaseRevoke)
-    }
-
-    /// What the proposer believed is checked here: the lease may have been revoked, and granted anew, in between.
-    fn lease_expire(&mut self, expire: &LeaseExpire) -> Result<u64, Fault> {
-        let (mut expired, mut deleted, mut room) = (0u64, 0, limits::DELETE_BYTES_MAX);
-        for expected in &expire.leases {
-            if deleted >= limits::LEASE_EXPIRE_KEYS_MAX {
-                break;
-            }
-            let Some(found) = self.open_lease(expected)? else { continue };
-            if !found.noted.is_empty() {
-                self.close_lease(found);
-                expired += 1;
-                continue;
-            }
-            // The first goes as far as there is room; none after it begins that would not go whole.
-            if deleted > 0 && !lease::is_deletable(&self.staged, expected.id, room)? {
-                break;
-            }
-            let (keys, is_gone) = self.end_lease(expected.id, &mut room)?;
-            deleted += keys;
-            expired += u64::from(is_gone);
-        }
-        Ok(expired)
-    }
-
-    fn lease_checkpoint(&mut self, checkpoint: &LeaseCheckpoint) -> Result<u64, Fault> {
-        let mut written = 0;
-        for (expected, remaining_s) in &checkpoint.leases {
-            let Some(found) = self.open_lease(expected)? else { continue };
-            let remaining_s = (*remaining_s).clamp(0, found.ttl_s);
-            let id = found.id;
-            self.staged.put(keys::lease(id).into(), Lease { remaining_s, ..found }.encode());
-            self.lease_changes.push(LeaseChange::Checkpointed { id, remaining_s });
-            written += 1;
-        }
-        Ok(written)
-    }
-
-    /// The lease, if it is the one that is meant, and not over.
-    fn open_lease(&self, expected: &LeaseInstance) -> Result<Option<Lease>, Fault> {
-        let found = lease(&self.staged, expected.id)?;
-        Ok(found.filter(|found| found.instance == expected.instance && !found.is_closing))
-    }
-
-    /// Deletes a lease with its keys, at one revision; answers with the number of keys. If they are too many it deletes
-    /// some, and the lease stays until the others are gone, too; then the second part is false.
-    fn end_lease(&mut self, id: LeaseId, room: &mut usize) -> Result<(usize, bool), Fault> {
-        let mut writer = self.writer();
-        let (deleted, is_gone) = writer.delete_attached(id, room)?;
-        let written = writer.finish();
-        self.keep(written);
-        if !is_gone {
-            return Ok((deleted, false));
-        }
-        self.staged.delete(keys::lease(id).into());
-        self.lease_changes.push(LeaseChange::Gone(id));
-        Ok((deleted, true))
-    }
-
-    /// Answers whether it was not so before.
-    fn alarm(&mut self, change: AlarmChange) -> bool {
-        let AlarmChange { alarm, raise } = change;
-        let row = keys::alarm(&alarm).into();
-        match (self.alarms.binary_search(&alarm), raise) {
-            (Ok(_), true) | (Err(_), false) => return false,
-            (Err(at), true) => {
-                self.alarms.insert(at, alarm);
-                self.staged.put(row, alarm::RAISED);
-            }
-            (Ok(at), false) => {
-                self.alarms.remove(at);
-                self.staged.delete(row);
-                if !alarm::is_out_of_space(&self.alarms) {
-                    self.reserve = Reserve::default();
-                }
-            }
-        }
-        true
-    }
-
-    fn member(&mut self, change: &MemberChange) -> Result<OutcomeResult, ReadError> {
-        let mut members = members(&self.staged)?;
-        let mut written = Vec::new();
-        if members.is_empty() {
-            members.clone_from(&change.founders);
-            written.clone_from(&change.founders);
-        }
-        let find = |id| members.iter().find(|member| member.id == id);
-        let present = |id| find(id).filter(|member| !member.removed).ok_or(Reject::MemberNotFound);
-        let next = match &change.step {
-            MemberStep::Add(member) if find(member.id).is_some() => return Err(Reject::MemberExists.into()),
-            MemberStep::Add(member) => member.clone(),
-            MemberStep::Update(id, urls) => MemberRecord { peer_urls: urls.clone(), ..present(*id)?.clone() },
-            MemberStep::Remove(id) => MemberRecord { removed: true, ..present(*id)?.clone() },
-        };
-        if members.iter().any(|member| member.collides(&next)) {
-            return Err(Reject::PeerUrlsExist.into());
-        }
-        // The last of two rows of one key counts.
-        written.push(next);
-        for member in written {
-            self.staged.put(keys::member(member.id).into(), member.encode());
-        }
-        self.members_changed = true;
-        Ok(OutcomeResult::Member)
-    }
-
-    /// Two leaders in a row may both have proposed it: a level that is reached already changes nothing.
-    fn raise_level(&mut self, to: ClusterVersion) -> Result<OutcomeResult, Fault> {
-        let mut levels = self.levels.as_ref().unwrap_or(&self.machine.levels).clone();
-        if levels.raise(to, self.state.revision)? {
-            self.staged.put(Bytes::from_static(keys::LEVEL), levels.encode());
-            self.levels = Some(levels);
-        }
-        Ok(OutcomeResult::ClusterVersion)
-    }
-
-    fn step_rule(&mut self, step: &RuleStep) -> OutcomeResult {
-        let mut rules = AddedRules::clone(&self.rules);
-        if rules.step(step, self.machine.space.is_first()) {
-            self.staged.put(Bytes::from_static(keys::RULES), rules.encode());
-            self.rules = Arc::new(rules);
-        }
-        OutcomeResult::Rule
-    }
-
-    fn change_auth(&mut self, change: &AuthChange) -> Result<OutcomeResult, Reject> {
-        let mut next = Auth::clone(&self.auth);
-        for (row_key, row) in next.change(change)? {
-            match row {
-                Some(row) => self.staged.put(row_key, row),
-                None => self.staged.delete(row_key),
-            }
-        }
-        self.auth = Arc::new(next);
-        Ok(OutcomeResult::Auth)
     }
 
     fn writer(&mut self) -> Writer<'_> {

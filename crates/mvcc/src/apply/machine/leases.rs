@@ -1,0 +1,106 @@
+//! Applies the commands that grant, revoke, expire and checkpoint leases.
+//!
+//! Invariant: an expiry or checkpoint affects only the lease instance that it names, never a later lease with the same
+//! ID. `lease_copies` handles leases with keys in other partitions.
+
+use base::{Fault, LeaseId, limits};
+use bytes::Bytes;
+
+use super::Apply;
+use crate::metadata::lease::{self, Lease, LeaseChange, lease};
+use crate::model::command::{LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke};
+use crate::model::outcome::{LeaseGrantResult, OutcomeResult};
+use crate::model::reject::{ReadError, Reject};
+use crate::store::keys;
+
+impl Apply<'_> {
+    pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> Result<LeaseGrantResult, ReadError> {
+        if lease(&self.staged, grant.id)?.is_some() {
+            return Err(Reject::LeaseExists.into());
+        }
+        let instance = self.next_instance()?;
+        let granted = Lease { id: grant.id, instance, ttl_s: grant.ttl_s.max(1), ..Lease::default() };
+        let result = LeaseGrantResult { id: granted.id, ttl_s: granted.ttl_s };
+        self.staged.put(keys::lease(grant.id).into(), granted.encode());
+        self.lease_changes.push(LeaseChange::Granted(granted));
+        Ok(result)
+    }
+
+    /// A number that no lease, nor any copy of one, ever had.
+    pub(super) fn next_instance(&mut self) -> Result<u64, Fault> {
+        let instance = lease::granted(&self.staged)? + 1;
+        self.staged.put(Bytes::from_static(keys::LEASES_GRANTED), lease::encode_counter(instance));
+        Ok(instance)
+    }
+
+    pub(super) fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> Result<OutcomeResult, ReadError> {
+        let found = lease(&self.staged, revoke.id)?.filter(|lease| !lease.is_closing).ok_or(Reject::LeaseNotFound)?;
+        if !found.noted.is_empty() {
+            self.close_lease(found);
+            return Ok(OutcomeResult::LeaseRevoke);
+        }
+        if !lease::is_deletable(&self.staged, revoke.id, limits::DELETE_BYTES_MAX)? {
+            return Err(Reject::TooMuchToDelete.into());
+        }
+        self.end_lease(revoke.id, &mut { limits::DELETE_BYTES_MAX })?;
+        Ok(OutcomeResult::LeaseRevoke)
+    }
+
+    /// What the proposer believed is checked here: the lease may have been revoked, and granted anew, in between.
+    pub(super) fn lease_expire(&mut self, expire: &LeaseExpire) -> Result<u64, Fault> {
+        let (mut expired, mut deleted, mut room) = (0u64, 0, limits::DELETE_BYTES_MAX);
+        for expected in &expire.leases {
+            if deleted >= limits::LEASE_EXPIRE_KEYS_MAX {
+                break;
+            }
+            let Some(found) = self.open_lease(expected)? else { continue };
+            if !found.noted.is_empty() {
+                self.close_lease(found);
+                expired += 1;
+                continue;
+            }
+            // The first goes as far as there is room; none after it begins that would not go whole.
+            if deleted > 0 && !lease::is_deletable(&self.staged, expected.id, room)? {
+                break;
+            }
+            let (keys, is_gone) = self.end_lease(expected.id, &mut room)?;
+            deleted += keys;
+            expired += u64::from(is_gone);
+        }
+        Ok(expired)
+    }
+
+    pub(super) fn lease_checkpoint(&mut self, checkpoint: &LeaseCheckpoint) -> Result<u64, Fault> {
+        let mut written = 0;
+        for (expected, remaining_s) in &checkpoint.leases {
+            let Some(found) = self.open_lease(expected)? else { continue };
+            let remaining_s = (*remaining_s).clamp(0, found.ttl_s);
+            let id = found.id;
+            self.staged.put(keys::lease(id).into(), Lease { remaining_s, ..found }.encode());
+            self.lease_changes.push(LeaseChange::Checkpointed { id, remaining_s });
+            written += 1;
+        }
+        Ok(written)
+    }
+
+    /// The lease, if it is the one that is meant, and not over.
+    pub(super) fn open_lease(&self, expected: &LeaseInstance) -> Result<Option<Lease>, Fault> {
+        let found = lease(&self.staged, expected.id)?;
+        Ok(found.filter(|found| found.instance == expected.instance && !found.is_closing))
+    }
+
+    /// Deletes a lease with its keys, at one revision; answers with the number of keys. If they are too many it deletes
+    /// some, and the lease stays until the others are gone, too; then the second part is false.
+    pub(super) fn end_lease(&mut self, id: LeaseId, room: &mut usize) -> Result<(usize, bool), Fault> {
+        let mut writer = self.writer();
+        let (deleted, is_gone) = writer.delete_attached(id, room)?;
+        let written = writer.finish();
+        self.keep(written);
+        if !is_gone {
+            return Ok((deleted, false));
+        }
+        self.staged.delete(keys::lease(id).into());
+        self.lease_changes.push(LeaseChange::Gone(id));
+        Ok((deleted, true))
+    }
+}
