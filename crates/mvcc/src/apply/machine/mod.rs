@@ -11,6 +11,7 @@
 mod cluster;
 mod lease_copies;
 mod leases;
+mod planted;
 mod txn_participant;
 
 use std::sync::Arc;
@@ -430,9 +431,7 @@ impl Apply<'_> {
             self.reserve.write(&mut self.staged);
         }
         if planted(Defect::MarkApart) {
-            // It comes with the batch after.
-            let before = self.machine.mark.iter().cloned();
-            before.for_each(|before| self.staged.put(Bytes::from_static(keys::MARK), before));
+            planted::write_previous_mark(&mut self);
         } else {
             self.staged.put(Bytes::from_static(keys::MARK), mark.clone());
         }
