@@ -28,7 +28,7 @@ pub(crate) fn reserve(staged: &mut Staged, until: Revision) -> Result<OutcomeRes
         put_varint_signed(&mut row, until.0);
         staged.put(Bytes::from_static(keys::CLOCK), row.into());
     }
-    Ok(OutcomeResult::ClusterVersion)
+    Ok(OutcomeResult::ReserveRevisions)
 }
 
 fn decode(row: Bytes) -> Result<Revision, DecodeError> {

@@ -84,12 +84,16 @@ pub enum OutcomeResult {
     LeaseExpire(u64),
     /// To leases' time written down: how many there were of them.
     LeaseCheckpoint(u64),
+    /// Sealing the copy of a lease: whether there was a copy to seal.
+    LeaseSeal(bool),
     /// To an alarm: whether it was not as asked before.
     Alarm(bool),
     /// To a change of what is written down about a member.
     Member,
-    /// To a cluster level, or to a reservation of revisions.
+    /// Raising the cluster version.
     ClusterVersion,
+    /// Reserving revisions.
+    ReserveRevisions,
     /// To a change of users or roles.
     Auth,
     /// To a step of a rule. What became of it is in the store.

@@ -33,6 +33,8 @@ const LEVEL: u8 = 13;
 const AUTH: u8 = 14;
 const TRANSACTION: u8 = 15;
 const RULE: u8 = 16;
+const RESERVE_REVISIONS: u8 = 17;
+const LEASE_SEAL: u8 = 18;
 
 impl Outcome {
     /// The bytes of the outcome.
@@ -76,6 +78,8 @@ impl Outcome {
                 out.push(ALARM);
                 out.push(u8::from(*changed));
             }
+            OutcomeResult::LeaseSeal(sealed) => out.extend([LEASE_SEAL, u8::from(*sealed)]),
+            OutcomeResult::ReserveRevisions => out.push(RESERVE_REVISIONS),
             OutcomeResult::Member => out.push(MEMBER),
             OutcomeResult::ClusterVersion => out.push(LEVEL),
             OutcomeResult::Auth => out.push(AUTH),
@@ -112,6 +116,8 @@ impl Outcome {
             LEASE_EXPIRE => OutcomeResult::LeaseExpire(reader.varint("leases expired")?),
             LEASE_CHECKPOINT => OutcomeResult::LeaseCheckpoint(reader.varint("leases checkpointed")?),
             ALARM => OutcomeResult::Alarm(read_bool(&mut reader, "alarm changed")?),
+            LEASE_SEAL => OutcomeResult::LeaseSeal(read_bool(&mut reader, "lease sealed")?),
+            RESERVE_REVISIONS => OutcomeResult::ReserveRevisions,
             MEMBER => OutcomeResult::Member,
             LEVEL => OutcomeResult::ClusterVersion,
             AUTH => OutcomeResult::Auth,

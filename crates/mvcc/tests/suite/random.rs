@@ -80,6 +80,8 @@ fn random_requests_reach_every_refusal_and_every_kind_of_row() {
                 | OutcomeResult::LeaseGrant(_)
                 | OutcomeResult::Member
                 | OutcomeResult::ClusterVersion
+                | OutcomeResult::ReserveRevisions
+                | OutcomeResult::LeaseSeal(_)
                 | OutcomeResult::Auth
                 | OutcomeResult::Rule
                 | OutcomeResult::Transaction

@@ -25,7 +25,7 @@ impl Apply<'_> {
                 return Err(Reject::LeaseNotFound.into());
             }
             LeaseStep::Copy(leases) => OutcomeResult::LeaseCheckpoint(self.copy_leases(leases)?),
-            LeaseStep::Seal(copy) => OutcomeResult::LeaseCheckpoint(u64::from(self.seal_copy(copy)?)),
+            LeaseStep::Seal(copy) => OutcomeResult::LeaseSeal(self.seal_copy(copy)?),
             LeaseStep::End(leases) => {
                 OutcomeResult::LeaseExpire(self.end_copies(leases, limits::LEASE_EXPIRE_KEYS_MAX)?)
             }
