@@ -1,8 +1,8 @@
 //! The replicated state machine: etcd's data model as a pure function from commands to rows.
 //!
-//! Invariant: the answer to a command, and everything readable at a revision, depend on nothing but the sequence of
-//! commands applied so far. How that sequence was cut into batches, how far the local sweep has come and which member
-//! answers must not be visible.
+//! Invariant: the response to a command, and everything readable at a revision, depend only on the sequence of commands
+//! applied so far. They do not depend on how that sequence was batched, on the progress of the local sweep, or on which
+//! member responds.
 //!
 //! ```text
 //! Command ── log ──► Machine::begin(view) ─ command()* ─ finish(mark) ──► Batch ──► Engine::write
@@ -11,9 +11,9 @@
 //! start revision ───────────────────────► events(view)     or Joined, over the stores of several groups
 //! ```
 //!
-//! Several groups may share an engine: each has a [`GroupEngine`], which is an engine to everything here.
+//! Several groups may share an engine: each has a [`GroupEngine`], which this crate treats like any other engine.
 //!
-//! The modules form layers. Each imports only from those above it in this table.
+//! The modules form layers. Each imports only from those listed before it.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,7 +1,8 @@
-//! Transactions up to their first write: evaluates the compares and checks every operation that will run.
+//! Transactions within one store: evaluates the compares, checks every operation that will run, and runs read-only
+//! transactions.
 //!
-//! Invariant: everything that can be refused is refused here, so a transaction that starts to write finishes. The
-//! checks look at the state before the transaction (etcd #18667 shows what happens otherwise).
+//! Invariant: every reject is raised here, so a transaction that starts to write always finishes. The checks use the
+//! state before the transaction (etcd #18667 shows what happens otherwise).
 
 use base::{Fault, Revision, limits};
 
@@ -22,8 +23,8 @@ use crate::store::state::{State, resolve, state};
 /// What earlier operations of the whole path delete.
 struct Deleted {
     spans: Vec<Span>,
-    /// See [`current_pairs`].
-    room: usize,
+    /// The bytes that may still be deleted; see [`current_pairs`].
+    bytes_left: usize,
 }
 
 /// The lists that run: of the transaction, and of the nested ones in them, in order.
@@ -35,7 +36,7 @@ pub(crate) struct Path<'a> {
 }
 
 impl<'a> Path<'a> {
-    /// Judges all compares.
+    /// Evaluates all compares.
     pub(crate) fn choose(view: &dyn View, txn: &'a Txn) -> Result<Self, Fault> {
         let succeeded = compare::all_hold(view, &txn.compares)?;
         let ops = if succeeded { &txn.success } else { &txn.failure };
@@ -50,7 +51,7 @@ impl<'a> Path<'a> {
 
     /// Whether every operation of the path can run. `view` and `state` are from before the transaction.
     pub(crate) fn check(&self, view: &dyn View, state: &State) -> Result<(), ReadError> {
-        self.check_ops(view, state, &mut Deleted { spans: Vec::new(), room: limits::DELETE_BYTES_MAX })
+        self.check_ops(view, state, &mut Deleted { spans: Vec::new(), bytes_left: limits::DELETE_BYTES_MAX })
     }
 
     fn check_ops(&self, view: &dyn View, state: &State, deleted: &mut Deleted) -> Result<(), ReadError> {
@@ -69,7 +70,7 @@ impl<'a> Path<'a> {
                     let span = Span::new(&delete.key, &delete.range_end);
                     // Of single keys there are few.
                     if !matches!(span, Span::Key(_)) {
-                        current_pairs(view, &span, &mut deleted.room)?;
+                        current_pairs(view, &span, &mut deleted.bytes_left)?;
                     }
                     deleted.spans.push(span);
                 }
@@ -84,7 +85,7 @@ impl<'a> Path<'a> {
     }
 }
 
-/// Unlike a read of its own, one in a transaction with a negative revision is compacted rather than latest.
+/// In a transaction, unlike in a standalone read, a negative revision can be compacted rather than the latest.
 pub(crate) fn check_range(state: &State, range: &RangeRequest) -> Result<(), Reject> {
     match range.revision {
         Revision(0) => Ok(()),
@@ -115,8 +116,8 @@ pub(crate) fn check_lease(view: &dyn View, put: &Put) -> Result<(), ReadError> {
     Ok(())
 }
 
-/// Answers a transaction for which [`Txn::is_read_only`] holds, without the log. When the pairs would take more than
-/// `bytes_max` the result is [`OutcomeResult::AnswerTooLarge`], and the rest is not even read.
+/// Runs a transaction for which [`Txn::is_read_only`] holds, without the log. If the pairs would exceed `bytes_max`,
+/// the result is [`OutcomeResult::AnswerTooLarge`] and the rest is not read.
 pub fn read_txn(view: &dyn View, txn: &Txn, bytes_max: usize) -> Result<Outcome, Fault> {
     assert!(txn.is_read_only(), "a transaction that may write was given to the read path");
     let state = state(view)?;
@@ -152,7 +153,7 @@ fn read_path(view: &dyn View, state: &State, path: &Path<'_>, budget: &mut Budge
     Ok(TxnResult { succeeded: path.succeeded, responses })
 }
 
-/// Runs a checked read of a transaction; leaves it out once the answer exceeds its budget.
+/// Runs a checked read of a transaction; leaves it out once the response exceeds its budget.
 pub(crate) fn read_op(
     view: &dyn View,
     state: &State,
@@ -160,7 +161,7 @@ pub(crate) fn read_op(
     budget: &mut Budget,
 ) -> Result<OpOutcome, Fault> {
     let at = resolve(view, state, range.revision);
-    let at = at.unwrap_or_else(|reject| panic!("a checked read at {} was refused: {reject}", range.revision));
+    let at = at.unwrap_or_else(|reject| panic!("a checked read at {} was rejected: {reject}", range.revision));
     let mut result = RangeResult::default();
     if budget.is_open() {
         let (found, stopped_at) = evaluate(view, state, at, range, budget.left(), true)?;

@@ -1,7 +1,7 @@
-//! Executes the writes of one command: puts rows into the overlay and collects events for watches.
+//! Executes the writes of one command: stages its rows and collects events for watches.
 //!
-//! Invariant: everything a writer writes carries one revision, and the state moves only in [`Writer::finish`], and only
-//! if something was written.
+//! Invariant: all writes of one writer have the same revision. The store's revision advances only in
+//! [`Writer::finish`], and only if something was written.
 
 use std::ops::ControlFlow;
 
@@ -24,13 +24,18 @@ use crate::store::rows::{self, Header, deleted_bytes};
 use crate::store::staged::Staged;
 use crate::store::state::State;
 
-/// All pairs of a span, to be deleted: what that takes in memory comes off `room`, and is refused if there is less.
-pub(crate) fn current_pairs(view: &dyn View, span: &Span, room: &mut usize) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+/// Collects the pairs of a span for deletion, and deducts their memory from `bytes_left`. Rejects a span that exceeds
+/// it.
+pub(crate) fn current_pairs(
+    view: &dyn View,
+    span: &Span,
+    bytes_left: &mut usize,
+) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
     let (mut found, mut fits) = (Vec::new(), true);
     scan::visit(view, span, None, &mut |key, row| {
         let bytes = deleted_bytes(&key, &row);
-        fits = bytes <= *room;
-        *room = room.saturating_sub(bytes);
+        fits = bytes <= *bytes_left;
+        *bytes_left = bytes_left.saturating_sub(bytes);
         found.push((key, row));
         Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
@@ -46,7 +51,7 @@ pub(crate) struct Written {
     pub(crate) change: Option<Change>,
 }
 
-/// The writes of one command in the making.
+/// The writes of one command in progress.
 pub(crate) struct Writer<'a> {
     staged: &'a mut Staged,
     state: &'a mut State,
@@ -84,8 +89,7 @@ impl<'a> Writer<'a> {
         State { revision, ..*self.state }
     }
 
-    /// Writes a pair; answers with the one it replaced if that is asked for and fits.
-    /// Refuses before anything is staged.
+    /// Writes a pair, and returns the one it replaced if that is requested and fits. Rejects before anything is staged.
     pub(crate) fn put(&mut self, put: &Put, budget: &mut Budget) -> Result<Option<KeyValue>, ReadError> {
         // One allocation holds everything that is written, as slices: current row, event row, history key.
         let mut buffer = Vec::with_capacity(3 * put.key.len() + put.value.len() + 96);
@@ -162,29 +166,29 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Deletes keys that are attached to a lease, in key order, until they have used up `room` (see
-    /// [`current_pairs`]); answers with their number, and whether these were all.
-    pub(crate) fn delete_attached(&mut self, id: LeaseId, room: &mut usize) -> Result<(usize, bool), Fault> {
+    /// Deletes the keys attached to a lease, in key order, until `bytes_left` is used up (see [`current_pairs`]).
+    /// Returns their number, and whether all were deleted.
+    pub(crate) fn delete_attached(&mut self, id: LeaseId, bytes_left: &mut usize) -> Result<(usize, bool), Fault> {
         let (from, to) = keys::attachment_bounds(id);
         let mut rows = self.staged.scan(from, to).map(|row| Ok(keys::attached_key(&row?.0)));
-        let keys = rows.by_ref().take(*room / DELETE_PAIR_BYTES).collect::<Result<Vec<_>, Fault>>()?;
+        let keys = rows.by_ref().take(*bytes_left / DELETE_PAIR_BYTES).collect::<Result<Vec<_>, Fault>>()?;
         let are_all = rows.next().transpose()?.is_none();
         drop(rows);
         let mut count = 0;
         for key in keys {
-            if *room == 0 {
+            if *bytes_left == 0 {
                 return Ok((count, false));
             }
             let row = scan::point(self.staged, &key, None)?;
             let header = row.as_ref().map(|row| rows::read_header(row)).transpose()?;
             match (row, header) {
                 (Some(row), Some(header)) if header.lease == id => {
-                    *room = room.saturating_sub(deleted_bytes(&key, &row));
+                    *bytes_left = bytes_left.saturating_sub(deleted_bytes(&key, &row));
                     self.delete(key, &header, row)?;
                     count += 1;
                 }
                 _ => {
-                    let detail = format!("{key:?} is attached to it and does not know it");
+                    let detail = format!("key {key:?} is attached to the lease, but its current row does not name it");
                     return Err(Fault::Corrupt { place: format!("lease {}", id.0), detail });
                 }
             }
@@ -192,15 +196,15 @@ impl<'a> Writer<'a> {
         Ok((count, are_all))
     }
 
-    /// Deletes all keys of a range; answers with their number, and with the pairs if they are asked for and fit.
-    /// Refuses before anything is staged.
+    /// Deletes all keys of a range. Returns their number, and the pairs if they are requested and fit. Rejects before
+    /// anything is staged.
     pub(crate) fn delete_range(
         &mut self,
         delete: &DeleteRange,
-        room: &mut usize,
+        bytes_left: &mut usize,
         budget: &mut Budget,
     ) -> Result<DeleteResult, ReadError> {
-        let found = current_pairs(self.staged, &Span::new(&delete.key, &delete.range_end), room)?;
+        let found = current_pairs(self.staged, &Span::new(&delete.key, &delete.range_end), bytes_left)?;
         let deleted = found.len() as i64;
         let mut prev_kvs = Vec::new();
         for (key, row) in found {
@@ -246,13 +250,13 @@ impl<'a> Writer<'a> {
         row.map(|row| rows::read_version(key.clone(), &row)).transpose()
     }
 
-    /// Under which rank a version is put away when this command replaces it.
+    /// The rank under which a version is stored in history when this command replaces it.
     fn rank(&self, header: &Header) -> Rank {
         assert!(header.modified <= self.revision, "version {} is newer than {}", header.modified, self.revision);
         if header.modified == self.revision { Rank::Transient } else { Rank::Version }
     }
 
-    /// Moves the clock if anything was written.
+    /// Advances the revision if anything was written.
     pub(crate) fn finish(self) -> Written {
         let events = self.sub;
         if !self.has_written() {

@@ -1,27 +1,27 @@
-//! Leases, replicated through the log: which exist, their time to live, and the keys attached to them. The commands
-//! that change them are in `machine`.
+//! Leases, replicated through the log: which exist, their TTL, and the keys attached to them. `apply::machine` applies
+//! the commands that change them.
 //!
-//! Invariant: a key is attached to a lease exactly when its current row names it, so the keys of a lease are found
-//! without looking at others. When a lease ends, all its keys are deleted at one revision, unless they are more than
-//! one request may delete: then the lease stays until its last key is deleted. Time is not tracked here: the leader's
-//! clock decides that a lease is over, and its decision names the *instance* of the lease. Instances are numbered by a
-//! counter of the store, so a decision can never hit a later lease with the same id.
+//! Invariant: a key is attached to a lease exactly when its current row names that lease, so the keys of a lease can be
+//! found without scanning others. When a lease ends, all its keys are deleted at one revision, unless they exceed what
+//! one request may delete; the lease then remains until its last key is deleted. Time is not tracked here: the leader's
+//! clock decides that a lease has expired, and the decision names the *instance* of the lease. Instances come from a
+//! counter in the store, so a decision never affects a later lease with the same ID.
 //!
-//! Where keys are spread over partitions, the leases are those of group 0, and a partition that has keys of a lease has
-//! a *copy* of it, against which it checks puts. The copy's instance is a *number* from the same counter:
+//! With several partitions, group 0 owns the leases. A partition that holds keys of a lease has a *copy* of it, against
+//! which it checks puts. The instance of a copy is a *number* from the same counter:
 //!
 //! ```text
 //! group 0      grant 7 ─► note 7 with group 3: number 9        end: 7 is closing            ─► remove 7
 //! group 3                            └─► copy 7 as number 9          └─► end 7 up to number 9 ─┘
 //! ```
 //!
-//! A copy is made only after the note, so the end finds every partition. A partition remembers the highest number whose
-//! end it has seen, and makes no copy up to it: what was on the way all the time comes too late.
+//! A copy is created only after the note, so the end of a lease reaches every partition. A partition stores the highest
+//! number whose end it has applied and creates no copy up to that number, so a delayed copy has no effect.
 //!
-//! Group 0 does not see the keys of a lease, so it cannot tell whether a user may delete them. The copies are therefore
-//! *sealed* first: they accept no more keys, and the keys are checked. Whoever attaches a key after that needs a new
-//! note with a higher number, and group 0 rejects a revocation that was checked up to a lower one. So a seal whose
-//! revocation never arrives needs no cleanup.
+//! Group 0 does not see the keys of a lease, so it cannot determine whether a user may delete them. The copies are
+//! therefore *sealed* first: they accept no more keys, and the keys are checked. Attaching a key after that requires a
+//! new note with a higher number, and group 0 rejects a revocation that was checked up to a lower one. A seal whose
+//! revocation never arrives therefore needs no cleanup.
 
 use base::codec::put_varint;
 use base::{DecodeError, Fault, GroupId, LeaseId, Reader, limits};
@@ -34,12 +34,12 @@ use crate::store::keys;
 use crate::store::rows::deleted_bytes;
 
 const VERSION: u8 = 1;
-/// The same fields, then those about partitions.
-const VERSION_SPREAD: u8 = 2;
+/// The fields of the first version, followed by the closing flag and the noted partitions.
+const VERSION_PARTITIONED: u8 = 2;
 /// The fields of the first version, for a sealed copy.
 const VERSION_SEALED: u8 = 3;
 
-/// A lease that exists, or the copy of one in a partition: that has no times.
+/// A lease, or its copy in a partition. A copy has no TTL.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Lease {
     /// The lease.
@@ -48,34 +48,34 @@ pub struct Lease {
     pub instance: u64,
     /// Seconds it was granted for, and is good for after each renewal.
     pub ttl_s: i64,
-    /// Seconds that were left when the leader last wrote it down; 0 if it never did, or the lease was renewed since.
+    /// The remaining seconds at the last checkpoint; 0 if there was none, or if the lease has been renewed since.
     pub remaining_s: i64,
     /// The partitions that may have keys of it, ascending, each with the number of its copy there. None in a cluster
     /// with one partition.
     pub noted: Vec<(GroupId, u64)>,
-    /// It is over. Its id is free when all these partitions have seen that.
+    /// The lease has ended. Its ID is free once all noted partitions have applied the end.
     pub is_closing: bool,
     /// Of a copy: it accepts no more keys until a copy with a higher number replaces it.
     pub is_sealed: bool,
 }
 
-/// What a command did to the table of leases, for the clock that decides when they are over.
+/// A change to the set of leases, reported to the component that tracks their expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// It exists now.
+    /// The lease was created.
     Granted(Lease),
-    /// Its time left was written down, or cleared.
+    /// Its remaining TTL was recorded or cleared.
     Checkpointed {
         /// The lease.
         id: LeaseId,
         /// Seconds left; 0 means its whole time.
         remaining_s: i64,
     },
-    /// It is no more.
+    /// The lease was deleted.
     Gone(LeaseId),
     /// It was noted that a partition is about to get keys of it.
     Noted(Lease),
-    /// It is over, and the partitions that were noted are still to see that.
+    /// The lease has ended, and the noted partitions have yet to apply the end.
     Closing(Lease),
     /// In a partition: leases up to this number have ended, and no copy with such a number is made any more.
     Ended(u64),
@@ -83,17 +83,17 @@ pub enum LeaseChange {
 
 impl Lease {
     pub(crate) fn encode(&self) -> Bytes {
-        let is_spread = self.is_closing || !self.noted.is_empty();
+        let is_partitioned = self.is_closing || !self.noted.is_empty();
         let mut out = Vec::with_capacity(16 + 6 * self.noted.len());
-        out.push(match (is_spread, self.is_sealed) {
-            (true, _) => VERSION_SPREAD,
+        out.push(match (is_partitioned, self.is_sealed) {
+            (true, _) => VERSION_PARTITIONED,
             (false, true) => VERSION_SEALED,
             (false, false) => VERSION,
         });
         put_varint(&mut out, self.instance);
         put_varint(&mut out, self.ttl_s as u64);
         put_varint(&mut out, self.remaining_s as u64);
-        if is_spread {
+        if is_partitioned {
             out.push(u8::from(self.is_closing));
             put_varint(&mut out, self.noted.len() as u64);
             for (partition, number) in &self.noted {
@@ -106,9 +106,9 @@ impl Lease {
 
     fn decode(id: LeaseId, row: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(row);
-        let (is_spread, is_sealed) = match reader.u8("lease version")? {
+        let (is_partitioned, is_sealed) = match reader.u8("lease version")? {
             VERSION => (false, false),
-            VERSION_SPREAD => (true, false),
+            VERSION_PARTITIONED => (true, false),
             VERSION_SEALED => (false, true),
             _ => return Err(reader.error("lease version")),
         };
@@ -116,14 +116,14 @@ impl Lease {
         let mut seconds = |what| i64::try_from(reader.varint(what)?).map_err(|_| reader.error(what));
         let (ttl_s, remaining_s) = (seconds("lease ttl")?, seconds("lease remaining")?);
         let mut lease = Self { id, instance, ttl_s, remaining_s, is_sealed, ..Self::default() };
-        if is_spread {
-            lease.read_spread(&mut reader)?;
+        if is_partitioned {
+            lease.read_partitions(&mut reader)?;
         }
         reader.finish("end of lease")?;
         Ok(lease)
     }
 
-    fn read_spread(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+    fn read_partitions(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
         self.is_closing = match reader.u8("lease flags")? {
             0 => false,
             1 => true,
@@ -145,7 +145,7 @@ impl Lease {
         self.noted.iter().map(|(_, number)| *number).fold(self.instance, u64::max)
     }
 
-    /// Notes a partition. The number counts from now on.
+    /// Notes a partition, replacing the number of any earlier copy there.
     pub(crate) fn note(&mut self, partition: GroupId, number: u64) {
         match self.noted.binary_search_by_key(&partition, |(noted, _)| *noted) {
             Ok(at) => self.noted[at].1 = number,
@@ -169,8 +169,8 @@ pub(crate) fn accepts_keys(view: &dyn View, id: LeaseId) -> Result<bool, Fault> 
     Ok(view.get(&keys::lease(id))?.is_some_and(|row| row.first() != Some(&VERSION_SEALED)))
 }
 
-/// The row of a lease as it is where no partitions are noted. One that is closing is about to end there.
-pub(crate) fn alone(row_key: &Bytes, row: Bytes) -> Result<Bytes, Fault> {
+/// Converts the row of a lease for a store without partitions. A closing lease gets one second to live.
+pub(crate) fn without_partitions(row_key: &Bytes, row: Bytes) -> Result<Bytes, Fault> {
     if row.first() == Some(&VERSION) {
         return Ok(row);
     }
@@ -206,26 +206,26 @@ pub fn attached(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option
 }
 
 /// Whether the keys of a lease can be deleted at once: see [`deleted_bytes`].
-pub(crate) fn is_deletable(view: &dyn View, id: LeaseId, mut room: usize) -> Result<bool, Fault> {
+pub(crate) fn is_deletable(view: &dyn View, id: LeaseId, mut bytes_left: usize) -> Result<bool, Fault> {
     let (from, to) = keys::attachment_bounds(id);
-    // So few fit whatever they hold.
-    let sure = room / (limits::ENTRY_BYTES_MAX + limits::DELETE_PAIR_BYTES);
+    // This many keys fit whatever their size.
+    let sure = bytes_left / (limits::ENTRY_BYTES_MAX + limits::DELETE_PAIR_BYTES);
     if view.scan(from.clone(), to.clone()).nth(sure).is_none() {
         return Ok(true);
     }
     for found in view.scan(from, to) {
         let key = keys::attached_key(&found?.0);
         let row = scan::point(view, &key, None)?.unwrap_or_default();
-        match room.checked_sub(deleted_bytes(&key, &row)) {
-            Some(left) => room = left,
+        match bytes_left.checked_sub(deleted_bytes(&key, &row)) {
+            Some(left) => bytes_left = left,
             None => return Ok(false),
         }
     }
     Ok(true)
 }
 
-/// A fingerprint of all leases and attachments of the latest state. Not part of [`hash`](crate::hash()), which is about
-/// a revision: granting a lease moves none.
+/// A hash of all leases and attachments in the latest state. They are not part of [`hash`](crate::hash()), which refers
+/// to a revision, because granting a lease does not advance the revision.
 pub fn lease_hash(view: &dyn View) -> Result<u32, Fault> {
     let mut hash = 0;
     for (from, to) in [keys::lease_bounds(), keys::all_attachments()] {
@@ -237,7 +237,7 @@ pub fn lease_hash(view: &dyn View) -> Result<u32, Fault> {
     Ok(hash)
 }
 
-/// The last instance, or number of a copy, that was given away.
+/// The last instance or copy number that was assigned.
 pub(crate) fn granted(view: &dyn View) -> Result<u64, Fault> {
     counter(view, keys::LEASES_GRANTED)
 }

@@ -1,8 +1,8 @@
 //! The members of the cluster and their addresses, replicated through the log.
 //!
-//! Invariant: a member id is used once. A removed member leaves a row behind, so that a node that returns with its id
-//! is recognized as removed. Who votes is kept by the kernel, in the membership of the group. Until the first change
-//! there are no rows, and the members are those every node was started with; the first change writes them down.
+//! Invariant: a member ID is never reused. A removed member keeps its row, so a node that returns with that ID is
+//! recognized as removed. The kernel tracks the voters, in the group's membership. Until the first change there are no
+//! rows, and the members are those that every node was started with; the first change stores them.
 
 use base::Fault;
 
@@ -10,7 +10,7 @@ use crate::model::member::MemberRecord;
 use crate::store::engine::View;
 use crate::store::keys;
 
-/// All members that were written down, removed ones too, by id; none as long as nothing was changed.
+/// All member records by ID, including removed members; empty until the first change.
 pub fn members(view: &dyn View) -> Result<Vec<MemberRecord>, Fault> {
     let (from, to) = keys::member_bounds();
     view.scan(from, to)

@@ -1,6 +1,6 @@
 //! Replicated state other than keys: leases, alarms, members, users, partition rules and reservations.
 //!
-//! Invariant: it is stored in the same engine as the keys, and changes in the same atomic batches.
+//! Invariant: this state is stored in the same engine as the keys, and changes in the same atomic batches.
 
 pub mod alarm;
 pub mod auth;

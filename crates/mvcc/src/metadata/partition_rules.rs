@@ -1,14 +1,14 @@
-//! Rules about where keys lie that were added to a running cluster. What they mean is the host's business: a store only
-//! sees to it that nobody writes by an old set of them.
+//! Partition rules added to a running cluster. The host interprets them; the store only ensures that no write is routed
+//! by an outdated set of rules.
 //!
-//! Invariant: rules have numbers from 1 on, in every store the same. A write says how many its sender knew
-//! ([`Command::encode_routed`]). If it touches a prefix with a rule behind those, it is refused with
-//! [`Reject::Moved`](crate::Reject::Moved) and nothing happens.
+//! Invariant: rules are numbered from 1, identically in every store. A write carries the number of rules that its
+//! sender knew ([`Command::encode_routed`](crate::Command::encode_routed)). If it touches the prefix of a later rule,
+//! it is rejected with [`Reject::Moved`](crate::Reject::Moved) and has no effect.
 //!
 //! ```text
 //! group 0           Add: proposed ───────────────────────────────► Decide: in force since a revision, or dropped
-//! each partition           Add: who does not know it is refused
-//! host                                                             counts the keys below the prefix: there is none
+//! each partition           Add: rejects senders that do not know it
+//! host                                                             checks that there is no key under the prefix
 //! ```
 
 use base::codec::{put_bytes, put_varint_signed};
@@ -21,12 +21,12 @@ use crate::model::span::Span;
 use crate::store::engine::View;
 use crate::store::keys;
 
-/// What became of a rule. Partitions do not hear of it.
+/// The status of a rule. Partitions are not notified of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RuleFate {
-    /// Nobody knows yet whether there are keys below its prefix.
+    /// It is not yet known whether keys exist under its prefix.
     Proposed,
-    /// It says where keys lie that were written after this revision.
+    /// It places the keys written after this revision.
     InForce(Revision),
     /// It never had effect.
     Dropped,
@@ -35,11 +35,11 @@ pub enum RuleFate {
 /// A rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AddedRule {
-    /// The keys that it is about.
+    /// The prefix of the keys that it applies to.
     pub prefix: Bytes,
-    /// What it says, for the host.
+    /// The rule itself, which the host interprets.
     pub text: Bytes,
-    /// What became of it.
+    /// Its status.
     pub fate: RuleFate,
 }
 
@@ -54,14 +54,14 @@ impl FromIterator<AddedRule> for AddedRules {
 }
 
 impl AddedRules {
-    /// Those in `view`.
+    /// Loads the rules in `view`.
     ///
     /// # Errors
-    /// Damage.
+    /// The store is corrupt.
     pub fn load(view: &dyn View) -> Result<Self, Fault> {
         let Some(row) = view.get(keys::RULES)? else { return Ok(Self::default()) };
-        let damage = |error: DecodeError| Fault::Corrupt { place: "row mrules".to_owned(), detail: error.to_string() };
-        Self::decode(row).map_err(damage)
+        let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mrules".to_owned(), detail: error.to_string() };
+        Self::decode(row).map_err(corrupt)
     }
 
     /// All of them, in the order of their numbers.
@@ -82,7 +82,7 @@ impl AddedRules {
         self.0.last().filter(|rule| rule.fate == RuleFate::Proposed)
     }
 
-    /// Whether somebody who knows the first `known` of them may be wrong about where these keys lie.
+    /// Whether a sender that knew only the first `known` rules may have routed these keys to the wrong partition.
     pub(crate) fn have_moved(&self, known: u32, needs: &[Need]) -> bool {
         let newer = self.0.get(usize::try_from(known).unwrap_or(usize::MAX)..).unwrap_or_default();
         let touches = |rule: &AddedRule| {
@@ -91,7 +91,8 @@ impl AddedRules {
         newer.iter().any(touches)
     }
 
-    /// Takes a step; false if that changes nothing. Only in group 0 (`decides`) one rule has to wait for the last.
+    /// Applies a step and returns whether anything changed. Only in group 0 (`decides`) must a rule wait for the
+    /// previous one to be decided.
     pub(crate) fn step(&mut self, step: &RuleStep, decides: bool) -> bool {
         match step {
             RuleStep::Add { number, prefix, text } => {
@@ -133,11 +134,11 @@ impl AddedRules {
         let mut rules = Vec::new();
         while reader.remaining() > 0 {
             let (prefix, text) = (reader.bytes("prefix of a rule")?, reader.bytes("rule")?);
-            let fate = match reader.u8("fate of a rule")? {
+            let fate = match reader.u8("rule status")? {
                 0 => RuleFate::Proposed,
                 1 => RuleFate::Dropped,
                 2 => RuleFate::InForce(Revision(reader.varint_signed("revision of a rule")?)),
-                _ => return Err(reader.error("fate of a rule")),
+                _ => return Err(reader.error("rule status")),
             };
             rules.push(AddedRule { prefix, text, fate });
         }

@@ -1,5 +1,5 @@
-//! The life of a rule, played in every order: two members write a key below its prefix, at once or in a transaction,
-//! two others add the rule, and any of them may stop at any time.
+//! Explores every interleaving of adding a rule: two members write a key under its prefix, directly or in a
+//! transaction, two others add the rule, and any of them may stop at any time.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -57,7 +57,7 @@ struct Write {
     known: u32,
     /// The partition.
     to: usize,
-    /// It is part of a transaction, and can be refused no more.
+    /// It is part of a transaction, and can be rejected no more.
     is_prepared: bool,
 }
 
@@ -76,7 +76,7 @@ struct World {
     adders: [(usize, bool); 2],
 }
 
-/// Where the key lies by these rules.
+/// The partition of the key under these rules.
 fn place(rules: &AddedRules) -> usize {
     usize::from(matches!(rules.0.first(), Some(AddedRule { fate: RuleFate::InForce(_), .. })))
 }
@@ -118,7 +118,7 @@ impl World {
             then.adders[at].0 += 1;
             let order = if wrong == Wrong::CountedEarly { [0, 3, 1, 2, 4] } else { [0, 1, 2, 3, 4] };
             match order.get(step) {
-                // Somebody else's is completed.
+                // Completes a rule that the other member proposed.
                 Some(0) if self.home.count() == 0 && self.keys == [false; 2] => {
                     _ = then.home.step(&add(1, "a/"), true);
                 }

@@ -1,10 +1,10 @@
 //! Space reserved for small writes while a member's quota is exhausted.
 //!
-//! A client often has to write before it can free space: a Kubernetes API server compacts history under a key of its
-//! own, and other clients delete while they hold a lock.
+//! A client often has to write before it can free space: a Kubernetes API server coordinates compaction through a key,
+//! and other clients delete while they hold a lock.
 //!
-//! Invariant: how much of the reserve is used is part of the replicated state, so all members admit the same writes. It
-//! is refilled only when no member is out of space any more.
+//! Invariant: the use of the reserve is part of the replicated state, so all members admit the same writes. The reserve
+//! is refilled only when no member is out of space.
 
 use base::codec::put_varint;
 use base::limits::{RESERVED_BYTES, RESERVED_WRITE_BYTES_MAX};
@@ -32,7 +32,7 @@ impl Reserve {
             .map_err(|error| Fault::Corrupt { place: String::from("row mreserve"), detail: error.to_string() })
     }
 
-    /// Whether a command that stores so much may run now; what it takes of the reserve.
+    /// Checks whether a command that stores `bytes` may run, and returns how much of the reserve it uses.
     pub(crate) fn admit(self, bytes: u64) -> Result<u64, Reject> {
         let fits = bytes <= RESERVED_WRITE_BYTES_MAX && self.0.saturating_add(bytes) <= RESERVED_BYTES;
         if bytes == 0 || fits { Ok(bytes) } else { Err(Reject::NoSpace) }

@@ -1,7 +1,7 @@
-//! The revisions that are reserved for the clock of several partitions: a row of group 0.
+//! The revisions reserved for the revision oracle of a cluster with several partitions: one row in group 0.
 //!
-//! Invariant: the row holds the highest reservation in the log so far, so a member that starts from this state knows it
-//! without the log. The clock itself is in `node::revision_oracle`.
+//! Invariant: the row holds the highest reservation applied so far, so a member that starts from this state knows it
+//! without reading the log. The oracle itself is in `node::revision_oracle`.
 
 use base::codec::put_varint_signed;
 use base::{DecodeError, Fault, Reader, Revision};
@@ -15,10 +15,10 @@ use crate::store::staged::Staged;
 /// The highest revision that is reserved in `view`; `None` before the first reservation.
 ///
 /// # Errors
-/// Damage.
+/// The store is corrupt.
 pub fn reserved_revisions(view: &dyn View) -> Result<Option<Revision>, Fault> {
-    let damage = |error: DecodeError| Fault::Corrupt { place: "row mclock".into(), detail: error.to_string() };
-    view.get(keys::CLOCK)?.map(|row| decode(row).map_err(damage)).transpose()
+    let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mclock".into(), detail: error.to_string() };
+    view.get(keys::RESERVED_REVISIONS)?.map(|row| decode(row).map_err(corrupt)).transpose()
 }
 
 /// Applies [`Command::ReserveRevisions`](crate::Command::ReserveRevisions).
@@ -26,7 +26,7 @@ pub(crate) fn reserve(staged: &mut Staged, until: Revision) -> Result<OutcomeRes
     if reserved_revisions(staged)? < Some(until) {
         let mut row = Vec::new();
         put_varint_signed(&mut row, until.0);
-        staged.put(Bytes::from_static(keys::CLOCK), row.into());
+        staged.put(Bytes::from_static(keys::RESERVED_REVISIONS), row.into());
     }
     Ok(OutcomeResult::ReserveRevisions)
 }
@@ -52,7 +52,7 @@ mod tests {
             assert_eq!(staged.get(b"mclock"), Ok(Some(Bytes::from_static(b"\xd8\x04"))));
             assert_eq!(reserved_revisions(&staged), Ok(Some(Revision(300))));
         }
-        staged.put(Bytes::from_static(keys::CLOCK), Bytes::from_static(b"\xd8"));
+        staged.put(Bytes::from_static(keys::RESERVED_REVISIONS), Bytes::from_static(b"\xd8"));
         assert!(reserved_revisions(&staged).is_err());
     }
 }

@@ -6,21 +6,21 @@ use base::NodeId;
 
 use crate::model::command::{Command, Op, Put, Txn};
 
-/// What is wrong.
+/// The condition that an alarm reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AlarmKind {
-    /// The member's quota is used up.
+    /// The member's quota is exhausted.
     NoSpace,
-    /// The member holds something else than the others. Hosts refuse to serve; what is in the log is applied.
+    /// The member's data differs from that of the others. Hosts stop serving requests, but still apply the log.
     Corrupt,
 }
 
-/// An alarm that is up.
+/// An active alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Alarm {
-    /// Whose.
+    /// The member that it concerns.
     pub member: NodeId,
-    /// What for.
+    /// The condition.
     pub kind: AlarmKind,
 }
 
@@ -42,13 +42,14 @@ impl AlarmKind {
     }
 }
 
-/// What a pair takes besides key and value, and what a lease takes; as etcd counts.
+/// The overhead of a key-value pair and the size of a lease, as etcd counts them.
 const PAIR_BYTES: u64 = 256;
 const LEASE_BYTES: u64 = 64;
 
 impl Command {
-    /// About how many bytes it may add to the store, as etcd counts them; 0 for what is admitted even when a member is
-    /// out of space. A transaction is judged by what it could do: which of its lists runs is not known before.
+    /// Estimates how many bytes the command may add to the store, as etcd does; 0 for commands that are admitted even
+    /// when a member is out of space. A transaction counts as its larger branch, since the branch is not known in
+    /// advance.
     #[must_use]
     pub fn space_bytes(&self) -> u64 {
         match self {

@@ -1,7 +1,7 @@
-//! Commands: the requests that can change the store, as they travel through the log.
+//! Commands: the requests that can change the store, in the form in which the log replicates them.
 //!
-//! Invariant: a command is applied the same way on every replica, so nothing in it depends on the node that proposed
-//! it. `command_codec` has the encoding, `validate` the checks before a proposal.
+//! Invariant: every replica applies a command in the same way, so nothing in it depends on the node that proposed it.
+//! `command_codec` has the encoding, and `validate` the checks that precede a proposal.
 
 use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
@@ -22,55 +22,55 @@ pub enum Command {
     Txn(Txn),
     /// Raises the compaction floor.
     Compact(Compact),
-    /// Makes a lease.
+    /// Grants a lease.
     LeaseGrant(LeaseGrant),
-    /// Ends a lease because a client wants it.
+    /// Revokes a lease at a client's request.
     LeaseRevoke(LeaseRevoke),
-    /// Ends leases because their time is up.
+    /// Expires leases whose TTL has elapsed.
     LeaseExpire(LeaseExpire),
-    /// Writes down how much time leases have left.
+    /// Records the remaining TTL of leases.
     LeaseCheckpoint(LeaseCheckpoint),
-    /// Takes a lease to the partitions that have keys of it, and its end. Never in a cluster with one partition.
+    /// Propagates a lease, or its end, to the partitions that hold its keys. Only with several partitions.
     LeaseStep(LeaseStep),
     /// Raises or clears an alarm.
     Alarm(AlarmChange),
-    /// Changes what is written down about the members.
+    /// Changes the member records.
     Member(MemberChange),
-    /// Raises the cluster to a level that all members understand. Does not move the revision.
+    /// Raises the cluster version to one that all members support. Does not advance the revision.
     ClusterVersion(ClusterVersion),
-    /// Lets the clock give out revisions up to this one. Never in a cluster with one partition.
+    /// Allows the revision oracle to allocate revisions up to this one. Only with several partitions.
     ReserveRevisions(Revision),
-    /// Changes users, roles, or whether they count.
+    /// Changes users or roles, or enables or disables authentication.
     Auth(AuthChange),
-    /// Does something for a user, if he may.
+    /// Runs a command on behalf of a user, if the user has permission.
     ByUser(Box<ByUser>),
-    /// Does something at a revision that was given to it before.
+    /// Runs a command at a revision assigned in advance.
     Stamped(Box<Stamped>),
-    /// Adds a rule for where keys lie. Never in a cluster with one partition.
+    /// Adds or decides a partition rule. Only with several partitions.
     Rule(RuleStep),
-    /// Takes a transaction over several groups a step further. Never in a cluster with one partition.
+    /// Advances a cross-partition transaction by one step. Only with several partitions.
     Transaction(Box<txn::Entry>),
 }
 
-/// A command with its revision. Where keys are spread over several groups, no group counts revisions by itself: one
-/// clock gives them out, ascending in each log and with gaps.
+/// A command with its revision. With several partitions, no group counts revisions itself: the revision oracle
+/// allocates them, so they ascend in each log, with gaps.
 ///
-/// All that the command writes is written at that revision, also when it ends several leases: so there is one revision
-/// to ask for, whatever the command finds when it runs. The revision is used up even if nothing is written.
+/// Everything that the command writes is written at that revision, even if it ends several leases, so one revision
+/// suffices whatever the command finds when it runs. The revision is consumed even if nothing is written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamped {
     /// The revision.
     pub revision: Revision,
-    /// How many [rules](crate::metadata::partition_rules) were known to whoever chose this group for it.
+    /// The number of [partition rules](crate::AddedRules) known to the node that routed the command.
     pub rules: u32,
-    /// What is to be done; itself without a revision.
+    /// The command; never stamped itself.
     pub command: Command,
 }
 
-/// Changes what is written down about the members. Does not move the revision, nor who votes.
+/// Changes the member records. Changes neither the revision nor the set of voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberChange {
-    /// The members the proposer knows: written down if none are yet.
+    /// The members known to the proposer, which are stored if there are no records yet.
     pub founders: Vec<MemberRecord>,
     /// What changes.
     pub step: MemberStep,
@@ -79,24 +79,24 @@ pub struct MemberChange {
 /// One change of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberStep {
-    /// A new one.
+    /// Adds a member.
     Add(MemberRecord),
-    /// Another place to reach one at.
+    /// Replaces the peer URLs of a member.
     Update(NodeId, Vec<String>),
-    /// One that is no member any more.
+    /// Removes a member.
     Remove(NodeId),
 }
 
-/// Raises or clears an alarm. Does not move the revision.
+/// Raises or clears an alarm. Does not advance the revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AlarmChange {
-    /// Which.
+    /// The alarm.
     pub alarm: Alarm,
     /// Raise it, or clear it.
     pub raise: bool,
 }
 
-/// Makes a lease. Does not move the revision.
+/// Grants a lease. Does not advance the revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LeaseGrant {
     /// Never 0: the proposing node chooses an id if the client did not.
@@ -121,37 +121,37 @@ pub struct LeaseInstance {
     pub instance: u64,
 }
 
-/// Ends leases whose time is up, in this order, each at a revision of its own if it has keys (see [`Stamped`] for the
-/// exception). What is no more, or was
-/// granted anew, is left alone. So is what comes after [`LEASE_EXPIRE_KEYS_MAX`](base::limits::LEASE_EXPIRE_KEYS_MAX)
-/// deleted keys: the proposer sees that it is still there.
+/// Expires leases in this order, each at its own revision if it has keys (see [`Stamped`] for the exception). A lease
+/// that no longer exists, or was granted again, is skipped. So is every lease after
+/// [`LEASE_EXPIRE_KEYS_MAX`](base::limits::LEASE_EXPIRE_KEYS_MAX) keys have been deleted: the proposer sees that it
+/// still exists.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LeaseExpire {
-    /// The leases the leader holds for expired.
+    /// The leases that the leader considers expired.
     pub leases: Vec<LeaseInstance>,
 }
 
-/// Writes down how much time leases have left, so that a new leader does not start all over.
+/// Records the remaining TTL of leases, so that a new leader does not restart them at their full TTL.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LeaseCheckpoint {
-    /// Leases with the seconds they have left; 0 clears what was written down before.
+    /// Leases with their remaining seconds; 0 clears an earlier checkpoint.
     pub leases: Vec<(LeaseInstance, i64)>,
 }
 
-/// A step on the way of leases to the partitions that have keys of them, see [`lease`](crate::lease()). None of them
-/// does harm when it comes twice, or late.
+/// A step in propagating leases to the partitions that hold their keys; see [`crate::metadata::lease`]. Every step is
+/// harmless if it is duplicated or delayed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseStep {
-    /// In group 0: these partitions are about to get keys of these leases. Each gets a number for its copy. Leases that
-    /// are over are passed over.
+    /// In group 0: records that these partitions are about to receive keys of these leases, and assigns a number to
+    /// each copy. Leases that have ended are skipped.
     Note(Vec<(LeaseInstance, GroupId)>),
-    /// In a partition: copies with these numbers for instances. Those up to whose number it has seen leases end are not
-    /// made.
+    /// In a partition: creates copies with these numbers as their instances. A copy is skipped if the partition has
+    /// seen leases end up to its number.
     Copy(Vec<LeaseInstance>),
-    /// In a partition: the leases with copies up to these numbers are over, and their keys go. Bounded like
-    /// [`LeaseExpire`]: the proposer sees which copies are still there.
+    /// In a partition: ends the copies with numbers up to these, and deletes their keys. Bounded like [`LeaseExpire`]:
+    /// the proposer sees which copies remain.
     End(Vec<LeaseInstance>),
-    /// In group 0: all partitions have seen the end of these leases.
+    /// In group 0: removes these leases, whose end all partitions have applied.
     Remove(Vec<LeaseInstance>),
     /// In a partition: the copy with a number up to this one accepts no more keys. Known from
     /// [`ClusterVersion::SEALED_LEASES`] on.
@@ -170,7 +170,7 @@ pub struct Put {
     pub value: Bytes,
     /// The lease the key becomes attached to; 0 detaches it.
     pub lease: LeaseId,
-    /// Answer with the pair that was replaced.
+    /// Return the pair that was replaced.
     pub prev_kv: bool,
     /// Keep the value, change the lease alone; the key must exist.
     pub ignore_value: bool,
@@ -185,7 +185,7 @@ pub struct DeleteRange {
     pub key: Bytes,
     /// See [`Span::new`](crate::Span::new).
     pub range_end: Bytes,
-    /// Answer with the deleted pairs.
+    /// Return the deleted pairs.
     pub prev_kv: bool,
 }
 
@@ -208,7 +208,7 @@ pub struct Txn {
 }
 
 impl Command {
-    /// Whether it touches nothing but a few keys named in it: what it costs hardly depends on what is stored.
+    /// Whether it touches only a few keys that it names, so that its cost hardly depends on what is stored.
     #[must_use]
     pub fn is_point(&self) -> bool {
         match self {
@@ -251,7 +251,7 @@ impl Command {
         }
     }
 
-    /// Whether it is about the whole cluster, which is decided in the first group alone.
+    /// Whether it concerns the whole cluster, and so is valid only in group 0.
     pub(crate) fn is_about_cluster(&self) -> bool {
         match self {
             Self::Alarm(_)
@@ -277,7 +277,7 @@ impl Command {
     }
 }
 
-/// Comparisons and operations of a transaction that is still a point.
+/// The maximum number of compares and operations in a transaction that counts as a point command.
 const POINT_STEPS_MAX: usize = 8;
 
 impl Txn {
@@ -292,7 +292,7 @@ impl Txn {
         let compares = self.compares.iter().all(|compare| compare.range_end.is_empty());
         compares
             && self.success.iter().chain(&self.failure).all(|op| match op {
-                // An older revision may be behind many newer ones.
+                // An older revision may be after many newer ones.
                 Op::Range(range) => range.range_end.is_empty() && range.revision.0 <= 0,
                 Op::Put(_) | Op::Empty => true,
                 Op::DeleteRange(delete) => delete.range_end.is_empty(),
@@ -322,7 +322,7 @@ pub enum Op {
     DeleteRange(DeleteRange),
     /// A nested transaction; its compares see the state before the outermost one.
     Txn(Txn),
-    /// The wire message named no operation. Refused by validation; it exists so that the refusal comes in etcd's order.
+    /// The request named no operation. Validation rejects it; the variant exists so that errors come in etcd's order.
     Empty,
 }
 
@@ -382,7 +382,7 @@ pub struct RangeRequest {
     pub sort_order: SortOrder,
     /// Field of the sort.
     pub sort_target: SortTarget,
-    /// A possibly stale answer of the contacted node is acceptable. Routing is the caller's matter, not ours.
+    /// A possibly stale response from the contacted node is acceptable. The caller is responsible for routing.
     pub serializable: bool,
     /// Leave out values.
     pub keys_only: bool,
@@ -408,7 +408,7 @@ pub enum SortOrder {
     Ascend,
     /// Largest first.
     Descend,
-    /// A number the protocol does not define; refused by validation.
+    /// A number the protocol does not define; rejected by validation.
     Unknown,
 }
 
@@ -426,7 +426,7 @@ pub enum SortTarget {
     Mod,
     /// The value, bytewise.
     Value,
-    /// A number the protocol does not define; refused by validation.
+    /// A number the protocol does not define; rejected by validation.
     Unknown,
 }
 

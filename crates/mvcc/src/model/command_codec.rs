@@ -17,7 +17,7 @@ use crate::model::command::{
     SortTarget, Stamped, Txn,
 };
 use crate::model::member::{MemberRecord, read_urls, write_urls};
-use crate::model::rule_step::{RuleStep, read_known};
+use crate::model::rule_step::{RuleStep, read_rule_count};
 use crate::model::validate::TXN_OPS_TOTAL_MAX;
 
 const VERSION: u8 = 1;
@@ -34,30 +34,30 @@ const LEASE_EXPIRE: u8 = 8;
 const LEASE_CHECKPOINT: u8 = 9;
 const ALARM: u8 = 10;
 const MEMBER: u8 = 11;
-const LEVEL: u8 = 12;
+const CLUSTER_VERSION: u8 = 12;
 const AUTH: u8 = 13;
 const BY_USER: u8 = 14;
 const STAMPED: u8 = 15;
-const LEASE_SPREAD: u8 = 16;
+const LEASE_STEP: u8 = 16;
 const TRANSACTION: u8 = 17;
 const RULE: u8 = 18;
 /// In front of a command: how many rules its sender knew.
 const ROUTED: u8 = 19;
 const RESERVE_REVISIONS: u8 = 20;
 
-const SPREAD_NOTE: u8 = 1;
-const SPREAD_COPY: u8 = 2;
-const SPREAD_END: u8 = 3;
-const SPREAD_REMOVE: u8 = 4;
-const SPREAD_SEAL: u8 = 5;
-const SPREAD_REVOKE: u8 = 6;
+const STEP_NOTE: u8 = 1;
+const STEP_COPY: u8 = 2;
+const STEP_END: u8 = 3;
+const STEP_REMOVE: u8 = 4;
+const STEP_SEAL: u8 = 5;
+const STEP_REVOKE: u8 = 6;
 
 const MEMBER_ADD: u8 = 1;
 const MEMBER_UPDATE: u8 = 2;
 const MEMBER_REMOVE: u8 = 3;
 
-/// What a log entry counts for when entries are applied in one batch, in bytes: its length, but a range to be deleted
-/// may hold as much as [`limits::DELETE_BYTES_MAX`] and fills a batch. Transactions are not looked into.
+/// The weight of a log entry in an apply batch, in bytes. This is its length, except that a range delete may remove up
+/// to [`limits::DELETE_BYTES_MAX`] and so fills a batch. Transactions are not inspected.
 #[must_use]
 pub fn weigh(entry: &Bytes) -> usize {
     let deletes = kind(entry) == Some(DELETE_RANGE);
@@ -71,14 +71,14 @@ pub fn changes_users(entry: &Bytes) -> bool {
     kind(entry) == Some(AUTH)
 }
 
-/// The revision up to which a log entry reserves revisions for the clock, if it does. Other commands are not decoded.
+/// The revision up to which a log entry reserves revisions for the oracle, if it does. Other commands are not decoded.
 #[must_use]
 pub fn reserves(entry: &Bytes) -> Option<Revision> {
     let revision = entry.strip_prefix(&[VERSION, RESERVE_REVISIONS])?;
     Reader::new(entry.slice_ref(revision)).varint_signed("reserved revision").ok().map(Revision)
 }
 
-/// The kind of a command; of one at a revision or by a user, what is to be done.
+/// The kind of a command, or of the inner command if it is stamped, routed or issued by a user.
 fn kind(entry: &Bytes) -> Option<u8> {
     let mut kind = *entry.get(1)?;
     if ![STAMPED, ROUTED, BY_USER].contains(&kind) {
@@ -90,7 +90,7 @@ fn kind(entry: &Bytes) -> Option<u8> {
         kind = reader.u8("command kind").ok()?;
     }
     if kind == ROUTED {
-        read_known(&mut reader).ok()?;
+        read_rule_count(&mut reader).ok()?;
         kind = reader.u8("command kind").ok()?;
     }
     if kind == BY_USER {
@@ -100,8 +100,7 @@ fn kind(entry: &Bytes) -> Option<u8> {
     Some(kind)
 }
 
-/// The log entry that does at `revision` what `entry`, which has no revision, does at the next one: see [`Stamped`].
-/// The command is not decoded.
+/// Wraps an unstamped log entry so that it runs at `revision` (see [`Stamped`]). The command is not decoded.
 #[must_use]
 pub fn stamp(entry: &[u8], revision: Revision) -> Bytes {
     let mut out = Vec::with_capacity(entry.len() + 11);
@@ -121,7 +120,7 @@ impl Command {
         out.into()
     }
 
-    /// The bytes of a log entry that has this done for a user, if one is named.
+    /// Encodes the command as a log entry, on behalf of a user if one is given.
     #[must_use]
     pub fn encode_by(&self, who: Option<&Identity>) -> Bytes {
         let Some(who) = who else { return self.encode() };
@@ -132,7 +131,7 @@ impl Command {
         out.into()
     }
 
-    /// The bytes of a log entry for a partition that was chosen by so many [rules](crate::metadata::partition_rules).
+    /// Encodes the command as a log entry, with the number of [partition rules](crate::AddedRules) used to route it.
     #[must_use]
     pub fn encode_routed(&self, rules: u32) -> Bytes {
         if rules == 0 {
@@ -189,8 +188,8 @@ impl Command {
                 }
             }
             Self::LeaseStep(step) => {
-                out.push(LEASE_SPREAD);
-                write_spread(out, step);
+                out.push(LEASE_STEP);
+                write_lease_step(out, step);
             }
             Self::Transaction(entry) => {
                 out.push(TRANSACTION);
@@ -207,7 +206,7 @@ impl Command {
                 write_member_change(out, change);
             }
             Self::ClusterVersion(level) => {
-                out.push(LEVEL);
+                out.push(CLUSTER_VERSION);
                 put_varint(out, u64::from(level.0));
             }
             Self::ReserveRevisions(until) => {
@@ -250,9 +249,9 @@ impl Command {
                 let (rules, kind) = read_routed(&mut reader)?;
                 Self::Stamped(Box::new(Stamped { revision, rules, command: Self::read_request(&mut reader, kind)? }))
             }
-            // It gets its revision later, and matters then.
+            // The number of rules matters only once the entry has been stamped.
             ROUTED => {
-                read_known(&mut reader)?;
+                read_rule_count(&mut reader)?;
                 let kind = reader.u8("command kind")?;
                 Self::read_request(&mut reader, kind)?
             }
@@ -290,11 +289,11 @@ impl Command {
                     Ok((read_instance(reader)?, reader.varint_signed("lease remaining")?))
                 })?,
             }),
-            LEASE_SPREAD => Self::LeaseStep(read_spread(reader)?),
-            TRANSACTION => Self::Transaction(Box::new(txn::Entry::decode(reader.bytes("entry about a transaction")?)?)),
+            LEASE_STEP => Self::LeaseStep(read_lease_step(reader)?),
+            TRANSACTION => Self::Transaction(Box::new(txn::Entry::decode(reader.bytes("transaction entry")?)?)),
             ALARM => Self::Alarm(read_alarm(reader)?),
             MEMBER => Self::Member(read_member_change(reader)?),
-            LEVEL => Self::ClusterVersion(read_level(reader)?),
+            CLUSTER_VERSION => Self::ClusterVersion(read_cluster_version(reader)?),
             RESERVE_REVISIONS => Self::ReserveRevisions(Revision(reader.varint_signed("reserved revision")?)),
             RULE => Self::Rule(RuleStep::read(reader)?),
             AUTH => Self::Auth(AuthChange::read(reader)?),
@@ -326,10 +325,10 @@ fn write_routed(out: &mut Vec<u8>, rules: u32) {
     put_varint(out, u64::from(rules));
 }
 
-/// The number of rules, if there is one, and the kind behind it.
+/// The number of rules, if there is one, and the kind after it.
 fn read_routed(reader: &mut Reader) -> Result<(u32, u8), DecodeError> {
     match reader.u8("command kind")? {
-        ROUTED => Ok((read_known(reader)?, reader.u8("command kind")?)),
+        ROUTED => Ok((read_rule_count(reader)?, reader.u8("command kind")?)),
         kind => Ok((0, kind)),
     }
 }
@@ -358,10 +357,10 @@ pub(crate) fn read_instance(reader: &mut Reader) -> Result<LeaseInstance, Decode
     Ok(LeaseInstance { id: LeaseId(reader.varint_signed("lease")?), instance: reader.varint("lease instance")? })
 }
 
-fn write_spread(out: &mut Vec<u8>, step: &LeaseStep) {
+fn write_lease_step(out: &mut Vec<u8>, step: &LeaseStep) {
     let (kind, leases) = match step {
         LeaseStep::Note(notes) => {
-            out.push(SPREAD_NOTE);
+            out.push(STEP_NOTE);
             put_varint(out, notes.len() as u64);
             for (lease, partition) in notes {
                 write_instance(out, lease);
@@ -369,15 +368,15 @@ fn write_spread(out: &mut Vec<u8>, step: &LeaseStep) {
             }
             return;
         }
-        LeaseStep::Copy(leases) => (SPREAD_COPY, leases),
-        LeaseStep::End(leases) => (SPREAD_END, leases),
-        LeaseStep::Remove(leases) => (SPREAD_REMOVE, leases),
+        LeaseStep::Copy(leases) => (STEP_COPY, leases),
+        LeaseStep::End(leases) => (STEP_END, leases),
+        LeaseStep::Remove(leases) => (STEP_REMOVE, leases),
         LeaseStep::Seal(copy) => {
-            out.push(SPREAD_SEAL);
+            out.push(STEP_SEAL);
             return write_instance(out, copy);
         }
         LeaseStep::Revoke(checked) => {
-            out.push(SPREAD_REVOKE);
+            out.push(STEP_REVOKE);
             return write_instance(out, checked);
         }
     };
@@ -386,16 +385,16 @@ fn write_spread(out: &mut Vec<u8>, step: &LeaseStep) {
     leases.iter().for_each(|lease| write_instance(out, lease));
 }
 
-fn read_spread(reader: &mut Reader) -> Result<LeaseStep, DecodeError> {
+fn read_lease_step(reader: &mut Reader) -> Result<LeaseStep, DecodeError> {
     let note = |reader: &mut Reader| Ok((read_instance(reader)?, GroupId(reader.varint("noted partition")?)));
-    Ok(match reader.u8("step of a lease")? {
-        SPREAD_NOTE => LeaseStep::Note(read_leases(reader, note)?),
-        SPREAD_COPY => LeaseStep::Copy(read_leases(reader, read_instance)?),
-        SPREAD_END => LeaseStep::End(read_leases(reader, read_instance)?),
-        SPREAD_REMOVE => LeaseStep::Remove(read_leases(reader, read_instance)?),
-        SPREAD_SEAL => LeaseStep::Seal(read_instance(reader)?),
-        SPREAD_REVOKE => LeaseStep::Revoke(read_instance(reader)?),
-        _ => return Err(reader.error("step of a lease")),
+    Ok(match reader.u8("lease step")? {
+        STEP_NOTE => LeaseStep::Note(read_leases(reader, note)?),
+        STEP_COPY => LeaseStep::Copy(read_leases(reader, read_instance)?),
+        STEP_END => LeaseStep::End(read_leases(reader, read_instance)?),
+        STEP_REMOVE => LeaseStep::Remove(read_leases(reader, read_instance)?),
+        STEP_SEAL => LeaseStep::Seal(read_instance(reader)?),
+        STEP_REVOKE => LeaseStep::Revoke(read_instance(reader)?),
+        _ => return Err(reader.error("lease step")),
     })
 }
 
@@ -405,9 +404,9 @@ fn read_alarm(reader: &mut Reader) -> Result<AlarmChange, DecodeError> {
     Ok(AlarmChange { alarm: Alarm { member: NodeId(reader.varint("alarm member")?), kind }, raise })
 }
 
-pub(crate) fn read_level(reader: &mut Reader) -> Result<ClusterVersion, DecodeError> {
-    let level = reader.varint("cluster level")?;
-    u32::try_from(level).map(ClusterVersion).map_err(|_| reader.error("cluster level"))
+pub(crate) fn read_cluster_version(reader: &mut Reader) -> Result<ClusterVersion, DecodeError> {
+    let level = reader.varint("cluster version")?;
+    u32::try_from(level).map(ClusterVersion).map_err(|_| reader.error("cluster version"))
 }
 
 fn write_member_change(out: &mut Vec<u8>, change: &MemberChange) {
@@ -453,7 +452,7 @@ fn read_member_change(reader: &mut Reader) -> Result<MemberChange, DecodeError> 
     Ok(MemberChange { founders, step })
 }
 
-/// Each takes bytes of the input, so a count beyond it ends with the input.
+/// Each lease consumes input, so an excessive count fails at the end of the input.
 fn read_leases<T>(
     reader: &mut Reader,
     read: impl Fn(&mut Reader) -> Result<T, DecodeError>,

@@ -11,18 +11,18 @@ const VERSION: u8 = 1;
 const REMOVED: u8 = 1;
 const PROMOTES: u8 = 2;
 
-/// A member, or what is left of one.
+/// A current or removed member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberRecord {
-    /// Which.
+    /// The member's ID.
     pub id: NodeId,
-    /// Its name; empty if only it knows that, as long as it has not been met.
+    /// Its name; empty if the member has not yet connected to report it.
     pub name: String,
-    /// Where the others reach it.
+    /// The URLs at which the other members reach it.
     pub peer_urls: Vec<String>,
-    /// It is to vote as soon as it has the others' data.
+    /// It becomes a voter as soon as it has caught up.
     pub promotes: bool,
-    /// It is no member any more.
+    /// It has been removed from the cluster.
     pub removed: bool,
 }
 
@@ -60,7 +60,7 @@ impl MemberRecord {
         Ok(Self { id, name, peer_urls, promotes: flags & PROMOTES != 0, removed: flags & REMOVED != 0 })
     }
 
-    /// Whether both are members that want to be reached at the same place.
+    /// Whether both are current members and share a peer URL.
     pub(crate) fn collides(&self, other: &Self) -> bool {
         let both_are_members = self.id != other.id && !self.removed && !other.removed;
         both_are_members && self.peer_urls.iter().any(|url| other.peer_urls.contains(url))
@@ -74,7 +74,7 @@ pub(crate) fn write_urls(out: &mut Vec<u8>, urls: &[String]) {
     }
 }
 
-/// Each takes bytes of the input, so a count beyond it ends with the input.
+/// Each URL consumes input, so an excessive count fails at the end of the input.
 pub(crate) fn read_urls(reader: &mut Reader) -> Result<Vec<String>, DecodeError> {
     let count = reader.varint("number of urls")?;
     let mut urls = Vec::new();

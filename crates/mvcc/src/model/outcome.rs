@@ -1,7 +1,6 @@
-//! Outcomes: what applying a command produced, the answer for the client and the changes for watches.
+//! Outcomes: the results of applying a command, both the response to the client and the changes for watches.
 //!
-//! Invariant: an outcome is a function of the log prefix, so every member computes the same one. `outcome_codec` has
-//! the encoding.
+//! Invariant: an outcome is a function of the log prefix, so every member computes the same one.
 
 use base::{LeaseId, Revision};
 use bytes::Bytes;
@@ -54,122 +53,122 @@ pub struct Change {
     pub events: Vec<Event>,
 }
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// Revision for the answer's header: that of the command if it changed anything, the current one otherwise.
+    /// The revision for the response header: that of the command if it changed anything, otherwise the current one.
     pub revision: Revision,
-    /// The answer proper.
+    /// The body of the response.
     pub result: OutcomeResult,
 }
 
-/// The answer to a command, by kind.
+/// The response to a command, by kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutcomeResult {
-    /// Done, but the answer would be too large. What was to be written is written: a retry would do it again.
+    /// The command was applied, but its response would be too large. A retry would apply it again.
     AnswerTooLarge,
-    /// To a put.
+    /// A put.
     Put(PutResult),
-    /// To a delete.
+    /// A delete.
     DeleteRange(DeleteResult),
-    /// To a transaction.
+    /// A transaction.
     Txn(TxnResult),
-    /// To a compaction.
+    /// A compaction.
     Compact(CompactResult),
-    /// To a grant of a lease.
+    /// A lease grant.
     LeaseGrant(LeaseGrantResult),
-    /// To the end of a lease.
+    /// A lease revocation.
     LeaseRevoke,
-    /// To leases running out: how many there were of them.
+    /// Expiring, ending or removing leases: how many were affected.
     LeaseExpire(u64),
-    /// To leases' time written down: how many there were of them.
+    /// Checkpointing, noting or copying leases: how many were written.
     LeaseCheckpoint(u64),
     /// Sealing the copy of a lease: whether there was a copy to seal.
     LeaseSeal(bool),
-    /// To an alarm: whether it was not as asked before.
+    /// Raising or clearing an alarm: whether its state changed.
     Alarm(bool),
-    /// To a change of what is written down about a member.
+    /// A change to a member record.
     Member,
     /// Raising the cluster version.
     ClusterVersion,
     /// Reserving revisions.
     ReserveRevisions,
-    /// To a change of users or roles.
+    /// A change to users or roles.
     Auth,
-    /// To a step of a rule. What became of it is in the store.
+    /// A step of a partition rule. The rule's status is in the store.
     Rule,
-    /// To a step of a transaction over several groups. Whoever waits for it hears of it another way.
+    /// A step of a cross-partition transaction. Its result is reported as a [`TxnStep`](crate::TxnStep).
     Transaction,
-    /// Refused; nothing was changed.
+    /// The command was rejected and changed nothing.
     Rejected(Reject),
 }
 
-/// The answer to a put.
+/// The response to a put.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PutResult {
-    /// The pair that was replaced, if asked for.
+    /// The pair that was replaced, if requested.
     pub prev_kv: Option<KeyValue>,
 }
 
-/// The answer to a delete.
+/// The response to a delete.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeleteResult {
     /// Number of keys deleted.
     pub deleted: i64,
-    /// The deleted pairs in key order, if asked for.
+    /// The deleted pairs in key order, if requested.
     pub prev_kvs: Vec<KeyValue>,
 }
 
-/// The answer to a transaction.
+/// The response to a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnResult {
     /// Whether all compares held.
     pub succeeded: bool,
-    /// One answer per operation of the chosen list.
+    /// One response for each operation of the chosen list.
     pub responses: Vec<OpOutcome>,
 }
 
-/// The answer to one operation of a transaction.
+/// The response to one operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpOutcome {
     /// Revision for the operation's own header. A nested transaction has 0 there: etcd leaves that header empty.
     pub revision: Revision,
-    /// The answer proper.
+    /// The body of the response.
     pub result: OpResult,
 }
 
-/// The answer to one operation of a transaction, by kind.
+/// The response to one operation of a transaction, by kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpResult {
-    /// To a read.
+    /// A read.
     Range(RangeResult),
-    /// To a put.
+    /// A put.
     Put(PutResult),
-    /// To a delete.
+    /// A delete.
     DeleteRange(DeleteResult),
-    /// To a nested transaction.
+    /// A nested transaction.
     Txn(TxnResult),
 }
 
-/// The answer to a read.
+/// The response to a read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RangeResult {
-    /// The pairs, sorted as asked.
+    /// The pairs, sorted as requested.
     pub kvs: Vec<KeyValue>,
     /// Whether the limit cut pairs off.
     pub more: bool,
-    /// All keys in the range at that revision, whatever limit and filters say.
+    /// The number of keys in the range at that revision, regardless of limit and filters.
     pub count: i64,
 }
 
-/// The answer to a compaction.
+/// The response to a compaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CompactResult {
     /// The floor that now holds.
     pub compacted: Revision,
 }
 
-/// The answer to a grant of a lease.
+/// The response to a grant of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LeaseGrantResult {
     /// The lease.

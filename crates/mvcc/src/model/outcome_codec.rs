@@ -1,6 +1,7 @@
-//! The encoding of outcomes, which can travel from the node that applied a command to the one that holds the client.
+//! The encoding of outcomes. The format is reserved: outcomes are neither stored nor sent between nodes, and only tests
+//! call `Outcome::encode` and `Outcome::decode`. Cross-partition evaluations do use the encoding of key-value pairs.
 //!
-//! Invariant: `decode(encode(o)) == o`; other input gives an error, never a panic. Byte strings are slices of the
+//! Invariant: `decode(encode(o)) == o`; other input returns an error and never panics. Byte strings are slices of the
 //! input.
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
@@ -29,7 +30,7 @@ const LEASE_EXPIRE: u8 = 9;
 const LEASE_CHECKPOINT: u8 = 10;
 const ALARM: u8 = 11;
 const MEMBER: u8 = 12;
-const LEVEL: u8 = 13;
+const CLUSTER_VERSION: u8 = 13;
 const AUTH: u8 = 14;
 const TRANSACTION: u8 = 15;
 const RULE: u8 = 16;
@@ -37,7 +38,7 @@ const RESERVE_REVISIONS: u8 = 17;
 const LEASE_SEAL: u8 = 18;
 
 impl Outcome {
-    /// The bytes of the outcome.
+    /// Encodes the outcome in the reserved format.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(64);
@@ -81,7 +82,7 @@ impl Outcome {
             OutcomeResult::LeaseSeal(sealed) => out.extend([LEASE_SEAL, u8::from(*sealed)]),
             OutcomeResult::ReserveRevisions => out.push(RESERVE_REVISIONS),
             OutcomeResult::Member => out.push(MEMBER),
-            OutcomeResult::ClusterVersion => out.push(LEVEL),
+            OutcomeResult::ClusterVersion => out.push(CLUSTER_VERSION),
             OutcomeResult::Auth => out.push(AUTH),
             OutcomeResult::Rule => out.push(RULE),
             OutcomeResult::Transaction => out.push(TRANSACTION),
@@ -119,7 +120,7 @@ impl Outcome {
             LEASE_SEAL => OutcomeResult::LeaseSeal(read_bool(&mut reader, "lease sealed")?),
             RESERVE_REVISIONS => OutcomeResult::ReserveRevisions,
             MEMBER => OutcomeResult::Member,
-            LEVEL => OutcomeResult::ClusterVersion,
+            CLUSTER_VERSION => OutcomeResult::ClusterVersion,
             AUTH => OutcomeResult::Auth,
             RULE => OutcomeResult::Rule,
             TRANSACTION => OutcomeResult::Transaction,

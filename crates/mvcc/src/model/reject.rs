@@ -1,12 +1,12 @@
-//! Rejects: deterministic refusals, equal on every replica and part of the answer, never an error of the node.
+//! Rejects: deterministic errors that are the same on every replica. They are responses, never failures of the node.
 //!
-//! Invariant: the text is what etcd sends, to the letter; clients match on it.
+//! Invariant: where etcd has the same error, the text is exactly etcd's, because clients match on it.
 
 use base::{DecodeError, Fault, Reader};
 
 use crate::model::response_budget::{FOUND_BYTES_MAX, PAST_PAIRS_MAX};
 
-/// Why a request was refused.
+/// Why a request was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Reject {
     /// A request or compare without a key.
@@ -44,7 +44,7 @@ pub enum Reject {
     /// A sort order or target the protocol does not know.
     #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
-    /// The revision lies below the compaction floor.
+    /// The revision is below the compaction floor.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
     /// The revision has not been reached.
@@ -68,16 +68,16 @@ pub enum Reject {
     /// The id of a new member was given away before.
     #[error("etcdserver: member ID already exist")]
     MemberExists,
-    /// Another member wants to be reached at the same place.
+    /// Another member has the same peer URL.
     #[error("etcdserver: Peer URLs already exists")]
     PeerUrlsExist,
-    /// Nobody is named who asks, or who is to be made.
+    /// The request is unauthenticated, or the user to be added has no name.
     #[error("etcdserver: user name is empty")]
     UserEmpty,
     /// A role without a name.
     #[error("etcdserver: role name is empty")]
     RoleEmpty,
-    /// Users or roles have changed since the user was recognized.
+    /// Users or roles have changed since the user was authenticated.
     #[error("etcdserver: revision of auth store is old")]
     OldAuthRevision,
     /// The root user or role would be lost, or a permission is for no key.
@@ -86,10 +86,10 @@ pub enum Reject {
     /// The user may not do this.
     #[error("etcdserver: permission denied")]
     PermissionDenied,
-    /// Users cannot count before there is one who may change them.
+    /// Authentication cannot be enabled before the root user exists.
     #[error("etcdserver: root user does not exist")]
     RootUserMissing,
-    /// The root user may not do everything yet.
+    /// The root user does not have the root role.
     #[error("etcdserver: root user does not have root role")]
     RootRoleMissing,
     /// The name is taken.
@@ -110,27 +110,27 @@ pub enum Reject {
     /// The role has no permission for exactly these keys.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
-    /// Members, alarms, users, roles and leases change through the log of the first group alone. Not known to etcd.
+    /// Members, alarms, users, roles and leases change through the log of group 0 alone. Not known to etcd.
     #[error("etcdserver: changes of members, alarms, users and leases belong into group 0")]
     NotInFirstGroup,
-    /// The keys may lie in another partition by now, and the member that was asked has not heard of it. It asks again.
-    /// Not known to etcd.
+    /// A new rule may have assigned the keys to another partition, and the member that routed the request does not know
+    /// the rule yet. That member retries. Not known to etcd.
     #[error("etcdserver: a rule for the partitions of these keys is being added, try again")]
     Moved,
 }
 
-/// Why there is no answer to a read.
+/// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The request was refused; this is the answer for the client.
+    /// The request was rejected; this is the response to the client.
     #[error(transparent)]
     Reject(#[from] Reject),
-    /// The node cannot go on.
+    /// The node cannot continue.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
-/// The gRPC status a refusal is sent as.
+/// The gRPC status a reject is sent as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Class {
     /// `INVALID_ARGUMENT`.
@@ -148,7 +148,7 @@ pub enum Class {
 }
 
 impl Reject {
-    /// Every refusal, in the order of the codes they are encoded with.
+    /// Every reject, in the order of the codes they are encoded with.
     pub const ALL: [Self; 34] = [
         Self::EmptyKey,
         Self::KeyNotFound,

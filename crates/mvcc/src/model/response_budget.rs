@@ -1,16 +1,17 @@
-//! The size limit of one answer: bytes that a transaction reads, and previous values that its writes return.
+//! The size limit of one response: the bytes that a transaction reads, and the previous values that its writes return.
 //!
-//! Invariant: once exceeded, the budget stays exceeded, and nothing more is collected for that answer. What a command
-//! writes never depends on it, since only the node that holds the client collects an answer.
+//! Invariant: once exceeded, the budget stays exceeded, and nothing more is collected for that response. What a command
+//! writes never depends on the budget, since only the node that serves the client collects a response.
 
 use base::Threshold;
 
-/// Bytes of pairs that one group finds for a transaction over several: they travel to the member that has the client.
+/// The bytes of pairs that one partition may read for a cross-partition transaction. They are sent to the member that
+/// serves the client.
 pub const FOUND_BYTES_MAX: usize = Threshold::FoundBytes.production();
-/// Pairs that it may read from the past.
+/// The number of pairs that one partition may read at past revisions for a cross-partition transaction.
 pub const PAST_PAIRS_MAX: usize = Threshold::PastPairs.production();
 
-/// Bytes of pairs that may still go into an answer.
+/// The bytes of key-value pairs that still fit into a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Budget {
     left: usize,
@@ -22,12 +23,12 @@ impl Budget {
         Self { left: bytes, exceeded: false }
     }
 
-    /// For commands whose answer is not needed: nothing is collected.
+    /// For commands whose response is not needed: nothing is collected.
     pub(crate) const fn none() -> Self {
         Self { left: 0, exceeded: true }
     }
 
-    /// Whether this much still fits; takes it off if so.
+    /// Deducts `bytes` if they fit, and returns whether they did.
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
         self.exceeded |= bytes > self.left;
         if !self.exceeded {
@@ -36,7 +37,7 @@ impl Budget {
         !self.exceeded
     }
 
-    /// Something did not fit.
+    /// Marks the budget as exceeded.
     pub(crate) fn exceed(&mut self) {
         self.exceeded = true;
     }
@@ -60,7 +61,7 @@ mod tests {
         let mut budget = Budget::new(10);
         assert!(budget.take(6));
         assert!(!budget.take(5));
-        assert!(!budget.take(1), "an answer with a hole is no answer");
+        assert!(!budget.take(1), "a response must not have gaps");
         assert!(!budget.is_open());
         assert!(!Budget::none().take(0));
     }

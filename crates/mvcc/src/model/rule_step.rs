@@ -6,10 +6,10 @@ use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{DecodeError, Reader, Revision};
 use bytes::Bytes;
 
-/// A step in the life of a rule.
+/// A step in adding a partition rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuleStep {
-    /// There is a rule. Without effect if its number is not the next one, or the last one is undecided.
+    /// Proposes a rule. Has no effect if its number is not the next one, or if the last rule is undecided.
     Add {
         /// Its number.
         number: u32,
@@ -18,7 +18,7 @@ pub enum RuleStep {
         /// See [`AddedRule::text`](crate::AddedRule::text).
         text: Bytes,
     },
-    /// What became of it. Without effect if that is known.
+    /// Decides a rule. Has no effect if the rule is already decided.
     Decide {
         /// Its number.
         number: u32,
@@ -46,7 +46,7 @@ impl RuleStep {
 
     pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         let step = reader.u8("step of a rule")?;
-        let number = read_known(reader)?;
+        let number = read_rule_count(reader)?;
         Ok(match step {
             1 => Self::Add { number, prefix: reader.bytes("prefix of a rule")?, text: reader.bytes("rule")? },
             2 => {
@@ -59,7 +59,7 @@ impl RuleStep {
 }
 
 /// A number of rules.
-pub(crate) fn read_known(reader: &mut Reader) -> Result<u32, DecodeError> {
+pub(crate) fn read_rule_count(reader: &mut Reader) -> Result<u32, DecodeError> {
     let number = reader.varint("number of rules")?;
     u32::try_from(number).map_err(|_| reader.error("number of rules"))
 }

@@ -1,4 +1,4 @@
-//! A set of user keys as the protocol writes it: one key, a half-open range, or everything from a key on.
+//! A set of user keys as the protocol expresses it: one key, a half-open range, or all keys from a given key on.
 //!
 //! Invariant: this is the only place that interprets etcd's `range_end` conventions.
 
@@ -58,7 +58,7 @@ impl Span {
         }
     }
 
-    /// The bound behind the largest key the set could hold.
+    /// The bound after the largest key the set could hold.
     #[must_use]
     pub fn end(&self) -> Bound<&Bytes> {
         match self {
@@ -80,7 +80,7 @@ impl Span {
     }
 }
 
-/// Where the range of all keys with a prefix ends, as etcd writes it: at the first key behind them, or a single zero
+/// Where the range of all keys with a prefix ends, as etcd writes it: at the first key after them, or a single zero
 /// byte if there is none.
 #[must_use]
 pub fn end_of_prefix(prefix: &[u8]) -> Bytes {

@@ -1,8 +1,8 @@
-//! Request checks that need no store: everything etcd refuses before it proposes, in etcd's order.
+//! Request checks that need no store: everything that etcd rejects before it proposes, in etcd's order.
 //!
-//! Invariant: a command that passes writes every key at most once per executed path, up to the two gaps etcd itself has
-//! (see [`written_keys`]). The machine runs the same checks again, without limits on counts, because a log may hold
-//! what another release let through.
+//! Invariant: a valid command writes each key at most once on any path, except for two gaps that etcd also has (see
+//! `written_keys`). The machine repeats the checks without the configurable limit on operations, because a log may hold
+//! commands that another release accepted.
 
 use std::collections::BTreeSet;
 
@@ -165,7 +165,7 @@ impl Writes<'_> {
     }
 }
 
-/// Collects what `ops` may write, refusing keys that could be put twice, or put and deleted, on one path.
+/// Collects what `ops` may write, rejecting keys that could be put twice, or put and deleted, on one path.
 ///
 /// Two gaps are etcd's and are kept, since a request it accepts must be accepted here: deletes "from key on" are not
 /// seen as covering a put, and a put in an earlier nested transaction is not compared with the deletes of a later one.

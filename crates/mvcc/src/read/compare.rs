@@ -1,4 +1,4 @@
-//! The conditions of a transaction.
+//! Evaluates the compares of a transaction.
 //!
 //! Invariant: every compare, those of nested transactions included, is evaluated on the state before the outermost
 //! transaction.
@@ -26,13 +26,13 @@ pub(crate) fn all_hold(view: &dyn View, compares: &[Compare]) -> Result<bool, Fa
     Ok(true)
 }
 
-/// A range passes if all its keys do; an empty one is judged like a missing key.
+/// A range passes if all its keys do; an empty range is treated as a missing key.
 fn holds(view: &dyn View, compare: &Compare) -> Result<bool, Fault> {
-    judge(view, compare).map(|(_, passed)| passed)
+    evaluate(view, compare).map(|(_, passed)| passed)
 }
 
 /// Whether there is any key to compare, and whether the condition holds here.
-pub(crate) fn judge(view: &dyn View, compare: &Compare) -> Result<(bool, bool), Fault> {
+pub(crate) fn evaluate(view: &dyn View, compare: &Compare) -> Result<(bool, bool), Fault> {
     let mut found = false;
     let mut passed = true;
     scan::visit(view, &Span::new(&compare.key, &compare.range_end), latest(view), &mut |key, row| {

@@ -1,7 +1,7 @@
 //! The hash of the store at a revision, by which members are compared.
 //!
-//! Invariant: with equal logs, every member that has reached a revision computes the same hash for it, before and after
-//! sweeps. The hash covers history from the compaction floor on, so that damage in old versions is found as well.
+//! Invariant: given equal logs, every member that has reached a revision computes the same hash for it, before and
+//! after sweeps. The hash covers history from the compaction floor on, so it also detects corruption in old versions.
 
 use std::ops::ControlFlow;
 
@@ -12,12 +12,12 @@ use crate::model::reject::ReadError;
 use crate::model::span::Span;
 use crate::read::scan;
 use crate::read::versions::visit_versions;
-use crate::store::cluster_version::Levels;
+use crate::store::cluster_version::VersionHistory;
 use crate::store::engine::View;
 use crate::store::rows;
 use crate::store::state::{resolve, state};
 
-/// A fingerprint with the positions it belongs to.
+/// A hash with the revisions that it refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateHash {
     /// CRC-32C over all versions in the order of their keys, everything stored about them included.
@@ -35,7 +35,7 @@ pub fn hash(view: &dyn View, revision: Revision) -> Result<StateHash, ReadError>
     let state = state(view)?;
     let at = resolve(view, &state, revision)?;
     let revision = at.map_or(state.revision, Revision);
-    let hash = match Levels::load(view)?.at(revision) >= ClusterVersion::HISTORY_IN_HASHES {
+    let hash = match VersionHistory::load(view)?.at(revision) >= ClusterVersion::HISTORY_IN_HASHES {
         true => hash_versions(view, state.compacted, revision)?,
         false => hash_pairs(view, at)?,
     };
@@ -43,7 +43,7 @@ pub fn hash(view: &dyn View, revision: Revision) -> Result<StateHash, ReadError>
 }
 
 fn hash_versions(view: &dyn View, floor: Revision, at: Revision) -> Result<u32, Fault> {
-    // An empty store has a fingerprint as well: 0 would look like none.
+    // Seeded, so that the hash of an empty store is not 0, which would look like no hash.
     let mut hash = crc32c::crc32c(b"sinew");
     visit_versions(view, floor.0, at.0, &mut |version, row| {
         hash = crc32c::crc32c_append(hash, &version.revision.to_le_bytes());
@@ -53,7 +53,7 @@ fn hash_versions(view: &dyn View, floor: Revision, at: Revision) -> Result<u32, 
     Ok(hash)
 }
 
-/// The fingerprint as long as members of the first level take part: pairs that exist, without history.
+/// The hash at the first cluster version: existing pairs only, without history.
 fn hash_pairs(view: &dyn View, at: Option<i64>) -> Result<u32, Fault> {
     let mut hash = 0;
     scan::visit(view, &Span::all(), at, &mut |key, row| {

@@ -1,6 +1,6 @@
 //! The events since a revision, for watches that start in the past.
 //!
-//! Invariant: a page holds whole revisions, in order, without gaps; what it shows does not depend on the sweep.
+//! Invariant: a page holds complete revisions, in order and without gaps. Its contents do not depend on the sweep.
 
 use base::{Fault, Revision};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crate::store::state::{State, state};
 /// events, since revisions may have gaps.
 ///
 /// # Errors
-/// Damage.
+/// The store is corrupt.
 pub fn revision_before_last(view: &dyn View, count: i64) -> Result<Option<Revision>, Fault> {
     let state = state(view)?;
     let (from, to) = keys::event_bounds(state.compacted.0, 0, state.revision.0);
@@ -33,7 +33,7 @@ pub fn revision_before_last(view: &dyn View, count: i64) -> Result<Option<Revisi
     Ok(None)
 }
 
-/// Which events are asked for.
+/// Selects the events to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventQuery {
     /// The keys of interest.
@@ -44,10 +44,10 @@ pub struct EventQuery {
     pub prev_kv: bool,
 }
 
-/// How much one page may hold. Both are looked at between revisions only, so a page exceeds them by up to one revision.
+/// The limits of one page. Both are checked only between revisions, so a page may exceed them by up to one revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventBudget {
-    /// Events to look at, of interest or not.
+    /// Events to examine, matching or not.
     pub events_max: usize,
     /// Stored bytes of keys and values to return.
     pub bytes_max: usize,
@@ -58,9 +58,9 @@ pub struct EventBudget {
 pub struct EventPage {
     /// What happened, ascending; revisions without events of interest are left out.
     pub changes: Vec<Change>,
-    /// The first revision this page says nothing about: where the next one starts.
+    /// The first revision that this page does not cover: the next page starts here.
     pub next: Revision,
-    /// The current revision; the page is the last one when `next` lies above it.
+    /// The current revision; the page is the last one when `next` is above it.
     pub current: Revision,
 }
 
@@ -103,8 +103,8 @@ pub fn events(view: &dyn View, query: &EventQuery, budget: EventBudget) -> Resul
     Ok(page)
 }
 
-/// The changes behind the revision up to which the store has everything, as they are by now.
-pub(crate) fn behind(view: &dyn View, state: &State) -> Result<Vec<Change>, Fault> {
+/// The changes written so far above the revision up to which the store is complete.
+pub(crate) fn changes_ahead(view: &dyn View, state: &State) -> Result<Vec<Change>, Fault> {
     let (from, to) = keys::event_bounds(state.revision.0 + 1, 0, state.newest().0);
     let mut changes: Vec<Change> = Vec::new();
     for found in view.scan(from, to) {
@@ -131,8 +131,8 @@ fn complete(
         EventKind::Put => put_pair(view, revision, &row.key)?,
         EventKind::Delete => KeyValue { key: row.key.clone(), mod_revision: revision, ..KeyValue::default() },
     };
-    // The pair before is the state one revision earlier, and that state must still be readable: whether the sweep
-    // has already come by must not show.
+    // The previous pair is the state one revision earlier, which must still be readable: the result must not depend on
+    // the progress of the sweep.
     let created = row.kind == EventKind::Put && row.replaced == 0;
     let prev_kv = if !want_prev || created || revision.0 - 1 < compacted.0 {
         None

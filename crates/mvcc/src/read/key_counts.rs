@@ -1,15 +1,16 @@
-//! Key counts per key range, so that a count need not scan.
+//! Key counts per key range, so that counting does not require a scan.
 //!
-//! Clients ask for a few keys and are told how many match in all; each page of a long list reports how many keys are
-//! left. So the key space is cut into buckets of some thousand keys, and each has a row with their number. A count
-//! adds up the rows of whole buckets and visits keys only in those that it cuts.
+//! A response with a limit still reports how many keys match in total, and each page of a long list reports how many
+//! remain. The key space is therefore divided into buckets of a few thousand keys, each with a row that holds its
+//! count. A count sums the rows of the buckets that the range covers fully, and visits keys only in those that it
+//! covers partly.
 //!
-//! Invariant: a bucket reaches from its first possible key to that of the next bucket. Its row holds the number of
-//! keys there in the latest state, never 0, and there is no key before the first bucket. Where buckets are cut
-//! depends only on the commands applied, so all members have the same buckets.
+//! Invariant: a bucket extends from its first possible key to that of the next bucket. Its row holds the number of its
+//! keys in the latest state, never 0, and no key precedes the first bucket. Bucket boundaries depend only on the
+//! commands applied, so all members have the same buckets.
 //!
-//! The count at a past revision is the latest count, corrected by the events since: each says whether a key was
-//! created, deleted or only changed.
+//! The count at a past revision is the latest count, corrected by the events since then: each records whether a key was
+//! created, deleted or only modified.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -29,12 +30,12 @@ use crate::store::rows;
 use crate::store::staged::Staged;
 use crate::store::state::state;
 
-/// All buckets, for the writer, who looks for one with every new key: their rows as the engine has them.
+/// An in-memory copy of all bucket rows, for the writer, which looks up a bucket for every new key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Buckets(Arc<BTreeMap<Bytes, Bytes>>);
 
 impl Buckets {
-    /// Reads them off the store; `keys` is how many keys it says it has.
+    /// Loads the buckets, and checks their total against `keys`, the number of keys in the store's state.
     pub(crate) fn load(view: &dyn View, keys: u64) -> Result<Self, Fault> {
         let (from, to) = keys::bucket_bounds(&Span::all());
         let rows = view.scan(from, to).collect::<Result<BTreeMap<_, _>, _>>()?;
@@ -42,7 +43,7 @@ impl Buckets {
         let counted = numbers.sum::<Result<u64, _>>()?;
         if counted != keys {
             let detail = format!(
-                "{keys} keys exist and {counted} are counted: the data is damaged, or was written by a version before \
+                "{keys} keys exist and {counted} are counted: the data is corrupt, or was written by a version before \
                  the first release; replace this member"
             );
             return Err(Fault::Corrupt { place: "buckets of keys".into(), detail });
@@ -50,12 +51,12 @@ impl Buckets {
         Ok(Self(Arc::new(rows)))
     }
 
-    /// `view` with these buckets in place of its own, which are the same.
+    /// Wraps `view` so that bucket rows are read from this copy, which must equal the view's rows.
     pub(crate) fn over(&self, view: Box<dyn View>) -> Box<dyn View> {
-        Box::new(Known { view, buckets: self.clone() })
+        Box::new(CachedBuckets { view, buckets: self.clone() })
     }
 
-    /// The batch is going to be written. Views that were made before must be gone, or everything is copied.
+    /// Applies a batch that is about to be written. Earlier views must have been dropped, or the whole map is cloned.
     pub(crate) fn write(&mut self, batch: &Batch) {
         let tag = |row: &(Bytes, Option<Bytes>)| row.0.first().copied();
         let from = batch.rows.partition_point(|row| tag(row) < Some(keys::BUCKET));
@@ -73,13 +74,13 @@ impl Buckets {
     }
 }
 
-/// See [`Buckets::over`].
-struct Known {
+/// A view that reads bucket rows from memory; see [`Buckets::over`].
+struct CachedBuckets {
     view: Box<dyn View>,
     buckets: Buckets,
 }
 
-impl View for Known {
+impl View for CachedBuckets {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         self.view.get(key)
     }
@@ -114,16 +115,16 @@ fn read((row_key, row): (Bytes, Bytes)) -> Result<(Bytes, u64), Fault> {
     Ok((row_key, keys))
 }
 
-/// Cuts keys that come in order into buckets, for stores that are not written key by key.
+/// Divides sorted keys into buckets, for stores that are not written key by key.
 #[derive(Debug, Default)]
-pub(crate) struct Cutter {
+pub(crate) struct BucketBuilder {
     /// The row of the last bucket.
     row_key: Option<Bytes>,
     keys: u64,
 }
 
-impl Cutter {
-    /// Takes the next key. Answers with the row of the bucket before it, if a new one begins here.
+impl BucketBuilder {
+    /// Adds the next key. Returns the row of the previous bucket if a new one starts here.
     pub(crate) fn take(&mut self, key: &[u8]) -> Option<(Bytes, Bytes)> {
         // As many as are left when a bucket is cut in two.
         let full = if self.keys == Threshold::BucketKeys.get() as u64 / 2 { self.finish() } else { None };
@@ -145,13 +146,13 @@ pub(crate) fn buckets(view: &dyn View) -> Result<Vec<(Bytes, u64)>, Fault> {
     view.scan(from, to).map(|row| read(row?).map(|(row_key, keys)| (keys::bucket_start(&row_key), keys))).collect()
 }
 
-/// The row of the bucket that `key` lies in, and how many keys it has.
+/// The row key and count of the bucket that contains `key`.
 fn bucket_with(view: &dyn View, key: &[u8]) -> Result<Option<(Bytes, u64)>, Fault> {
     let (from, to) = (keys::bucket(b"").into(), keys::bucket(key).into());
     view.scan(Bound::Included(from), Bound::Included(to)).next_back().transpose()?.map(read).transpose()
 }
 
-/// `key` exists from now on; its row is written already.
+/// Counts a new key, whose row has already been written.
 pub(crate) fn add(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
     let (row_key, before) = bucket_with(staged, key)?.unwrap_or_else(|| (keys::bucket(b"").into(), 0));
     let keys = before + 1;
@@ -173,17 +174,17 @@ fn nth_key(view: &dyn View, (from, to): (Bound<Bytes>, Bound<Bytes>), before: u6
     let found = view.scan(from, to).nth(place).transpose()?;
     found.map(|(row_key, _)| keys::user_key(&row_key)).ok_or_else(|| Fault::Corrupt {
         place: "buckets of keys".into(),
-        detail: format!("more than {before} keys are counted where fewer are"),
+        detail: format!("a bucket counts more than {before} keys, but fewer exist"),
     })
 }
 
-/// `key` does not exist any more.
+/// Removes a deleted key from its bucket's count.
 pub(crate) fn remove(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
     match bucket_with(staged, key)? {
         Some((row_key, 1)) => staged.delete(row_key),
         Some((row_key, keys)) if keys > 0 => staged.put(row_key, encode(keys - 1)),
         found => {
-            let detail = format!("{key:?} existed and is not counted in {found:?}");
+            let detail = format!("deleted key {key:?} is not counted in bucket {found:?}");
             return Err(Fault::Corrupt { place: "buckets of keys".into(), detail });
         }
     }
@@ -198,7 +199,7 @@ pub(crate) fn count(view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64
     }
     let now = count_latest(view, span)?;
     let Some(at) = at else { return Ok(now) };
-    // To look at more events than there are keys would take longer than to visit the keys.
+    // Examining more events than there are keys would take longer than visiting the keys.
     let events_max = now.max(Threshold::CountEvents.get() as u64);
     let grown = grown_since(view, span, at, events_max)?;
     Threshold::CountEvents.record(grown.is_none());
@@ -236,7 +237,7 @@ fn visited(view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64, Fault> 
     Ok(count)
 }
 
-/// By how many keys `span` has grown since the revision `at`. `None` if more than `events_max` events tell.
+/// By how many keys `span` has grown since the revision `at`. `None` if that takes more than `events_max` events.
 fn grown_since(view: &dyn View, span: &Span, at: i64, events_max: u64) -> Result<Option<i64>, Fault> {
     // Buckets include every write, also those above the store's revision while a transaction is open.
     let last = if planted(Defect::CountStopsAtPrepared) { state(view)?.revision.0 } else { i64::MAX };

@@ -1,18 +1,18 @@
-//! Several stores read as one: the partitions of a cluster, at one revision.
+//! Reads the stores of several partitions as one store, at one revision.
 //!
-//! Invariant: a joined view answers like one store that got the same writes in order of revision. That holds if each
-//! key is written in one of the stores alone, and if each store has everything that it will ever get up to the
-//! revision; the reader sees to that. What a store has got beyond the revision is not shown.
+//! Invariant: a joined view behaves like a single store that received the same writes in revision order. The caller
+//! must ensure that each key is written in only one store, and that each store is complete up to the revision. Writes
+//! above the revision are not visible.
 //!
 //! ```text
 //! view of the engine ─┬─ store of group 1 ─┐
 //!                     ├─ store of group 2 ─┼─► Joined at revision S ─► range, stream, events, hash, read_txn
 //!                     └─ store of group 3 ─┘
 //! ```
-//! Rows come merged, in key order; the state says S, the highest floor, and how many keys there are by now. Counts
-//! cannot be merged, since every store cuts its keys into buckets of its own: they are added up store by store (see
-//! `key_counts`). Leases and what a store says about itself are shown as they are: a lease with keys in several stores
-//! is in each of them.
+//! Rows are merged in key order. The state has revision S, the highest compaction floor and the latest number of keys.
+//! Key counts cannot be merged, since every store has its own buckets; they are summed store by store (see
+//! `key_counts`). Leases and the rows that describe a store are passed through unchanged, so a lease with keys in
+//! several stores appears once for each.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -28,10 +28,10 @@ use crate::store::keys;
 use crate::store::staged::Ends;
 use crate::store::state::{State, state};
 
-/// What stores have by now: the newest revision in any of them, the highest floor, and all keys.
+/// The combined latest state of several stores: the highest revision, the highest floor and the total number of keys.
 ///
 /// # Errors
-/// Damage.
+/// The store is corrupt.
 pub fn newest(stores: &[Box<dyn View>]) -> Result<State, Fault> {
     let mut joined = State::FRESH;
     for store in stores {
@@ -43,11 +43,11 @@ pub fn newest(stores: &[Box<dyn View>]) -> Result<State, Fault> {
     Ok(joined)
 }
 
-/// See the head of this file.
+/// A view of several stores as one, at one revision.
 pub struct Joined {
     stores: Vec<Box<dyn View>>,
     state: State,
-    /// Some store has got more than is to be shown.
+    /// Some store has writes above the visible revision.
     is_past: bool,
 }
 
@@ -55,8 +55,8 @@ impl Joined {
     /// The stores as they were at `revision`.
     ///
     /// # Errors
-    /// [`Reject::Compacted`] if the floor of a store lies above the revision: a reader that named none takes a newer
-    /// one and starts again. Damage.
+    /// [`Reject::Compacted`] if the floor of a store is above the revision: a reader that requested no specific
+    /// revision retries with a newer one. A fault if a store is corrupt.
     pub fn new(stores: Vec<Box<dyn View>>, revision: Revision) -> Result<Self, ReadError> {
         let revision = revision.max(State::FRESH.revision);
         let mut joined = State { revision, ..State::FRESH };
@@ -127,9 +127,9 @@ type Order = Vec<(Bytes, usize)>;
 /// The rows of several stores in key order. Equal keys come once from each store that has them.
 struct Merge<'a> {
     rows: Vec<Ends<Scan<'a>>>,
-    /// From the front, and from the back, once somebody reads from there.
+    /// For the front and the back, each built when it is first read.
     orders: [Option<Order>; 2],
-    /// What was met where a row was looked for. It comes next.
+    /// A fault encountered while peeking at a row. It is returned next.
     fault: Option<Fault>,
 }
 

@@ -1,4 +1,4 @@
-//! What a host must know of a read before it runs it: what it may cost, and how fresh the state has to be.
+//! Properties of a read that a host needs before running it: its potential cost, and how recent the state must be.
 
 use base::Revision;
 
@@ -7,7 +7,7 @@ use crate::read::stream::RangeStream;
 
 impl RangeRequest {
     /// Whether the read can stop once it has found some number of bytes. Counting, filtering and sorting visit the
-    /// whole range, and so does a read with a limit, since its answer has the count of the range.
+    /// whole range, and so does a read with a limit, since its response has the count of the range.
     #[must_use]
     pub fn is_cheap(&self) -> bool {
         self.range_end.is_empty() || (self.limit <= 0 && !self.count_only && RangeStream::supports(self))

@@ -1,6 +1,6 @@
 //! Range reads of the latest or a past revision, with all options of the protocol.
 //!
-//! Invariant: `count` and `more` do not depend on how many pairs the answer carries. Pairs beyond the limit are
+//! Invariant: `count` and `more` do not depend on how many pairs the response carries. Pairs beyond the limit are
 //! counted, not decoded or copied.
 
 use std::cmp::Ordering;
@@ -22,25 +22,25 @@ use crate::store::state::{State, resolve, state};
 /// Revisions, version and lease of a pair, roughly as they are sent.
 const PAIR_OVERHEAD_BYTES: usize = 16;
 
-/// The answer to a read of its own.
+/// The response to a read outside a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangeResponse {
     /// Revision for the header: the current one, also when the past was read.
     pub revision: Revision,
-    /// The answer proper.
+    /// The body of the response.
     pub result: RangeResult,
 }
 
-/// Answers `request` in full. The caller bounds the answer, by the limit or with [`range_within`].
+/// Runs `request` in full. The caller bounds the response, with the limit or with [`range_within`].
 pub fn range(view: &dyn View, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
     let (response, stopped_at) = range_within(view, request, usize::MAX)?;
     assert!(stopped_at.is_none(), "an unbounded read stopped at {stopped_at:?}");
     Ok(response)
 }
 
-/// Answers `request`, with pairs of at most `bytes_max` stored bytes but at least one. When pairs were left out, the
-/// second part is the first key that is missing and `more` is set: the caller goes on from there with the same
-/// (explicit) revision. Answers that must be sorted come whole; a limit bounds their memory, `bytes_max` does not.
+/// Runs `request`, returning at most `bytes_max` stored bytes of pairs, but at least one pair. If pairs were omitted,
+/// `more` is set and the first omitted key is returned as well: the caller continues from there at the same explicit
+/// revision. A response that must be sorted is always complete; a limit bounds its memory, but `bytes_max` does not.
 pub fn range_within(
     view: &dyn View,
     request: &RangeRequest,
@@ -53,8 +53,8 @@ pub fn range_within(
     Ok((RangeResponse { revision: state.revision, result }, stopped_at))
 }
 
-/// Answers `request` if its pairs take at most `bytes_max` stored bytes. `None` if they take more, and nothing further
-/// is read then, whatever the order.
+/// Runs `request` if its pairs take at most `bytes_max` stored bytes. Otherwise stops reading and returns `None`,
+/// whatever the sort order.
 pub fn range_whole(
     view: &dyn View,
     request: &RangeRequest,
@@ -67,8 +67,8 @@ pub fn range_whole(
     Ok(stopped_at.is_none().then_some(RangeResponse { revision: state.revision, result }))
 }
 
-/// Answers a request whose revision has been resolved. `state` describes what `view` shows. With `whole` an answer that
-/// exceeds the bytes is given up at once, else the rest of the range is still counted.
+/// Runs a request whose revision has been resolved. `state` describes `view`. With `whole`, the read stops as soon as
+/// the response exceeds `bytes_max`; otherwise the rest of the range is still counted.
 pub(crate) fn evaluate(
     view: &dyn View,
     state: &State,
@@ -128,17 +128,17 @@ impl Tally {
     }
 }
 
-/// Gathers the pairs of an answer.
+/// Gathers the pairs of a response.
 struct Collector<'a> {
     request: &'a RangeRequest,
     limit: usize,
-    /// The answer is the first pairs that pass, in key order; otherwise the best ones of all have to be found.
+    /// The response is the first pairs that pass, in key order; otherwise the best ones of all have to be found.
     first_wins: bool,
     sorted_by_key: bool,
     bytes_left: usize,
-    /// The answer is of use only if it is whole: bytes count also when it must be sorted.
+    /// The response is of use only if it is whole: bytes count also when it must be sorted.
     whole: bool,
-    /// Bytes of the pairs gathered for a sorted answer.
+    /// Bytes of the pairs gathered for a sorted response.
     held: usize,
     kvs: Vec<KeyValue>,
     stopped_at: Option<Bytes>,
@@ -166,7 +166,7 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Whether no further pair can change the answer. One more than the limit is kept, for `more`.
+    /// Whether no further pair can change the response. One more than the limit is kept, for `more`.
     fn is_full(&self) -> bool {
         self.request.count_only || self.stopped_at.is_some() || (self.first_wins && self.kvs.len() > self.limit)
     }
@@ -178,7 +178,7 @@ impl<'a> Collector<'a> {
             return Ok(());
         }
         if self.request.keys_only && self.request.sort_target != SortTarget::Value {
-            // etcd answers these from its index, which knows no leases.
+            // etcd serves these from its index, which does not store leases.
             kv.value = Bytes::new();
             kv.lease = LeaseId(0);
         }
@@ -198,13 +198,13 @@ impl<'a> Collector<'a> {
         if !self.first_wins && (many || much) {
             self.keep_best();
         }
-        if !self.sorted_by_key && much && self.answer_bytes() > self.bytes_left {
-            self.give_up();
+        if !self.sorted_by_key && much && self.response_bytes() > self.bytes_left {
+            self.abandon();
         }
         Ok(())
     }
 
-    /// Drops what cannot be part of the answer any more.
+    /// Drops what cannot be part of the response any more.
     fn keep_best(&mut self) {
         sort(self.request, &mut self.kvs);
         self.kvs.truncate(self.limit.saturating_add(1));
@@ -212,19 +212,19 @@ impl<'a> Collector<'a> {
     }
 
     /// Bytes of the pairs that would be sent.
-    fn answer_bytes(&self) -> usize {
+    fn response_bytes(&self) -> usize {
         self.kvs.iter().take(self.limit).map(stored_bytes).sum()
     }
 
-    fn give_up(&mut self) {
+    fn abandon(&mut self) {
         self.stopped_at = self.kvs.pop().map(|kv| kv.key);
     }
 
     fn finish(mut self) -> (Vec<KeyValue>, bool, Option<Bytes>) {
         if !self.sorted_by_key {
             sort(self.request, &mut self.kvs);
-            if self.whole && self.stopped_at.is_none() && self.answer_bytes() > self.bytes_left {
-                self.give_up();
+            if self.whole && self.stopped_at.is_none() && self.response_bytes() > self.bytes_left {
+                self.abandon();
             }
         }
         let more = self.kvs.len() > self.limit || self.stopped_at.is_some();
@@ -238,7 +238,7 @@ impl<'a> Collector<'a> {
     }
 }
 
-/// What a pair counts for: its bytes and what comes with them.
+/// The size of a pair in a response, including overhead.
 pub(crate) fn stored_bytes(kv: &KeyValue) -> usize {
     kv.key.len() + kv.value.len() + PAIR_OVERHEAD_BYTES
 }

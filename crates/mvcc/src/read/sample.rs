@@ -1,8 +1,8 @@
-//! What takes the space: the sizes of some keys, spread over all of them.
+//! Samples key sizes across the whole key space, to estimate what uses the disk space.
 //!
-//! Invariant: what the sampled keys stand for adds up to the number of keys that exist. A small store is looked at as a
-//! whole; in a larger one the first keys of each bucket (see `key_counts`) stand for the others there, so that the cost
-//! has a bound whatever is stored.
+//! Invariant: the weights of the sampled keys add up to the number of keys. A small store is read completely. In a
+//! larger one, the first keys of each bucket (see `key_counts`) represent the rest of it, so the cost is bounded
+//! whatever is stored.
 
 use std::ops::ControlFlow;
 
@@ -15,18 +15,18 @@ use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::rows;
 
-/// A key that was looked at.
+/// A sampled key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sampled {
     /// The key.
     pub key: Bytes,
     /// Key and value, in the latest version.
     pub bytes: u64,
-    /// How many keys are taken to be like this one, itself included.
+    /// The number of keys that this one represents, including itself.
     pub stands_for: u64,
 }
 
-/// Looks at about `keys_max` keys, and reads not much more than `bytes_max`.
+/// Samples about `keys_max` keys, and reads little more than `bytes_max`.
 ///
 /// # Errors
 /// [`Fault`] of the engine.
@@ -36,21 +36,21 @@ pub fn sample(view: &dyn View, keys_max: usize, bytes_max: u64) -> Result<Vec<Sa
     if all <= keys_max as u64 {
         return first_keys(view, Bytes::new(), all, keys_max, bytes_max);
     }
-    // With more buckets than keys to look at, one speaks for its neighbours too.
+    // With more buckets than samples, one bucket also represents its neighbours.
     let together = buckets.len().div_ceil(keys_max.max(1));
     let groups = buckets.len().div_ceil(together);
     let (keys_each, bytes_each) = (keys_max / groups, bytes_max / groups as u64);
     let mut sampled = Vec::new();
     for group in buckets.chunks(together) {
         let keys = group.iter().map(|(_, keys)| keys).sum();
-        // No more than the first bucket has: those behind it are the next ones' to tell.
-        let looked_at = keys_each.min(usize::try_from(group[0].1).unwrap_or(usize::MAX));
-        sampled.extend(first_keys(view, group[0].0.clone(), keys, looked_at, bytes_each)?);
+        // Sample only within the first bucket, so that no key of the next group is included.
+        let sample_size = keys_each.min(usize::try_from(group[0].1).unwrap_or(usize::MAX));
+        sampled.extend(first_keys(view, group[0].0.clone(), keys, sample_size, bytes_each)?);
     }
     Ok(sampled)
 }
 
-/// The first `keys_max` keys from `start` on, at least one, which stand for `keys`.
+/// The first `keys_max` keys from `start` on, at least one, which together represent `keys` keys.
 fn first_keys(
     view: &dyn View,
     start: Bytes,

@@ -1,6 +1,6 @@
 //! Finds the version of a key that is visible at a revision: the newest one whose mod revision is not above it.
 //!
-//! Invariant: for every revision from the compaction floor on, the answer is the same before, during and after a sweep.
+//! Invariant: for every revision from the compaction floor on, the result is the same before, during and after a sweep.
 //!
 //! A range at a past revision walks the current rows, and seeks in history only for keys that have changed since. Keys
 //! that were deleted since are taken from the events after the revision, which the sweep never touches. If those are
@@ -194,7 +194,7 @@ struct HistoryKeys<'a> {
 }
 
 impl HistoryKeys<'_> {
-    /// See [`Deleted::next_key`]. A seek costs as much as several steps, so a short history is stepped over.
+    /// Implements [`Deleted::next_key`]. A seek costs as much as several steps, so a short history is stepped over.
     fn next_key(&mut self) -> Result<Option<(Bytes, bool)>, Fault> {
         let Some(key) = self.next.as_ref().map(|first| first.key.clone()) else { return Ok(None) };
         let (mut seen, mut is_deleted) = (0, false);

@@ -1,7 +1,7 @@
 //! Streamed range reads: chunks of bounded size, all from one revision.
 //!
-//! Invariant: the chunks together are the answer of [`range`](crate::range()) at the pinned revision. Count, `more` and
-//! revision come with the last chunk.
+//! Invariant: the chunks together equal the result of [`range`](crate::range()) at the pinned revision. The last chunk
+//! carries the count, `more` and the revision.
 
 use std::ops::ControlFlow;
 
@@ -33,7 +33,7 @@ pub struct RangeStream {
     count: u64,
 }
 
-/// A piece of the answer.
+/// One chunk of the response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     /// Pairs in key order.

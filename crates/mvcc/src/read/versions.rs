@@ -1,8 +1,8 @@
 //! Iterates over every version of every key that can still be read at some revision, or watched from just above the
 //! compaction floor.
 //!
-//! Invariant: the versions visited depend neither on how far the sweep has come nor on what was written since: a
-//! version counts the same as current row and as history row.
+//! Invariant: the versions visited depend neither on the progress of the sweep nor on later writes: a version is the
+//! same whether it is a current row or a history row.
 
 use base::Fault;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use crate::store::engine::{Scan, View};
 use crate::store::keys::{self, HistoryKey, Rank};
 use crate::store::rows;
 
-/// Visits, by key and then by revision: what was written behind the floor and through `at`, tombstones included, and
+/// Visits, by key and then by revision: what was written after the floor and through `at`, tombstones included, and
 /// what was readable at the floor.
 pub(crate) fn visit_versions(
     view: &dyn View,
@@ -54,7 +54,7 @@ struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// Takes the next row in order; nothing behind the last.
+    /// Takes the next row in order; nothing after the last.
     fn visit(&mut self, next: Option<(HistoryKey, Bytes)>) {
         let replaces = |before: &HistoryKey, next: &HistoryKey| before.key == next.key && next.revision <= self.floor;
         let is_replaced =

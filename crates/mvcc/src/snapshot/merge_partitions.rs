@@ -1,17 +1,17 @@
-//! The stores of a cluster with several partitions as the rows of one store, for a snapshot.
+//! Merges the stores of a cluster with several partitions into the rows of one store, for a snapshot.
 //!
-//! Invariant: the rows are those of a store with one partition that was compacted at the revision, with everything
-//! written up to there and nothing after. Whatever reads the store of such a cluster can read them.
+//! Invariant: the rows are those of a single-partition store compacted at the revision, with every write up to that
+//! revision and none after it. Anything that reads a single-partition store can read them.
 //!
 //! ```text
-//! a n p u, m*      of group 0, as they are by now
-//! c k              of all partitions; what was written after the revision is taken back
-//! l                of group 0, without what is noted there about partitions
-//! mstate s         made anew
-//! h r              none: there is no past
+//! a n p u, m*      from group 0, in their latest state
+//! c k              from all partitions; writes after the revision are undone
+//! l                from group 0, without the noted partitions
+//! mstate s         rebuilt
+//! h r              none: there is no history
 //! ```
-//! Leases have no past, so those of then are put together: one that ended after the revision is there again, and is
-//! about to end.
+//! Leases have no history, so those at the revision are reconstructed: a lease that ended after the revision is
+//! recreated, about to expire.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use crate::metadata::lease::{self, Lease, leases};
 use crate::model::span::Span;
-use crate::read::key_counts::{self, Cutter};
+use crate::read::key_counts::{self, BucketBuilder};
 use crate::read::multi_partition::{Joined, merged};
 use crate::read::scan;
 use crate::store::engine::{Scan, View, bounds_cross};
@@ -33,7 +33,7 @@ use crate::store::state::{State, latest, state};
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
-/// See the head of this file.
+/// A view of group 0 and all partitions as the rows of one store.
 pub struct Saved {
     /// The store of group 0.
     cluster: Box<dyn View>,
@@ -42,7 +42,7 @@ pub struct Saved {
     changed: BTreeMap<Bytes, usize>,
     /// Rows that no store has.
     made: Rows,
-    /// How many keys there are. It takes a look at each, so it waits until somebody asks.
+    /// The bucket rows. Computing them visits every key, so it is deferred until they are read.
     buckets: OnceLock<Result<Rows, Fault>>,
 }
 
@@ -51,7 +51,7 @@ impl Saved {
     /// be older.
     ///
     /// # Errors
-    /// Damage.
+    /// The store is corrupt.
     pub fn new(cluster: Box<dyn View>, partitions: Joined) -> Result<Self, Fault> {
         let shown = state(&partitions)?;
         let at = latest(&partitions);
@@ -74,7 +74,7 @@ impl Saved {
         latest(&self.partitions).unwrap_or(i64::MAX)
     }
 
-    /// Attaches the changed keys to the leases that they had, and brings back leases that are gone by now.
+    /// Attaches the changed keys to the leases that they had, and recreates leases that have ended since.
     fn restore_leases(&mut self) -> Result<(), Fault> {
         let mut wanted: Vec<LeaseId> = leases(&self.partitions)?.into_iter().map(|copy| copy.id).collect();
         for (key, store) in &self.changed {
@@ -108,12 +108,12 @@ impl Saved {
 
     fn buckets(&self) -> Result<&Rows, Fault> {
         let count = || {
-            let (mut cutter, mut rows) = (Cutter::default(), Rows::new());
+            let (mut bucket_builder, mut rows) = (BucketBuilder::default(), Rows::new());
             let (from, to) = keys::current_bounds(&Span::all());
             for found in self.scan(from, to) {
-                rows.extend(cutter.take(&keys::user_key(&found?.0)));
+                rows.extend(bucket_builder.take(&keys::user_key(&found?.0)));
             }
-            rows.extend(cutter.finish());
+            rows.extend(bucket_builder.finish());
             Ok(rows)
         };
         self.buckets.get_or_init(count).as_ref().map_err(Clone::clone)
@@ -168,14 +168,14 @@ impl Saved {
         Box::new(self.changed.range::<Bytes, _>(bounds).filter_map(version))
     }
 
-    /// Leases, and what group 0 says about itself, as far as it holds for one store.
+    /// The leases and store metadata of group 0, as far as they apply to a single store.
     fn of_cluster(&self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {
         let is_own =
             |row_key: &Bytes| matches!(&row_key[..], keys::MARK | keys::SWEEP) || self.made.contains_key(row_key);
         let rows = self.cluster.scan(from, to).filter(move |row| !matches!(row, Ok((row_key, _)) if is_own(row_key)));
         Box::new(rows.map(|row| {
             let (row_key, row) = row?;
-            let row = if row_key[0] == keys::LEASE { lease::alone(&row_key, row)? } else { row };
+            let row = if row_key[0] == keys::LEASE { lease::without_partitions(&row_key, row)? } else { row };
             Ok((row_key, row))
         }))
     }
@@ -196,7 +196,7 @@ impl View for Saved {
     }
 }
 
-/// The keys that were written behind a revision, with the store of each.
+/// The keys that were written after a revision, with the store of each.
 fn changed_since(partitions: &Joined, revision: i64) -> Result<BTreeMap<Bytes, usize>, Fault> {
     let mut changed = BTreeMap::new();
     for (number, store) in partitions.stores().iter().enumerate() {
@@ -212,7 +212,7 @@ fn of(rows: &Rows, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {
     Box::new(rows.range::<Bytes, _>((from, to)).map(|(row_key, row)| Ok((row_key.clone(), row.clone()))))
 }
 
-/// What lies between two bounds of the rows with this first byte.
+/// Narrows two bounds to the rows with this first byte.
 fn within(kind: u8, from: &Bound<Bytes>, to: &Bound<Bytes>) -> (Bound<Bytes>, Bound<Bytes>) {
     let edge = |byte: u8| Bytes::copy_from_slice(&[byte]);
     let from = match from {

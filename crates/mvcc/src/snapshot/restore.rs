@@ -1,8 +1,8 @@
-//! Adapts the rows of a snapshot when a new cluster starts from it, and finds those that belong to one key.
+//! Adapts the rows of a snapshot for a new cluster, and selects the rows that belong to a range of keys.
 //!
-//! Invariant: the new cluster's revision is higher than any the old one had when the snapshot was taken, by a margin
-//! for what it wrote since, and everything below is compacted. So a client that uses a revision of the old cluster is
-//! told that it is compacted, and never takes an old value for the current one.
+//! Invariant: the new cluster's revision exceeds the snapshot's by a margin that covers what the old cluster wrote
+//! afterwards, and everything below it is compacted. A client that uses a revision of the old cluster therefore gets a
+//! compaction error, and never mistakes an old value for the current one.
 
 use base::planted::{Defect, planted};
 use base::{Fault, Revision};
@@ -15,10 +15,10 @@ use crate::store::rows;
 use crate::store::staged::Staged;
 use crate::store::state::State;
 
-/// The value of a row in the new cluster; nothing if the row stays behind: the old cluster's position in its log, its
-/// members and their alarms, where its keys lay, and what it signed tokens with. `bump` is what the revision grows by.
+/// The value of a row in the new cluster, or `None` if the row is dropped: the old cluster's log position, members,
+/// alarms, partition rules, reserved revisions, origin and token secret. `bump` is added to the revision.
 pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>, Fault> {
-    if stays_behind(row_key) {
+    if is_dropped_on_restore(row_key) {
         return Ok(None);
     }
     if row_key != keys::STATE {
@@ -31,8 +31,9 @@ pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>,
 }
 
 /// Whether a row means nothing in a new cluster, see [`restored`].
-pub(crate) fn stays_behind(row_key: &[u8]) -> bool {
-    let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::CLOCK, keys::ORIGIN].contains(&row_key);
+pub(crate) fn is_dropped_on_restore(row_key: &[u8]) -> bool {
+    let is_left =
+        [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::RESERVED_REVISIONS, keys::ORIGIN].contains(&row_key);
     is_left || keys::belongs_to_members(row_key)
 }
 
@@ -79,7 +80,7 @@ mod tests {
         for gone in [&b"mmark"[..], b"n\0\0\0\0\0\0\0\x01", b"a\0\0\0\0\0\0\0\x01\x01", b"mtoken", b"mrules"] {
             assert_eq!(restored(&Bytes::copy_from_slice(gone), row.clone(), 1), Ok(None), "{gone:?}");
         }
-        assert!(stays_behind(b"mclock") && stays_behind(b"morigin"));
+        assert!(is_dropped_on_restore(b"mclock") && is_dropped_on_restore(b"morigin"));
         for kept in [&b"ckey"[..], b"l\0\0\0\0\0\0\0\x01", b"mlease", b"mauth", b"uroot"] {
             assert_eq!(restored(&Bytes::copy_from_slice(kept), row.clone(), 1), Ok(Some(row.clone())), "{kept:?}");
         }

@@ -1,35 +1,35 @@
-//! Spreads the rows of one store over the stores of several groups: a snapshot becomes a cluster with partitions.
+//! Splits the rows of one store into the stores of several groups, to restore a snapshot into a partitioned cluster.
 //!
-//! Invariant: the new stores are at one revision, above any of the old store, and compacted there; so only what exists
-//! is taken over, and no past. Together they answer like the old store, and a lease is noted for each partition that
-//! has keys of it, as it is when keys come one by one.
+//! Invariant: the new stores are all at one revision, above any of the old store, and are compacted there, so only
+//! current keys are copied and no history. Together they behave like the old store. A lease is noted for each partition
+//! that holds keys of it, as if the keys had been written one by one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Fault, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 
-use crate::metadata::lease::{Lease, alone, decoded};
+use crate::metadata::lease::{Lease, decoded, without_partitions};
 use crate::metadata::partition_rules::AddedRules;
-use crate::read::key_counts::Cutter;
-use crate::snapshot::restore::stays_behind;
+use crate::read::key_counts::BucketBuilder;
+use crate::snapshot::restore::is_dropped_on_restore;
 use crate::store::engine::Batch;
 use crate::store::group_prefix::Space;
 use crate::store::keys;
 use crate::store::state::State;
 
-/// What a partition has got so far.
+/// What a partition has received so far.
 #[derive(Debug, Default)]
 struct Part {
-    cutter: Cutter,
+    bucket_builder: BucketBuilder,
     keys: u64,
 }
 
-/// See the head of this file.
+/// Distributes the rows of a snapshot to partitions, and produces the batches to write.
 pub struct Splitter<F> {
     place: F,
     parts: BTreeMap<Space, Part>,
-    /// Where the keys of leases went whose rows are still to come.
+    /// The partitions that hold keys of each lease whose row has not been read yet.
     holders: BTreeMap<LeaseId, BTreeSet<Space>>,
     last: Option<Bytes>,
     /// Rows for the engine that the groups share, in no order.
@@ -38,7 +38,7 @@ pub struct Splitter<F> {
 }
 
 impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
-    /// `place` says which of the groups `partitions` holds a key.
+    /// `place` returns the group, among `partitions`, that holds a key.
     ///
     /// # Errors
     /// Those of [`Space::of`].
@@ -59,7 +59,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
     /// Takes the next row of the old store. Rows come in the order of their keys.
     ///
     /// # Errors
-    /// Damage.
+    /// The store is corrupt.
     pub fn take(&mut self, row_key: Bytes, row: Bytes) -> Result<(), Fault> {
         Space::FIRST.check(&row_key)?;
         if self.last.as_ref().is_some_and(|last| *last >= row_key) {
@@ -67,7 +67,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
             return Err(Fault::Corrupt { place: "rows of a snapshot".into(), detail });
         }
         self.last = Some(row_key.clone());
-        if stays_behind(&row_key) {
+        if is_dropped_on_restore(&row_key) {
             return Ok(());
         }
         match row_key.first() {
@@ -80,11 +80,11 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
                 Ok(())
             }
             Some(&keys::LEASE) => self.lease(&row_key, row),
-            // Made anew, or about the past.
+            // Rebuilt, or history.
             Some(&(keys::HISTORY | keys::EVENT | keys::BUCKET)) => Ok(()),
             _ if row_key == keys::STATE || row_key == keys::SWEEP => Ok(()),
             _ => {
-                if row_key == keys::LEVEL {
+                if row_key == keys::CLUSTER_VERSION {
                     let spaces: Vec<_> = self.parts.keys().copied().collect();
                     spaces.into_iter().for_each(|space| self.write(space, &row_key, row.clone()));
                 }
@@ -107,9 +107,9 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
     fn current(&mut self, row_key: &Bytes, row: Bytes) -> Result<(), Fault> {
         let key = keys::user_key(row_key);
         let space = self.space_of(&key)?;
-        let part = self.parts.get_mut(&space).expect("a key lies in one of the partitions");
+        let part = self.parts.get_mut(&space).expect("every key is placed in one of the partitions");
         part.keys += 1;
-        let full = part.cutter.take(&key);
+        let full = part.bucket_builder.take(&key);
         if let Some((bucket, count)) = full {
             self.write(space, &bucket, count);
         }
@@ -121,7 +121,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
     /// lease ever had, nor any copy of one.
     fn lease(&mut self, row_key: &Bytes, row: Bytes) -> Result<(), Fault> {
         let id = keys::read_lease(row_key)?;
-        let mut lease = decoded(id, alone(row_key, row)?)?;
+        let mut lease = decoded(id, without_partitions(row_key, row)?)?;
         let copy = Lease { id, instance: lease.instance, ..Lease::default() };
         for space in self.holders.remove(&id).unwrap_or_default() {
             lease.note(space.group(), copy.instance);
@@ -131,7 +131,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
         Ok(())
     }
 
-    /// What is to be written, once it is much; the order in which batches are written is of no importance.
+    /// Returns the pending rows once they reach `bytes_min`. Batches may be written in any order.
     pub fn batch(&mut self, bytes_min: usize) -> Option<Batch> {
         let is_much = self.bytes >= bytes_min;
         is_much.then(|| {
@@ -145,7 +145,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
     pub fn finish(mut self, revision: Revision, mark: &Bytes) -> Batch {
         let parts = std::mem::take(&mut self.parts);
         for (space, mut part) in parts.into_iter().chain([(Space::FIRST, Part::default())]) {
-            if let Some((bucket, count)) = part.cutter.finish() {
+            if let Some((bucket, count)) = part.bucket_builder.finish() {
                 self.write(space, &bucket, count);
             }
             let state = State { revision, compacted: revision, keys: part.keys, ahead: 0 };

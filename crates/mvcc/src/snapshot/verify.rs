@@ -1,6 +1,6 @@
 //! Verifies the rows of a snapshot as a member does when it starts, in one pass and without keeping the keys.
 //!
-//! Invariant: a member starts from rows that have passed, in the form in which they are returned.
+//! Invariant: a member can start from rows that pass verification, in the form in which they are returned.
 
 use base::Fault;
 use bytes::Bytes;

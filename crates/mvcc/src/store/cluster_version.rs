@@ -1,64 +1,65 @@
-//! The cluster levels that the log has reached, and since when, see [`ClusterVersion`].
+//! The [`ClusterVersion`]s that the log has reached, and the revision at which it reached each.
 //!
-//! Invariant: a rule that a release changed uses the level that was in force at the command, or revision, in question.
-//! So a log gives the same state and the same hashes whichever release applies it, and however far a member has come.
+//! Invariant: behaviour that differs between releases follows the cluster version in effect at the command or revision
+//! in question. A log therefore yields the same state and hashes whichever release applies it, and however far a member
+//! has progressed.
 
 use base::codec::{put_varint, put_varint_signed};
 use base::{ClusterVersion, DecodeError, Fault, Reader, Revision};
 use bytes::Bytes;
 
-use crate::model::command_codec::read_level;
+use crate::model::command_codec::read_cluster_version;
 use crate::store::engine::View;
 use crate::store::keys;
 
-/// The levels above the first, ascending, each with the revision at which it was reached.
+/// The cluster versions above the first, ascending, each with the revision at which it was reached.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Levels(Vec<(ClusterVersion, Revision)>);
+pub(crate) struct VersionHistory(Vec<(ClusterVersion, Revision)>);
 
-/// The cluster level in `view`.
+/// Returns the cluster version in `view`.
 ///
 /// # Errors
-/// [`Fault::Refused`] for a level above [`ClusterVersion::LATEST`].
+/// [`Fault::Refused`] for a version above [`ClusterVersion::LATEST`].
 pub fn level(view: &dyn View) -> Result<ClusterVersion, Fault> {
-    Levels::load(view).map(|levels| levels.now())
+    VersionHistory::load(view).map(|versions| versions.current())
 }
 
-impl Levels {
+impl VersionHistory {
     pub(crate) fn load(view: &dyn View) -> Result<Self, Fault> {
-        let Some(row) = view.get(keys::LEVEL)? else { return Ok(Self::default()) };
-        let levels = Self::decode(row)
+        let Some(row) = view.get(keys::CLUSTER_VERSION)? else { return Ok(Self::default()) };
+        let versions = Self::decode(row)
             .map_err(|error| Fault::Corrupt { place: String::from("row mlevel"), detail: error.to_string() })?;
-        refuse_unknown(levels.now())?;
-        Ok(levels)
+        refuse_unknown(versions.current())?;
+        Ok(versions)
     }
 
-    /// The level now.
-    pub(crate) fn now(&self) -> ClusterVersion {
-        self.0.last().map_or(ClusterVersion::FIRST, |(level, _)| *level)
+    /// The current cluster version.
+    pub(crate) fn current(&self) -> ClusterVersion {
+        self.0.last().map_or(ClusterVersion::FIRST, |(version, _)| *version)
     }
 
-    /// The level in force when `revision` was written. Every member that has the revision knows it.
+    /// The cluster version in effect when `revision` was written. Every member that has the revision knows it.
     pub(crate) fn at(&self, revision: Revision) -> ClusterVersion {
-        self.0.iter().rev().find(|(_, since)| *since < revision).map_or(ClusterVersion::FIRST, |(level, _)| *level)
+        self.0.iter().rev().find(|(_, since)| *since < revision).map_or(ClusterVersion::FIRST, |(version, _)| *version)
     }
 
-    /// Whether `to` is news.
+    /// Raises the cluster version to `to`, and returns whether it changed.
     ///
     /// # Errors
-    /// [`Fault::Refused`] for a level above [`ClusterVersion::LATEST`].
+    /// [`Fault::Refused`] for a version above [`ClusterVersion::LATEST`].
     pub(crate) fn raise(&mut self, to: ClusterVersion, revision: Revision) -> Result<bool, Fault> {
         refuse_unknown(to)?;
-        let is_news = to > self.now();
-        if is_news {
+        let is_new = to > self.current();
+        if is_new {
             self.0.push((to, revision));
         }
-        Ok(is_news)
+        Ok(is_new)
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
-        for (level, since) in &self.0 {
-            put_varint(&mut out, u64::from(level.0));
+        for (version, since) in &self.0 {
+            put_varint(&mut out, u64::from(version.0));
             put_varint_signed(&mut out, since.0);
         }
         out.into()
@@ -66,27 +67,27 @@ impl Levels {
 
     fn decode(row: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(row);
-        let mut levels = Vec::new();
+        let mut versions = Vec::new();
         while reader.remaining() > 0 {
-            let level = read_level(&mut reader)?;
-            let since = Revision(reader.varint_signed("revision of a level")?);
-            if levels.last().map_or(ClusterVersion::FIRST, |(level, _)| *level) >= level {
-                return Err(reader.error("order of levels"));
+            let version = read_cluster_version(&mut reader)?;
+            let since = Revision(reader.varint_signed("revision of a cluster version")?);
+            if versions.last().map_or(ClusterVersion::FIRST, |(version, _)| *version) >= version {
+                return Err(reader.error("order of cluster versions"));
             }
-            levels.push((level, since));
+            versions.push((version, since));
         }
-        Ok(Self(levels))
+        Ok(Self(versions))
     }
 }
 
 /// A program must not apply a log whose rules it does not know.
-fn refuse_unknown(level: ClusterVersion) -> Result<(), Fault> {
-    if level <= ClusterVersion::LATEST {
+fn refuse_unknown(version: ClusterVersion) -> Result<(), Fault> {
+    if version <= ClusterVersion::LATEST {
         return Ok(());
     }
     Err(Fault::Refused(format!(
-        "the cluster is at level {level}, this program understands levels up to {}: start this member with the version \
-         that the other members run",
+        "the cluster version is {version}, but this release supports cluster versions up to {}: start this member with \
+         the release that the other members run",
         ClusterVersion::LATEST
     )))
 }
@@ -96,17 +97,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_have_these_bytes_and_a_revision_tells_its_level() {
-        let levels = Levels(vec![(ClusterVersion(2), Revision(300)), (ClusterVersion(5), Revision(301))]);
-        assert_eq!(levels.encode().as_ref(), b"\x02\xd8\x04\x05\xda\x04");
-        assert_eq!(Levels::decode(levels.encode()), Ok(levels.clone()));
-        // What was written at revision 300 may have been applied by a member that has yet to apply the level.
-        for (revision, level) in [(1, 1), (300, 1), (301, 2), (302, 5)] {
-            assert_eq!(levels.at(Revision(revision)), ClusterVersion(level), "at {revision}");
+    fn versions_have_these_bytes_and_each_revision_has_one() {
+        let versions = VersionHistory(vec![(ClusterVersion(2), Revision(300)), (ClusterVersion(5), Revision(301))]);
+        assert_eq!(versions.encode().as_ref(), b"\x02\xd8\x04\x05\xda\x04");
+        assert_eq!(VersionHistory::decode(versions.encode()), Ok(versions.clone()));
+        // Revision 300 may have been applied by a member that has not yet applied the version change.
+        for (revision, version) in [(1, 1), (300, 1), (301, 2), (302, 5)] {
+            assert_eq!(versions.at(Revision(revision)), ClusterVersion(version), "at {revision}");
         }
-        assert_eq!(Levels::default().now(), ClusterVersion::FIRST);
+        assert_eq!(VersionHistory::default().current(), ClusterVersion::FIRST);
         for bytes in [&b"\x02"[..], b"\x01\x02", b"\x03\x02\x03\x02", b"\xff\xff\xff\xff\xff\x01\x02"] {
-            assert!(Levels::decode(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
+            assert!(VersionHistory::decode(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The storage engine that the state machine needs: ordered rows, atomic batches, consistent snapshots. Also
-//! [`MemEngine`], an engine in memory for tests and simulations, which can lose unflushed batches.
+//! The storage engine interface that the state machine needs: ordered rows, atomic batches and consistent snapshots.
+//! [`MemEngine`] is an in-memory engine for tests and simulations, which can lose unflushed batches.
 //!
 //! Invariant: a [`View`] never changes after it was taken, and contains each batch wholly or not at all.
 
@@ -23,7 +23,7 @@ pub trait Engine: Send + Sync {
     /// Writes all rows of `batch` or none; views taken after the return see them.
     fn write(&self, batch: Batch) -> Result<(), Fault>;
 
-    /// Whose store it holds: that of the first group, unless it says otherwise.
+    /// The group whose store it holds; group 0 by default.
     fn space(&self) -> Space {
         Space::FIRST
     }
@@ -42,7 +42,7 @@ pub trait View: Send + Sync {
         &[]
     }
 
-    /// The revision whose state is to be read where the latest is asked for, if some rows are newer.
+    /// The revision that reads of the latest state use, if the view also contains newer rows.
     fn shown_at(&self) -> Option<Revision> {
         None
     }

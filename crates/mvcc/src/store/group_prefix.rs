@@ -1,15 +1,15 @@
-//! Where the rows of each group lie, when several groups keep their stores in one engine.
+//! The prefix that separates the rows of each group, when several groups keep their stores in one engine.
 //!
 //! ```text
 //! group 0   c | key               h | escaped key ...               mstate
 //! group 5   C | 00 05 | key       H | 00 05 | escaped key ...       M | 00 05 | state
 //! ```
 //!
-//! Invariant: a group's store is read and written as if it were alone, with the row keys of `keys`. Only here they
-//! become those of the shared engine, and back. The rows of one kind and group lie together there, in the order that
-//! they have in a store of their own; and the first byte of a key still tells the kind of its row, see [`kind`].
+//! Invariant: a group's store is read and written as if it were alone, with the row keys of `keys`. Only this module
+//! translates them to and from the keys of the shared engine. There, the rows of one kind and group are contiguous and
+//! keep their order, and the first byte of a key still identifies the kind of row (see [`kind`]).
 //!
-//! Members, alarms, users and roles are rows of the first group alone: nobody else has a say in them.
+//! Only group 0 has rows for members, alarms, users and roles.
 
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
@@ -32,14 +32,13 @@ const KINDS: [u8; 8] = [
     keys::TRANSACTION,
 ];
 
-/// In a shared engine all rows of the first group lie from here on, and those of all others before.
+/// In a shared engine, the rows of group 0 start at this key, and the rows of all other groups precede it.
 pub const FIRST_ROW: &[u8] = b"a";
 
-/// What stands before the name of a row in groups above 0: the kind and the group's number.
+/// The length of the prefix in groups above 0: the kind and the group's number.
 const PREFIX_BYTES: usize = 3;
 
-/// What the first byte of a row key says about the row, whichever group it belongs to: the byte that rows of this kind
-/// begin with in the first group.
+/// The kind of a row in any group, from the first byte of its key: the byte that such rows start with in group 0.
 #[must_use]
 pub const fn kind(first_byte: u8) -> u8 {
     first_byte.to_ascii_lowercase()
@@ -59,11 +58,11 @@ impl Space {
     /// [`Fault::Refused`] for a number above 65,535: row keys have two bytes for it.
     pub fn of(group: GroupId) -> Result<Self, Fault> {
         u16::try_from(group.0).map(Self).map_err(|_| {
-            Fault::Refused(format!("group {} cannot have a store: numbers up to {} are possible", group.0, u16::MAX))
+            Fault::Refused(format!("group {} cannot have a store: the highest group number is {}", group.0, u16::MAX))
         })
     }
 
-    /// Whose rows they are.
+    /// The group that owns the rows.
     #[must_use]
     pub const fn group(self) -> GroupId {
         GroupId(self.0 as u64)
@@ -84,7 +83,7 @@ impl Space {
         }
     }
 
-    /// The same for a row that holds a group's position in its log; `None` for any other.
+    /// The space of the row `placed` if it holds a group's log position; `None` for any other row.
     #[must_use]
     pub fn with_mark(placed: &[u8]) -> Option<Self> {
         let space = Self::with(placed);
@@ -120,7 +119,7 @@ impl Space {
         row_key.first().is_some_and(belongs)
     }
 
-    /// Refuses a row that would be taken for one of another group.
+    /// Rejects a row that would be taken for one of another group.
     ///
     /// # Errors
     /// [`Fault::Corrupt`]: rows come from other nodes, too.
@@ -129,7 +128,7 @@ impl Space {
             return Ok(());
         }
         let place = format!("rows of group {}", self.0);
-        Err(Fault::Corrupt { place, detail: format!("it cannot have a row {}", row_key.escape_ascii()) })
+        Err(Fault::Corrupt { place, detail: format!("row {} is not valid in this group", row_key.escape_ascii()) })
     }
 
     /// What the shared engine has to write for `batch` of this group.
@@ -158,7 +157,7 @@ impl Space {
         Box::new(GroupView { shared, space: self })
     }
 
-    /// The same for one of several groups that are looked at together.
+    /// The group's store in a view that several groups share.
     #[must_use]
     pub fn part_of(self, shared: &Arc<dyn View>) -> Box<dyn View> {
         Box::new(GroupView { shared: Arc::clone(shared), space: self })

@@ -1,27 +1,28 @@
-//! Row keys: where each fact about the store lives in the engine.
+//! Row keys: where each kind of data is stored in the engine.
 //!
 //! ```text
-//! a | member | kind                    an alarm that is up (see `alarm`)
+//! a | member | kind                    an active alarm (see `metadata::alarm`)
 //! c | key                              the current version of a key: latest reads are dense, no history in between
 //! h | escaped key | 0 1 | rev | rank   a version that was superseded, or a tombstone
 //! k | lease | key                      the key is attached to the lease
-//! l | lease                            a lease (see `lease`)
-//! n | member                           a member (see `member`)
-//! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster levels,
-//!                                      rules, reserve, auth, clock, origin
-//! p | name                             a role: what may be done with which keys (see `auth`)
-//! r | rev | sub                        what happened at a revision, no values: work list of watches and of the sweep
-//! s | key                              how many keys there are from this one on (see `key_counts`)
+//! l | lease                            a lease (see `metadata::lease`)
+//! n | member                           a member (see `metadata::member`)
+//! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
+//!                                      partition rules, quota reserve, auth, reserved revisions, origin
+//! p | name                             a role and its permissions (see `metadata::auth`)
+//! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
+//! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
 //! t | r or d | transaction             its record, or its decision record (see `txn`)
-//! u | name                             a user (see `auth`)
+//! u | name                             a user (see `metadata::auth`)
 //! ```
 //!
 //! Invariant: rows sort bytewise as (key, revision, rank) for arbitrary keys. In history keys a zero byte is written as
 //! `00 FF` and the key ends with `00 01`, so no key's rows lie between those of another. Revisions are 8 bytes
 //! big-endian (never negative), sub numbers 4, leases 8 with the sign bit flipped.
 //!
-//! Each group has a store of its own with these keys. `space` says where its rows lie in an engine that groups share,
-//! and which kinds groups above 0 have. `split`, `saved` and `restore` say what becomes of each kind in a snapshot.
+//! Each group has its own store with these keys. `group_prefix` defines where its rows are in a shared engine, and
+//! which kinds of rows the groups above 0 have. `snapshot::merge_partitions`, `snapshot::split_partitions` and
+//! `snapshot::restore` define how snapshots treat each kind.
 //!
 //! The rank orders history rows of one key and one revision. Only a transaction that puts and deletes the same key has
 //! more than one there (see `validate::written_keys`):
@@ -39,7 +40,7 @@ use crate::model::span::Span;
 const ALARM: u8 = b'a';
 /// First byte of the keys of current rows: what nearly all reads are about.
 pub const CURRENT: u8 = b'c';
-/// First byte of the keys of superseded versions: each is written once and read by those who ask for the past.
+/// First byte of the keys of superseded versions: each is written once, and read only by reads of past revisions.
 pub const HISTORY: u8 = b'h';
 /// First byte of the keys of events, which are written in order and once.
 pub const EVENT: u8 = b'r';
@@ -52,7 +53,7 @@ pub(crate) const ABOUT_STORE: u8 = b'm';
 const MEMBER: u8 = b'n';
 /// First byte of the keys of buckets: few, and read with every write of a new key.
 pub const BUCKET: u8 = b's';
-/// First byte of the keys of rows about transactions over several groups.
+/// First byte of the keys of rows about transactions over several partitions.
 pub(crate) const TRANSACTION: u8 = b't';
 pub(crate) const ROLE: u8 = b'p';
 pub(crate) const USER: u8 = b'u';
@@ -61,32 +62,32 @@ pub(crate) const USER: u8 = b'u';
 pub(crate) const STATE: &[u8] = b"mstate";
 /// The caller's position in the log.
 pub(crate) const MARK: &[u8] = b"mmark";
-/// How far this node's sweep has come.
+/// The progress of this node's sweep.
 pub(crate) const SWEEP: &[u8] = b"msweep";
-/// The cluster levels, above the first.
-pub(crate) const LEVEL: &[u8] = b"mlevel";
-/// Rules for the placement of keys that were added later (see `rules`).
+/// The cluster versions above the first.
+pub(crate) const CLUSTER_VERSION: &[u8] = b"mlevel";
+/// The partition rules added at run time (see `metadata::partition_rules`).
 pub(crate) const RULES: &[u8] = b"mrules";
 /// How much of the space kept for small writes is used.
 pub(crate) const RESERVE: &[u8] = b"mreserve";
-/// Up to which revision the clock of several partitions may count (see `clock`).
-pub(crate) const CLOCK: &[u8] = b"mclock";
-/// Only in snapshot files: what a restore has to know about the cluster that was saved.
+/// The highest revision reserved for the revision oracle (see `metadata::reserved_revisions`).
+pub(crate) const RESERVED_REVISIONS: &[u8] = b"mclock";
+/// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.
 pub(crate) const LEASES_GRANTED: &[u8] = b"mlease";
 /// Up to which number a partition has seen leases end.
 pub(crate) const LEASES_ENDED: &[u8] = b"mended";
-/// The highest revision at which a transaction began that is forgotten.
+/// The highest begin revision of any transaction whose record has been deleted.
 pub(crate) const TXN_FLOOR: &[u8] = b"mtxn";
-/// Whether users count, and the auth revision.
+/// Whether authentication is enabled, and the auth revision.
 pub(crate) const AUTH: &[u8] = b"mauth";
-/// What members sign tokens with.
+/// The secret that members sign tokens with.
 pub(crate) const TOKEN_SECRET: &[u8] = b"mtoken";
 
 const TERMINATOR: [u8; 2] = [0, 1];
 const ESCAPE: u8 = 0xff;
-/// Bytes of a history key behind the escaped key: terminator, revision, rank.
+/// Bytes of a history key after the escaped key: terminator, revision, rank.
 const HISTORY_TAIL: usize = 2 + 8 + 1;
 /// Bytes in front of the key of an attachment: tag and lease.
 const LEASE_BYTES: usize = 1 + 8;
@@ -221,7 +222,7 @@ pub(crate) fn bucket_bounds(span: &Span) -> (Bound<Bytes>, Bound<Bytes>) {
 
 /// The bounds of the history rows of all keys in `span`.
 pub(crate) fn history_bounds(span: &Span) -> (Bound<Bytes>, Bound<Bytes>) {
-    // The prefix with its terminator sorts before every row of the key and behind every row of a smaller key.
+    // The prefix with its terminator sorts before every row of the key and after every row of a smaller key.
     let edge = |key: &[u8]| {
         let mut out = Vec::with_capacity(key.len() + 4);
         write_history_prefix(&mut out, key);
@@ -299,7 +300,7 @@ pub(crate) fn lease_bounds() -> (Bound<Bytes>, Bound<Bytes>) {
     (Bound::Included(Bytes::from_static(&[LEASE])), Bound::Excluded(Bytes::from_static(&[LEASE + 1])))
 }
 
-/// The row that says that a key is attached to a lease.
+/// The key of the row that attaches a key to a lease.
 pub(crate) fn attachment(id: LeaseId, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(LEASE_BYTES + key.len());
     write_lease(&mut out, ATTACHMENT, id);
@@ -364,7 +365,7 @@ pub(crate) fn read_member(row_key: &Bytes) -> Result<NodeId, Fault> {
     id.map(|id| NodeId(u64::from_be_bytes(id))).ok_or_else(malformed)
 }
 
-/// Whether the row is about members: their places, their alarms.
+/// Whether the row is a member record or an alarm.
 pub(crate) fn belongs_to_members(row_key: &[u8]) -> bool {
     matches!(row_key.first(), Some(&(ALARM | MEMBER)))
 }
@@ -396,7 +397,7 @@ pub(crate) fn is_decision(row_key: &[u8]) -> bool {
     row_key.get(1) == Some(&b'd')
 }
 
-/// The bounds of both.
+/// The bounds of all transaction records and decision records.
 pub(crate) fn transaction_bounds() -> (Bound<Bytes>, Bound<Bytes>) {
     (Bound::Included(Bytes::from_static(&[TRANSACTION])), Bound::Excluded(Bytes::from_static(&[TRANSACTION + 1])))
 }

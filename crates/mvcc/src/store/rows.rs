@@ -17,10 +17,10 @@ use crate::model::outcome::{EventKind, KeyValue};
 
 const HAS_LEASE: u8 = 1;
 
-/// The value of a tombstone row; its key says everything.
+/// The value of a tombstone row; all information is in the key.
 pub(crate) const TOMBSTONE: &[u8] = &[1];
 
-/// The value of an attachment row; its key says everything.
+/// The value of an attachment row; all information is in the key.
 pub(crate) const ATTACHED: &[u8] = &[1];
 
 /// What a row holds besides the value.
@@ -83,7 +83,7 @@ pub(crate) fn read_version(key: Bytes, row: &Bytes) -> Result<KeyValue, Fault> {
     Ok(key_value(key, &read_header(row)?, row))
 }
 
-/// What the deletion of a pair is counted for.
+/// The bytes charged for deleting a pair.
 pub(crate) fn deleted_bytes(key: &[u8], row: &[u8]) -> usize {
     key.len() + row.len() + DELETE_PAIR_BYTES
 }

@@ -12,23 +12,23 @@ use crate::store::engine::View;
 use crate::store::keys;
 
 const VERSION: u8 = 1;
-/// The same fields, with a floor above the revision.
+/// The fields of the first version, with a floor above the revision.
 const VERSION_IDLE: u8 = 2;
-/// The same fields in any relation, and how far writes are ahead.
+/// The fields of the first version in any relation, followed by `ahead`.
 const VERSION_AHEAD: u8 = 3;
 
-/// The store's clock, floor and counters.
+/// The store's revision, compaction floor and counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct State {
-    /// Revision of the last change; 1 in a fresh store. In a group above 0 that of the last command that brought one.
+    /// The revision of the last change; 1 in a fresh store. In a group above 0, that of the last stamped command.
     pub revision: Revision,
     /// The compaction floor: state and history below it are gone; -1 before the first compaction. In a group above 0 it
-    /// may lie above the revision, when only others were written to.
+    /// may be above the revision, when only others were written to.
     pub compacted: Revision,
     /// Number of keys that exist.
     pub keys: u64,
-    /// How far the newest revision that was written at lies behind `revision`. Not 0 only while a transaction over
-    /// several groups may still write at a lower one: up to `revision` the store has everything.
+    /// How far the newest written revision is above `revision`. Nonzero only while a cross-partition transaction may
+    /// still write at a lower one; the store is complete up to `revision`.
     pub ahead: u64,
 }
 

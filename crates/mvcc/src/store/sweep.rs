@@ -1,13 +1,14 @@
-//! The sweep: deletes, in the background, versions that compaction has made unreadable.
+//! The sweep: deletes in the background the versions that compaction has made unreadable.
 //!
-//! Invariant: no read at or above the floor, and no watch from the floor on, can tell how far the sweep has come.
-//! Sweeping is local: every node does it at its own pace, in pieces of any size. Applying and sweeping never touch the
-//! same row in conflicting ways, so a sweep made from an older view may be written after newer batches.
+//! Invariant: the progress of the sweep is invisible to reads at or above the compaction floor and to watches that
+//! start there. Sweeping is local: every node does it at its own pace, in steps of any size. Applying and sweeping
+//! never write the same row in conflicting ways, so a sweep computed from an older view may be written after newer
+//! batches.
 //!
 //! ```text
 //!              floor
-//! events   . . . F . . . .      an event below the floor: it goes, with the version it replaced and its tombstone
-//!          x x x │              an event at the floor: only the version it replaced goes; a watch may still start here
+//! events   . . . F . . . .      an event below the floor is deleted, with the version it replaced and its tombstone
+//!          x x x │              at the floor, only the replaced version is deleted: a watch may still start here
 //! ```
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use crate::store::state::{State, state};
 
 const VERSION: u8 = 1;
 
-/// A piece of a sweep.
+/// One step of a sweep.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sweep {
     /// Rows to delete, with the new position of the sweep; empty when there was nothing to do.
@@ -33,7 +34,7 @@ pub struct Sweep {
     pub done: bool,
 }
 
-/// How far the sweep has come: all events before (`revision`, `sub`) are dealt with, for `floor`.
+/// The progress of the sweep: for `floor`, all events before (`revision`, `sub`) have been processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cursor {
     floor: i64,
@@ -42,8 +43,8 @@ struct Cursor {
     sub: u32,
 }
 
-/// The next piece of the sweep in `view`, looking at no more than `events_max` events (at least one). Sweeps of one
-/// engine must not overlap: write the batch before asking for the next piece.
+/// Computes the next step of the sweep in `view`, examining at most `events_max` events (at least one). Sweeps of one
+/// engine must not overlap: write the batch before requesting the next step.
 pub fn sweep(view: &dyn View, events_max: usize) -> Result<Sweep, Fault> {
     let State { revision: last, compacted: Revision(floor), .. } = state(view)?;
     let mut cursor = match view.get(keys::SWEEP)? {
@@ -72,7 +73,7 @@ pub fn sweep(view: &dyn View, events_max: usize) -> Result<Sweep, Fault> {
         sweep_event(&mut deleted, floor, revision.0, row_key, &row)?;
     }
     if !stopped {
-        // Events between the last revision and a floor above it may still come, and are next time's.
+        // Events may still be written between the last revision and a floor above it; the next sweep handles them.
         cursor = Cursor { floor, done: true, revision: floor.min(last.0), sub: 0 };
     }
     deleted.insert(Bytes::from_static(keys::SWEEP), Some(cursor.encode()));

@@ -1,8 +1,8 @@
-//! Random commands of a user with random permissions: what is allowed touches and reveals nothing else.
+//! Random commands from a user with random permissions: a permitted command changes and reveals nothing else.
 //!
-//! Two stores differ only in the values of keys that the user may not read. A command that is allowed has the same
-//! outcome on both, answers with keys that the user may read, and changes keys that he may write. Each hole in the
-//! judgement must be noticed.
+//! Two stores differ only in the values of keys that the user may not read. A permitted command must have the same
+//! outcome on both, return only keys that the user may read, and change only keys that the user may write. The test
+//! must detect every gap in the permission check.
 
 use base::LeaseId;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ const KEYS: [&[u8]; 10] = [b"\0", b"\0\0", b"\0\xff", b"a", b"a\0", b"a\0\x01", 
 /// Those that random commands name.
 const LEASES: [i64; 2] = [7, -1];
 
-/// Something that a judgement could forget to look at: the command without it.
+/// Something that a permission check could overlook: the command without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hole {
     None,
@@ -81,7 +81,7 @@ impl Hole {
     }
 }
 
-/// Users that count, of whom `u` has these permissions.
+/// Enables authentication; user `u` has these permissions.
 fn users(permissions: Vec<Permission>) -> Store {
     let mut store = Store::new();
     let name = |name: &str| name.to_owned();
@@ -120,7 +120,7 @@ fn may(auth: &Auth, right: Right, key: &[u8]) -> bool {
     auth.may(auth.user("u").expect("made before"), right, &Span::Key(Bytes::copy_from_slice(key)))
 }
 
-/// Every key that an answer shows.
+/// Every key that a response contains.
 fn shown(outcome: &Outcome) -> Vec<Bytes> {
     fn of_txn(txn: &TxnResult, keys: &mut Vec<Bytes>) {
         for op in &txn.responses {
@@ -142,7 +142,7 @@ fn shown(outcome: &Outcome) -> Vec<Bytes> {
     keys
 }
 
-/// Applies a command; answers with its outcome and the keys that it changed.
+/// Applies a command; returns its outcome and the keys that it changed.
 fn run(store: &mut Store, command: &Command) -> (Outcome, Vec<Bytes>) {
     let mut apply = store.machine.begin(store.engine.view()).unwrap();
     apply.keep_changes();
@@ -178,7 +178,7 @@ fn leak(mut permissions: Vec<Permission>, command: &Command, hole: Hole) -> Resu
     if outcome == elsewhere { Ok(true) } else { Err(format!("{outcome:?} depends on what is hidden: {elsewhere:?}")) }
 }
 
-/// Runs until the first leak; answers with how many commands were allowed, or after how many runs it leaked.
+/// Runs until the first leak; returns how many commands were allowed, or after how many runs it leaked.
 fn hunt(hole: Hole, runs: usize) -> Result<usize, (usize, String)> {
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);

@@ -1,7 +1,7 @@
-//! Transactions over several stores do, and answer, what one store with all keys does and answers.
+//! A cross-partition transaction has the same effects and response as in a single store with all keys.
 
 use base::{GroupId, NodeId, Revision, Threshold};
-use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, footprint, judge, split};
+use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, choose_branches, footprint, split};
 use mvcc::{Command, Op, Outcome, OutcomeResult, Put, RangeRequest, Reject, Span, Txn, txn_records};
 use proptest::test_runner::TestCaseError;
 use txn::{CommitProtocol, Entry, Footprint, Prepare, TxnId};
@@ -39,7 +39,7 @@ impl World {
         Ok(())
     }
 
-    /// In the stores that it concerns: its revision, and what its client hears.
+    /// Runs it in the stores that it concerns; returns its revision and the client's response.
     fn joint(&mut self, whole: &Txn, meanwhile: &[Put]) -> (i64, Ended) {
         let groups: Vec<GroupId> = (1..=self.parts.len() as u64).map(GroupId).collect();
         let groups_of = |span: &Span, _| match span {
@@ -66,8 +66,8 @@ impl World {
         self.write_free(meanwhile.next(), &held);
         self.check_counts(before);
         let evaluations: Vec<Evaluation> = parts.keys().map(|group| self.found(*group, id)).collect();
-        let judged = judge(&evaluations);
-        let outcome = match &judged {
+        let chosen_or_reject = choose_branches(&evaluations);
+        let outcome = match &chosen_or_reject {
             Ok(chosen) => txn::Outcome::Committed { revision: Revision(revision), branch: chosen.encode() },
             Err(_) => txn::Outcome::Aborted,
         };
@@ -78,8 +78,9 @@ impl World {
             self.write_free(meanwhile.next(), &held);
         }
         let answer =
-            mvcc::cross_partition::answer(&Command::Txn(whole.clone()), &evaluations, Revision(revision)).unwrap();
-        (revision, judged.map(|_| answer))
+            mvcc::cross_partition::build_response(&Command::Txn(whole.clone()), &evaluations, Revision(revision))
+                .unwrap();
+        (revision, chosen_or_reject.map(|_| answer))
     }
 
     /// Writes what needs none of the keys that are locked.
@@ -134,7 +135,7 @@ fn a_store_is_complete_up_to_where_a_transaction_may_still_write() {
     let copy = std::sync::Arc::new(mvcc::MemEngine::clone(store.engine.shared()));
     let mut again = crate::group::Group::open(&copy, group.0);
     for store in [store, &mut again] {
-        let branch = judge([]).unwrap().encode();
+        let branch = choose_branches([]).unwrap().encode();
         let end = Entry::Finish(txn.clone(), txn::Outcome::Committed { revision: Revision(15), branch });
         let (_, changes) = store.try_apply(&Command::Transaction(Box::new(end))).unwrap();
         assert_eq!(changes.iter().map(|change| change.revision.0).collect::<Vec<_>>(), [15, 20]);
@@ -151,7 +152,7 @@ fn what_a_transaction_wrote_is_told_before_what_was_written_behind_it() {
     let id = TxnId { node: NodeId(1), number: 7 };
     let txn = txn::Txn::new(id, Revision(1), [group], CommitProtocol::Parallel, &[group]).unwrap();
     let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
-    let branch = judge([]).unwrap().encode();
+    let branch = choose_branches([]).unwrap().encode();
     let end = Entry::Finish(txn, txn::Outcome::Committed { revision: Revision(15), branch });
     let prepare = crate::group::stamped(10, Command::Transaction(Box::new(Entry::Prepare(prepare))));
     let commands = [prepare, crate::group::stamped(20, put("c", "1")), Command::Transaction(Box::new(end))];
@@ -182,7 +183,7 @@ fn parts_and_evaluations_have_these_bytes() {
     world.parts[0].apply_at(3, Command::Transaction(Box::new(Entry::Prepare(prepare))));
     let found = world.found(GroupId(1), id);
     assert_eq!(found.encode().as_ref(), b"\x01\x01\0\x01\0\0\x02\0\0\x01\x01b\x04\x04\x02\0\x011\0");
-    let chosen = judge([&found]).unwrap();
+    let chosen = choose_branches([&found]).unwrap();
     assert_eq!(chosen.encode().as_ref(), b"\0\x02");
     for bytes in [&golden[..], &found.encode()[..]] {
         for cut in 0..bytes.len() {
@@ -229,7 +230,7 @@ fn a_lone_member_salvages_whole_transactions() {
         let whole = Command::Txn(success(vec![Op::Put(put_of("a", "1")), Op::Put(put_of("b", "1"))]));
         let parts = split(&whole, &|span, _| vec![groups[usize::from(span.contains(b"b"))]]);
         let txn = txn::Txn::new(TxnId::default(), Revision(1), groups, protocol, &groups).unwrap();
-        let commit = txn::Outcome::Committed { revision: Revision(11), branch: judge([]).unwrap().encode() };
+        let commit = txn::Outcome::Committed { revision: Revision(11), branch: choose_branches([]).unwrap().encode() };
         let command = |entry| Command::Transaction(Box::new(entry));
         for step in steps.chars() {
             let at = usize::from(step.is_lowercase());

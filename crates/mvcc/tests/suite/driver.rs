@@ -1,6 +1,6 @@
-//! Runs random actions against the code under test and the naive model side by side, and compares everything.
+//! Runs random actions against the state machine and the naive model side by side, and compares all results.
 //!
-//! The engine in between can be given a defect, to prove that the comparison notices.
+//! A defect can be injected into the engine, to prove that the comparison detects it.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -245,7 +245,7 @@ impl Driver {
         let expected = self.model_range(request);
         let answer = reject(mvcc::range(&*view, request))?;
         prop_assert_eq!(&answer, &expected, "{:?} at floor {}", request, self.model.floor);
-        // With a budget of nothing, one pair at a time comes, and going on from the stop gives the whole answer.
+        // A budget of zero returns one pair at a time, and resuming after each yields the whole response.
         let Ok(whole) = answer else { return Ok(()) };
         let (first, stopped_at) = reject(mvcc::range_within(&*view, request, 0))?.expect("just answered");
         prop_assert_eq!(first.result.count, whole.result.count);
@@ -376,7 +376,7 @@ impl Driver {
         Ok(hashes)
     }
 
-    /// The same log in one batch, and in batches of one entry without asking for outcomes: the same rows.
+    /// A log yields the same rows in one batch as in batches of one entry without outcomes.
     fn compare_replays(&self) -> Result<(), TestCaseError> {
         if self.log.is_empty() {
             // Nothing was ever written, not even the state.

@@ -1,4 +1,4 @@
-//! Damaged commands and outcomes: refused, or executed like any other.
+//! Corrupted commands and outcomes are either rejected or executed like any other.
 
 use bytes::Bytes;
 use mvcc::{Command, Engine, Machine, MemEngine, Outcome, OutcomeResult};

@@ -1,4 +1,4 @@
-//! A store of a group above 0, in an engine that several share: whatever writes brings its revision.
+//! A test store for a group above 0 in a shared engine, where every write carries its revision.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ pub(crate) struct Group {
     pub(crate) engine: GroupEngine<MemEngine>,
     pub(crate) machine: Machine,
     pub(crate) applied: u64,
-    /// Changes up to here were told.
+    /// Changes up to here were reported.
     told: Revision,
 }
 

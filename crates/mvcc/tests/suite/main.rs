@@ -1,5 +1,4 @@
-//! Behaviour of the state machine, seen from outside: rule by rule, against a naive model under random requests, and in
-//! bytes.
+//! Black-box tests of the state machine: individual rules, random requests against a naive model, and golden bytes.
 
 #[cfg(test)]
 mod access;

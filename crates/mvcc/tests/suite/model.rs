@@ -1,5 +1,5 @@
-//! The data model, written as naively as it can be: a full copy of the state for every revision, and a list of events
-//! for each. No rows, no floor logic beyond one number, nothing shared with the code under test but the types.
+//! A naive implementation of the data model: a full copy of the state and a list of events for every revision. It has
+//! no rows, represents the compaction floor as one number, and shares only types with the code under test.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ pub(crate) struct Model {
     pub(crate) lease_log: Vec<LeaseChange>,
     /// Members out of space.
     pub(crate) full: BTreeSet<NodeId>,
-    /// The cluster level.
+    /// The cluster version.
     pub(crate) level: u32,
     /// Members written down.
     pub(crate) members: BTreeMap<NodeId, MemberRecord>,

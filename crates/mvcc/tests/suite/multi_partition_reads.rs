@@ -1,4 +1,4 @@
-//! Stores behind a joined view answer like one store that got the same writes in order of revision.
+//! A joined view of several stores behaves like one store that received the same writes in revision order.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl World {
         let shared = Arc::new(MemEngine::new());
         let mut parts: Vec<_> = (1..=parts).map(|number| Group::open(&shared, number)).collect();
         let mut whole = Group::open(&Arc::new(MemEngine::new()), 9);
-        // From this level on hashes cover history.
+        // From this cluster version on hashes cover history.
         let level = Command::ClusterVersion(ClusterVersion::LATEST);
         for store in parts.iter_mut().chain([&mut whole]) {
             store.apply(&level);
@@ -183,7 +183,7 @@ impl World {
     }
 }
 
-/// An answer, or the refusal.
+/// A response or a reject.
 fn answer<T>(result: Result<T, ReadError>) -> Result<T, Reject> {
     match result {
         Ok(value) => Ok(value),

@@ -1,4 +1,4 @@
-//! Thousands of random runs against the model, and proof that they would notice a defect.
+//! Thousands of random runs against the model, and checks that these runs detect an injected defect.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

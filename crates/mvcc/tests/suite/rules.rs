@@ -1,4 +1,4 @@
-//! The rules of etcd's data model, one by one. Each module header names the part of the protocol; each test is a rule.
+//! The rules of etcd's data model. Each module covers one part of the protocol, and each test one rule.
 
 mod alarms;
 mod auth;

@@ -1,5 +1,4 @@
-//! Several partitions are saved as one store, and one store is spread over several: nothing is lost on the way, and
-//! nothing of later comes along.
+//! Merging partitions into a snapshot and splitting it again loses nothing, and includes no later writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A store on a memory engine with one batch per command, and short ways to write requests.
+//! A test store on an in-memory engine with one batch per command, and helpers that build requests.
 
 use base::{LeaseId, Revision};
 use bytes::Bytes;

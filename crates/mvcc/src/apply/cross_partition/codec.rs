@@ -1,4 +1,5 @@
-//! The bytes of parts and evaluations, which `txn` keeps and carries without reading them (`docs/formats/txn.md`).
+//! The encoding of parts and evaluations, which the crate `txn` stores and sends as opaque bytes
+//! (`docs/formats/txn.md`).
 
 use base::codec::{put_varint, put_varint_signed};
 use base::{DecodeError, Reader, Revision};
@@ -24,7 +25,7 @@ fn read_number(reader: &mut Reader, what: &'static str) -> Result<u32, DecodeErr
     u32::try_from(number).map_err(|_| reader.error(what))
 }
 
-/// A list takes bytes of the input for each entry, so a count beyond it ends with the input.
+/// Each entry consumes input, so an excessive count fails at the end of the input.
 fn read_list<T>(
     reader: &mut Reader,
     what: &'static str,
@@ -52,7 +53,7 @@ fn read_levels(reader: &mut Reader) -> Result<Vec<u32>, DecodeError> {
 }
 
 impl Part {
-    /// Its bytes.
+    /// Encodes it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
@@ -79,7 +80,7 @@ impl Part {
     /// Reads all of `bytes`.
     ///
     /// # Errors
-    /// They are something else.
+    /// The input is malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = begin(bytes, "version of a part")?;
         let [counts_only] = read_flags(&mut reader, "whether a part only counts")?;
@@ -103,7 +104,7 @@ impl Part {
 }
 
 impl Evaluation {
-    /// Its bytes.
+    /// Encodes it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
@@ -115,10 +116,10 @@ impl Evaluation {
             out.push(u8::from(compared.found) | u8::from(compared.holds) << 1);
         }
         put_varint(&mut out, self.refused.len() as u64);
-        for Refused { list, after, why } in &self.refused {
+        for Refused { list, after, reject } in &self.refused {
             put_number(&mut out, *list);
             put_number(&mut out, after.map_or(0, |after| after + 1));
-            out.push(why.code());
+            out.push(reject.code());
         }
         put_varint(&mut out, self.counted);
         write_kvs(&mut out, &self.pairs);
@@ -133,7 +134,7 @@ impl Evaluation {
     /// Reads all of `bytes`.
     ///
     /// # Errors
-    /// They are something else.
+    /// The input is malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = begin(bytes, "version of an evaluation")?;
         let nested_in = read_levels(&mut reader)?;
@@ -147,11 +148,11 @@ impl Evaluation {
         })?;
         let refused = read_list(&mut reader, "refusals of an evaluation", |reader| {
             let (list, after) = (read_number(reader, "list of operations")?, read_number(reader, "list before it")?);
-            Ok(Refused { list, after: after.checked_sub(1), why: Reject::read(reader)? })
+            Ok(Refused { list, after: after.checked_sub(1), reject: Reject::read(reader)? })
         })?;
         let counted = reader.varint("keys to delete")?;
         let pairs = read_kvs(&mut reader)?;
-        let past = read_list(&mut reader, "pairs of the past", |reader| {
+        let past = read_list(&mut reader, "pairs at past revisions", |reader| {
             Ok((Revision(reader.varint_signed("revision")?), read_kv(reader)?))
         })?;
         reader.finish("end of an evaluation")?;

@@ -1,7 +1,7 @@
-//! What a store has where a transaction over several groups compares, reads and writes; and what follows from that.
+//! Evaluates one partition's part of a cross-partition transaction, and chooses the branches from all evaluations.
 //!
-//! Invariant: which lists run follows from the evaluations of all parts alone, so whoever has them decides alike.
-//! What cannot run is refused before anything is written anywhere.
+//! Invariant: the branches that run depend only on the evaluations of all parts, so every node that has them makes the
+//! same choice. A transaction that cannot run is rejected before any partition writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -24,7 +24,7 @@ use crate::store::engine::View;
 use crate::store::rows::{self, deleted_bytes};
 use crate::store::state::State;
 
-/// What one group found.
+/// What one partition read and compared.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Evaluation {
     /// As in the [`Part`].
@@ -33,9 +33,9 @@ pub struct Evaluation {
     pub(super) refused: Vec<Refused>,
     /// Keys that were only to be counted before they are deleted.
     pub(super) counted: u64,
-    /// What is there now.
+    /// The pairs in the latest state.
     pub(super) pairs: Vec<KeyValue>,
-    /// What was there at revisions that were asked for.
+    /// The pairs at the past revisions that were requested.
     pub(super) past: Vec<(Revision, KeyValue)>,
 }
 
@@ -45,10 +45,10 @@ pub(super) struct Refused {
     pub(super) list: u32,
     /// Only if this one runs before it.
     pub(super) after: Option<u32>,
-    pub(super) why: Reject,
+    pub(super) reject: Reject,
 }
 
-/// How a compare went in one group.
+/// The result of a compare in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Compared {
     pub(super) number: u32,
@@ -68,7 +68,7 @@ impl Chosen {
         self.0.contains(&list)
     }
 
-    /// Its bytes.
+    /// Encodes it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.0.len());
@@ -79,7 +79,7 @@ impl Chosen {
     /// Reads all of `bytes`.
     ///
     /// # Errors
-    /// They are something else.
+    /// The input is malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let mut chosen = BTreeSet::new();
@@ -91,13 +91,13 @@ impl Chosen {
     }
 }
 
-/// Which lists run, by what all parts found.
+/// Chooses the lists of operations that run, from the evaluations of all parts.
 ///
 /// # Errors
-/// One of them cannot run, so nothing is to be done.
-pub fn judge<'a>(evaluations: impl IntoIterator<Item = &'a Evaluation>) -> Result<Chosen, Reject> {
+/// A chosen list cannot run, so nothing must be written.
+pub fn choose_branches<'a>(evaluations: impl IntoIterator<Item = &'a Evaluation>) -> Result<Chosen, Reject> {
     let evaluations: Vec<&Evaluation> = evaluations.into_iter().collect();
-    // A range over several groups passes if all keys do that there are, anywhere.
+    // A range over several partitions passes if all its keys pass, whichever partition holds them.
     let mut compares: BTreeMap<u32, Compared> = BTreeMap::new();
     for next in evaluations.iter().flat_map(|evaluation| &evaluation.compared) {
         let joined = compares.entry(next.number).or_insert(*next);
@@ -121,73 +121,75 @@ pub fn judge<'a>(evaluations: impl IntoIterator<Item = &'a Evaluation>) -> Resul
     let applies = |refused: &&Refused| {
         chosen.contains(&refused.list) && refused.after.is_none_or(|after| chosen.contains(&after))
     };
-    // A part that was not looked at has compared nothing, so the other refusals may be about the wrong lists.
-    let was_looked_at = |refused: &&Refused| !matches!(refused.why, Reject::OldAuthRevision | Reject::Moved);
-    match refused.filter(applies).min_by_key(was_looked_at) {
-        Some(refused) => Err(refused.why),
+    // A part that was not evaluated has compared nothing, so the other rejects may concern the wrong lists.
+    let was_evaluated = |refused: &&Refused| !matches!(refused.reject, Reject::OldAuthRevision | Reject::Moved);
+    match refused.filter(applies).min_by_key(was_evaluated) {
+        Some(refused) => Err(refused.reject),
         None => Ok(Chosen(chosen)),
     }
 }
 
 impl Evaluation {
     /// The part cannot run, whichever lists are chosen.
-    pub(crate) fn refusing(part: &Part, why: Reject) -> Self {
+    pub(crate) fn refusing(part: &Part, reject: Reject) -> Self {
         let lists = [success_of(0), failure_of(0)];
-        let refused = lists.map(|list| Refused { list, after: None, why }).into();
+        let refused = lists.map(|list| Refused { list, after: None, reject }).into();
         Self { nested_in: part.nested_in.clone(), refused, ..Self::default() }
     }
 }
 
-/// Looks at everything that the part is about. `state` is that of just before the transaction.
+/// Reads and compares everything that the part touches. `state` is the state just before the transaction.
 pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Evaluation, Fault> {
     if part.is_unauthorized {
         return Ok(Evaluation::refusing(part, Reject::OldAuthRevision));
     }
     let mut compared = Vec::with_capacity(part.compares.len());
     for (number, level, compare) in &part.compares {
-        let (found, holds) = compare::judge(view, compare)?;
+        let (found, holds) = compare::evaluate(view, compare)?;
         compared.push(Compared { number: *number, level: *level, found, holds });
     }
-    let mut look = Look {
+    let mut evaluator = Evaluator {
         view,
         state,
         counts_only: part.counts_only,
         deleted: Vec::new(),
-        room: Threshold::FoundBytes.get(),
-        room_to_delete: limits::DELETE_BYTES_MAX,
+        bytes_left: Threshold::FoundBytes.get(),
+        delete_bytes_left: limits::DELETE_BYTES_MAX,
         pairs: BTreeMap::new(),
         found: Evaluation { nested_in: part.nested_in.clone(), compared, ..Evaluation::default() },
     };
     for (list, op) in &part.ops {
         let seen = match op {
-            Op::Range(range) => look.range(range),
-            Op::Put(put) => look.put(*list, put),
-            Op::DeleteRange(delete) => look.delete(*list, delete),
+            Op::Range(range) => evaluator.range(range),
+            Op::Put(put) => evaluator.put(*list, put),
+            Op::DeleteRange(delete) => evaluator.delete(*list, delete),
             Op::Txn(_) | Op::Empty => Err(Reject::KeyNotFound.into()),
         };
         match seen {
             Ok(()) => {}
-            Err(ReadError::Reject(why)) => look.found.refused.push(Refused { list: *list, after: None, why }),
+            Err(ReadError::Reject(reject)) => {
+                evaluator.found.refused.push(Refused { list: *list, after: None, reject })
+            }
             Err(ReadError::Fault(fault)) => return Err(fault),
         }
     }
-    let Look { pairs, found, .. } = look;
+    let Evaluator { pairs, found, .. } = evaluator;
     Ok(Evaluation { pairs: pairs.into_values().collect(), ..found })
 }
 
-struct Look<'a> {
+struct Evaluator<'a> {
     view: &'a dyn View,
     state: &'a State,
     counts_only: bool,
-    /// What operations before delete, if their lists run.
+    /// The spans that earlier operations delete, if their lists run.
     deleted: Vec<(u32, Span)>,
-    room: usize,
-    room_to_delete: usize,
+    bytes_left: usize,
+    delete_bytes_left: usize,
     pairs: BTreeMap<Bytes, KeyValue>,
     found: Evaluation,
 }
 
-impl Look<'_> {
+impl Evaluator<'_> {
     fn range(&mut self, range: &RangeRequest) -> Result<(), ReadError> {
         check_range(self.state, range)?;
         let span = Span::new(&range.key, &range.range_end);
@@ -200,10 +202,10 @@ impl Look<'_> {
             Ok(if past.len() > pairs_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         let bytes: usize = past.iter().map(|(_, kv)| stored_bytes(kv)).sum();
-        if Threshold::PastPairs.is_exceeded_by(past.len() + self.found.past.len()) || bytes > self.room {
+        if Threshold::PastPairs.is_exceeded_by(past.len() + self.found.past.len()) || bytes > self.bytes_left {
             return Err(Reject::TooMuchToRead.into());
         }
-        self.room -= bytes;
+        self.bytes_left -= bytes;
         self.found.past.append(&mut past);
         Ok(())
     }
@@ -213,7 +215,7 @@ impl Look<'_> {
         if needs_existing(put) {
             // Only reachable through the gaps in the check for duplicate keys.
             let deleted = self.deleted.iter().filter(|(_, span)| span.contains(&put.key));
-            let refused = |(after, _): &(u32, Span)| Refused { list, after: Some(*after), why: Reject::KeyNotFound };
+            let refused = |(after, _): &(u32, Span)| Refused { list, after: Some(*after), reject: Reject::KeyNotFound };
             self.found.refused.extend(deleted.map(refused));
         }
         self.take(&Span::Key(put.key.clone()), usize::from(put.prev_kv))
@@ -221,11 +223,11 @@ impl Look<'_> {
 
     fn delete(&mut self, list: u32, delete: &DeleteRange) -> Result<(), ReadError> {
         let span = Span::new(&delete.key, &delete.range_end);
-        let (room, mut fits, mut count) = (&mut self.room_to_delete, true, 0);
+        let (bytes_left, mut fits, mut count) = (&mut self.delete_bytes_left, true, 0);
         scan::visit(self.view, &span, None, &mut |key, row| {
             let bytes = deleted_bytes(&key, &row);
-            fits = bytes <= *room || count == 0;
-            *room = room.saturating_sub(bytes);
+            fits = bytes <= *bytes_left || count == 0;
+            *bytes_left = bytes_left.saturating_sub(bytes);
             count += 1;
             Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
@@ -240,8 +242,8 @@ impl Look<'_> {
         self.take(&span, if delete.prev_kv { usize::MAX } else { 0 })
     }
 
-    /// The present pairs of a span, the first `values` of them with their values. What does not fit takes no room:
-    /// it may stand in a list that does not run.
+    /// Collects the latest pairs of a span, the first `values` of them with their values. A span that does not fit is
+    /// not charged, since it may belong to a list that does not run.
     fn take(&mut self, span: &Span, values: usize) -> Result<(), ReadError> {
         let (mut taken, mut bytes, mut seen) = (Vec::new(), 0, 0);
         scan::visit(self.view, span, None, &mut |key, row| {
@@ -252,10 +254,10 @@ impl Look<'_> {
                 bytes += more;
                 taken.push((kv.key.clone(), kv));
             }
-            Ok(if bytes <= self.room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            Ok(if bytes <= self.bytes_left { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
-        Threshold::FoundBytes.record(bytes > self.room);
-        self.room = self.room.checked_sub(bytes).ok_or(Reject::TooMuchToRead)?;
+        Threshold::FoundBytes.record(bytes > self.bytes_left);
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(Reject::TooMuchToRead)?;
         self.pairs.extend(taken);
         Ok(())
     }

@@ -1,20 +1,20 @@
-//! Transactions whose keys lie in the stores of several groups: taken apart, judged together, and answered.
+//! Transactions whose keys are stored in several partitions: splitting, evaluation and the response.
 //!
-//! Invariant: what is done in all stores together, and what the client hears, is what one store with all the keys would
-//! have done. `txn` sees to it that nobody comes between.
+//! Invariant: the combined writes of all partitions, and the client's response, are those of a single store with all
+//! the keys. The crate `txn` provides isolation.
 //!
 //! ```text
 //! Txn ──split──► Part of each group ──evaluate, under its locks──► Evaluation of each group
 //!                                                                       │
-//!                  each group writes ◄── the lists that run ◄── judge ──┤
-//!                  the client hears  ◄── the whole, run on what was found ── answer
+//!        each group writes ◄── the lists that run ◄── choose_branches ──┤
+//!      the client receives ◄── the whole, replayed ◄── build_response ──┘
 //! ```
 //!
-//! - `part`: the keys of one group, and where they stand in the whole.
-//! - `evaluation`: what a store has there, before anything is written.
-//! - `answer`: the transaction as a whole, in a store made of the evaluations.
-//! - `codec`: bytes of both.
-//! - `salvage`: what one member has, without half a transaction.
+//! - `part`: the compares and operations of one partition, and their positions in the transaction.
+//! - `evaluation`: what a partition reads for its part, before anything is written.
+//! - `response`: replays the whole transaction in a store built from the evaluations.
+//! - `codec`: the encoding of parts and evaluations.
+//! - `salvage`: a view of one member's partitions that contains no partial transaction.
 
 mod codec;
 mod evaluation;
@@ -23,9 +23,9 @@ mod response;
 mod salvage;
 
 pub(crate) use evaluation::evaluate;
-pub use evaluation::{Chosen, Evaluation, judge};
+pub use evaluation::{Chosen, Evaluation, choose_branches};
 pub use part::{GroupsOf, Part, footprint, split};
-pub use response::answer;
+pub use response::build_response;
 pub use salvage::salvage;
 
 pub use crate::model::response_budget::{FOUND_BYTES_MAX, PAST_PAIRS_MAX};

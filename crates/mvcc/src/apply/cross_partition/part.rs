@@ -1,7 +1,7 @@
-//! What a transaction over several groups asks of one of them.
+//! Splits a cross-partition transaction into one part for each partition, and determines what each part locks.
 //!
-//! Invariant: the levels and compares of a transaction have the same numbers in all its parts. The operations of a part
-//! stand in the order in which they run.
+//! Invariant: the nesting levels and compares of a transaction have the same numbers in all its parts. The operations
+//! of a part are in execution order.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use crate::model::auth::{Need, Right};
 use crate::model::command::{Command, Compare, LeaseInstance, Op, Txn};
 use crate::model::span::Span;
 
-/// One level of a transaction has two lists of operations, of which one runs: this one if its compares hold.
+/// The number of the list of operations that runs at a nesting level if its compares hold.
 pub(super) const fn success_of(level: u32) -> u32 {
     2 * level
 }
 
-/// And this one if they do not.
+/// The number of the list that runs if they do not.
 pub(super) const fn failure_of(level: u32) -> u32 {
     2 * level + 1
 }
@@ -26,19 +26,18 @@ pub(super) const fn failure_of(level: u32) -> u32 {
 /// The part of a transaction that concerns the keys of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Part {
-    /// The list in which each nested transaction stands, by level. The outermost transaction is level 0, and stands in
-    /// none.
+    /// The list that contains each nested transaction, by level. The outermost transaction is level 0 and has no entry.
     pub(super) nested_in: Vec<u32>,
     /// The compares, each with its number and level.
     pub(super) compares: Vec<(u32, u32, Compare)>,
     /// The operations, each with its list. None of them is a transaction.
     pub(super) ops: Vec<(u32, Op)>,
-    /// The answer says nothing but how many keys are deleted.
+    /// The response contains only the number of deleted keys.
     pub(super) counts_only: bool,
     /// Leases that end, with their keys here: in place of operations. See
     /// [`LeaseStep::End`](crate::LeaseStep::End).
     pub(super) ends: Vec<LeaseInstance>,
-    /// How many [rules](crate::metadata::partition_rules) said that these keys lie here.
+    /// The number of [partition rules](crate::AddedRules) used to route these keys here.
     pub(super) rules: u32,
     /// It does nothing but refuse the transaction, see [`Part::unauthorized`].
     pub(super) is_unauthorized: bool,
@@ -51,13 +50,13 @@ impl Part {
         Self { ends, ..Self::default() }
     }
 
-    /// Takes the place of a part whose client may have lost its permission: the transaction is refused.
+    /// Replaces a part whose client may have lost its permission: the transaction is rejected.
     #[must_use]
     pub fn unauthorized() -> Self {
         Self { is_unauthorized: true, ..Self::default() }
     }
 
-    /// The same part, made by so many [rules](crate::metadata::partition_rules).
+    /// Records the number of [partition rules](crate::AddedRules) used to route this part.
     #[must_use]
     pub fn routed(self, rules: u32) -> Self {
         Self { rules, ..self }
@@ -78,17 +77,17 @@ impl Part {
         self.ops.iter().filter(|(list, _)| chosen.contains(*list)).map(|(_, op)| op)
     }
 
-    /// What is locked for it.
+    /// The keys that it locks.
     #[must_use]
     pub fn footprint(&self) -> Footprint {
         locks_for(self.needs())
     }
 
-    /// What a user would have to be allowed for it.
+    /// The permissions that it requires.
     #[must_use]
     pub fn needs(&self) -> Vec<Need> {
         if !self.ends.is_empty() {
-            // Nobody knows yet which keys that are.
+            // The keys of these leases are not known yet.
             return vec![Need::Root];
         }
         let compares = self.compares.iter().map(|(_, _, compare)| compare.clone()).collect();
@@ -140,28 +139,28 @@ pub type GroupsOf<'a> = dyn Fn(&Span, Revision) -> Vec<GroupId> + 'a;
 
 const LATEST: Revision = Revision(0);
 
-/// Takes a transaction, or a delete, apart.
+/// Splits a transaction or a delete into one part for each partition.
 #[must_use]
 pub fn split(command: &Command, groups_of: &GroupsOf) -> BTreeMap<GroupId, Part> {
     let txn = whole(command);
-    let mut taking = Taking { groups_of, parts: BTreeMap::new(), nested_in: Vec::new(), compares: 0 };
-    taking.take(&txn, 0);
-    let Taking { mut parts, nested_in, .. } = taking;
+    let mut builder = PartBuilder { groups_of, parts: BTreeMap::new(), nested_in: Vec::new(), compares: 0 };
+    builder.take(&txn, 0);
+    let PartBuilder { mut parts, nested_in, .. } = builder;
     for part in parts.values_mut() {
         (part.nested_in, part.counts_only) = (nested_in.clone(), counts_only(&txn));
     }
     parts
 }
 
-struct Taking<'a> {
+struct PartBuilder<'a> {
     groups_of: &'a GroupsOf<'a>,
     parts: BTreeMap<GroupId, Part>,
     nested_in: Vec<u32>,
-    /// How many there were.
+    /// The number of compares visited so far.
     compares: u32,
 }
 
-impl Taking<'_> {
+impl PartBuilder<'_> {
     fn take(&mut self, txn: &Txn, level: u32) {
         for compare in &txn.compares {
             for group in (self.groups_of)(&Span::new(&compare.key, &compare.range_end), LATEST) {
@@ -190,7 +189,7 @@ impl Taking<'_> {
     }
 }
 
-/// A large range is mostly deleted without a look at it: then what was there need not travel.
+/// Large ranges are usually deleted without `prev_kv`, in which case their pairs need not be sent.
 fn counts_only(txn: &Txn) -> bool {
     matches!((&txn.success[..], &txn.failure[..]), ([Op::DeleteRange(delete)], []) if !delete.prev_kv)
 }

@@ -1,15 +1,16 @@
-//! The answer to a transaction over several groups: the whole runs once more, in a store made of what was found.
+//! Builds the response to a cross-partition transaction by replaying it in a temporary store of the pairs that were
+//! read.
 //!
-//! Invariant: it is run by the machine that runs transactions in one store, so it is answered like one. Compares are
-//! judged already, and are not repeated. That store has no history: a read of a past revision runs in a store of its
-//! own, whose latest state is what was found at that revision.
+//! Invariant: the replay uses the same machine as a single store, so the response is the same. Compares have already
+//! been evaluated and are not repeated. The temporary store has no history: a read of a past revision runs in a
+//! separate store, whose latest state is what the partitions read at that revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Fault, Revision, limits};
 use bytes::Bytes;
 
-use super::evaluation::{Chosen, Evaluation, judge, lease_of};
+use super::evaluation::{Chosen, Evaluation, choose_branches, lease_of};
 use super::part::{failure_of, success_of, whole};
 use crate::apply::machine::Machine;
 use crate::apply::txn::read_op;
@@ -17,18 +18,18 @@ use crate::metadata::lease::Lease;
 use crate::model::command::{Command, Op, RangeRequest, Txn};
 use crate::model::outcome::{KeyValue, OpResult, Outcome, OutcomeResult, TxnResult};
 use crate::model::response_budget::Budget;
-use crate::read::key_counts::Cutter;
+use crate::read::key_counts::BucketBuilder;
 use crate::store::engine::{Batch, Engine, MemEngine};
 use crate::store::keys;
 use crate::store::rows::{self, Header};
 use crate::store::state::{State, state};
 
-/// What the client hears of a command that was done at `revision`, or could not be done.
+/// Builds the client's response to a command that was applied at `revision`, or was rejected.
 ///
 /// # Errors
 /// The evaluations contradict each other.
-pub fn answer(command: &Command, evaluations: &[Evaluation], revision: Revision) -> Result<Outcome, Fault> {
-    let result = match judge(evaluations) {
+pub fn build_response(command: &Command, evaluations: &[Evaluation], revision: Revision) -> Result<Outcome, Fault> {
+    let result = match choose_branches(evaluations) {
         Ok(chosen) => run(&whole(command), evaluations, &chosen, revision)?,
         Err(reject) => OutcomeResult::Rejected(reject),
     };
@@ -60,7 +61,7 @@ fn run(txn: &Txn, evaluations: &[Evaluation], chosen: &Chosen, revision: Revisio
     let mut apply = machine.begin(engine.view())?;
     apply.bound_answers(past.budget.left());
     let outcome = apply.execute(&Command::Txn(alone), true)?;
-    let mut result = outcome.expect("it was asked for").result;
+    let mut result = outcome.expect("the outcome was requested").result;
     if let OutcomeResult::Txn(result) = &mut result {
         let counted: u64 = evaluations.iter().map(|evaluation| evaluation.counted).sum();
         if let [only] = &mut result.responses[..]
@@ -77,7 +78,7 @@ fn run(txn: &Txn, evaluations: &[Evaluation], chosen: &Chosen, revision: Revisio
 /// What runs of a transaction.
 struct Path<'a> {
     chosen: &'a Chosen,
-    /// How many levels there were.
+    /// The number of nested levels visited so far.
     levels: u32,
     /// Of each level that runs, whether its compares held.
     succeeded: Vec<bool>,
@@ -157,7 +158,7 @@ impl Past<'_> {
     }
 }
 
-/// Tells each level whether its compares held, and gives reads of the past their results.
+/// Sets `succeeded` at each level, and fills in the results of reads at past revisions.
 fn complete(
     result: &mut TxnResult,
     succeeded: &mut impl Iterator<Item = bool>,
@@ -180,12 +181,12 @@ fn complete(
 /// A store that has these pairs at `revision`.
 fn store<'a>(pairs: impl Iterator<Item = &'a KeyValue>, revision: Revision) -> Result<MemEngine, Fault> {
     let pairs: BTreeMap<&Bytes, &KeyValue> = pairs.map(|kv| (&kv.key, kv)).collect();
-    let (mut rows, mut cutter) = (BTreeMap::new(), Cutter::default());
+    let (mut rows, mut bucket_builder) = (BTreeMap::new(), BucketBuilder::default());
     for (key, kv) in &pairs {
         rows.insert(keys::current(key).into(), row(kv));
-        rows.extend(cutter.take(key));
+        rows.extend(bucket_builder.take(key));
     }
-    rows.extend(cutter.finish());
+    rows.extend(bucket_builder.finish());
     let state = State { revision, keys: pairs.len() as u64, ..State::FRESH };
     rows.insert(Bytes::from_static(keys::STATE), state.encode());
     let engine = MemEngine::new();
@@ -193,7 +194,7 @@ fn store<'a>(pairs: impl Iterator<Item = &'a KeyValue>, revision: Revision) -> R
     Ok(engine)
 }
 
-/// The leases that the puts name. Each store has seen that they exist.
+/// Rows for the leases that the puts name. Each partition has already checked that they exist.
 fn leases(txn: &Txn) -> Batch {
     let mut ids = BTreeSet::new();
     named_leases(txn, &mut ids);

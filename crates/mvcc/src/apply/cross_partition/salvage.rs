@@ -1,7 +1,7 @@
-//! What one member has of all partitions, without half a transaction: for a snapshot or a recovery when there is no
-//! majority to end the transactions that are open.
+//! A view of one member's partitions without partial transactions, for a snapshot or a recovery when there is no
+//! majority to finish the open transactions.
 //!
-//! Invariant: a transaction of which the stores have a record is shown as a whole or not at all. Nothing is written.
+//! Invariant: a transaction that the stores have a record of is visible completely or not at all. Nothing is written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
 use txn::{Entry, Outcome, Progress, Record, Txn};
 
-use super::evaluation::{Evaluation, judge};
+use super::evaluation::{Evaluation, choose_branches};
 use crate::apply::machine::{Machine, TxnRecords, txn_records};
 use crate::model::command::Command;
 use crate::model::reject::ReadError;
@@ -24,10 +24,10 @@ use crate::store::state::{State, state};
 /// transaction in part.
 ///
 /// # Errors
-/// Damage.
+/// The store is corrupt.
 pub fn salvage(shared: &Arc<dyn View>, partitions: &[GroupId]) -> Result<Joined, Fault> {
     let read = |group: &GroupId| Ok((*group, txn_records(&*Space::of(*group)?.part_of(shared))?));
-    let kept = Kept(partitions.iter().map(read).collect::<Result<_, Fault>>()?);
+    let kept = RecordsByGroup(partitions.iter().map(read).collect::<Result<_, Fault>>()?);
     let (mut stores, mut newest, mut floor) = (Vec::new(), State::FRESH.revision, State::FRESH.revision);
     for (group, here) in &kept.0 {
         let open = here.records.iter().filter(|record| matches!(record.progress, Progress::Open { .. }));
@@ -40,7 +40,7 @@ pub fn salvage(shared: &Arc<dyn View>, partitions: &[GroupId]) -> Result<Joined,
     let revision = kept.first_torn().map_or(newest, |torn| Revision(torn.0 - 1));
     Joined::new(stores, revision.max(floor)).map_err(|error| match error {
         ReadError::Fault(fault) => fault,
-        ReadError::Reject(reject) => unreachable!("a revision at or above all floors was refused: {reject}"),
+        ReadError::Reject(reject) => unreachable!("a revision at or above all floors was rejected: {reject}"),
     })
 }
 
@@ -55,9 +55,9 @@ fn after(shared: &Arc<dyn View>, space: Space, entries: impl Iterator<Item = Ent
 }
 
 /// What each partition keeps about transactions.
-struct Kept(BTreeMap<GroupId, TxnRecords>);
+struct RecordsByGroup(BTreeMap<GroupId, TxnRecords>);
 
-impl Kept {
+impl RecordsByGroup {
     fn record(&self, group: GroupId, txn: &Txn) -> Option<&Record> {
         let records = &self.0.get(&group)?.records;
         records.binary_search_by_key(&txn.id, |record| record.txn.id).ok().map(|at| &records[at])
@@ -81,7 +81,7 @@ impl Kept {
         let vote = |group: &GroupId| self.record(*group, txn)?.vote.as_ref();
         let votes: Vec<_> = txn.participants().iter().map(vote).collect::<Option<_>>()?;
         let found = votes.iter().map(|vote| Evaluation::decode(vote.evaluation.clone()).ok());
-        let branch = judge(&found.collect::<Option<Vec<_>>>()?).ok()?.encode();
+        let branch = choose_branches(&found.collect::<Option<Vec<_>>>()?).ok()?.encode();
         Some(Outcome::Committed { revision: votes.iter().map(|vote| vote.revision).max()?, branch })
     }
 

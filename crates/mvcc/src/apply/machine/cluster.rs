@@ -22,7 +22,7 @@ use crate::model::rule_step::RuleStep;
 use crate::store::keys;
 
 impl Apply<'_> {
-    /// Answers whether it was not so before.
+    /// Returns whether the set of alarms changed.
     pub(super) fn alarm(&mut self, change: AlarmChange) -> bool {
         let AlarmChange { alarm, raise } = change;
         let row = keys::alarm(&alarm).into();
@@ -61,7 +61,7 @@ impl Apply<'_> {
         if members.iter().any(|member| member.collides(&next)) {
             return Err(Reject::PeerUrlsExist.into());
         }
-        // The last of two rows of one key counts.
+        // Of two rows with the same key, the last one wins.
         written.push(next);
         for member in written {
             self.staged.put(keys::member(member.id).into(), member.encode());
@@ -70,12 +70,12 @@ impl Apply<'_> {
         Ok(OutcomeResult::Member)
     }
 
-    /// Two leaders in a row may both have proposed it: a level that is reached already changes nothing.
-    pub(super) fn raise_level(&mut self, to: ClusterVersion) -> Result<OutcomeResult, Fault> {
-        let mut levels = self.levels.as_ref().unwrap_or(&self.machine.levels).clone();
-        if levels.raise(to, self.state.revision)? {
-            self.staged.put(Bytes::from_static(keys::LEVEL), levels.encode());
-            self.levels = Some(levels);
+    /// Consecutive leaders may both propose it: a version that has already been reached changes nothing.
+    pub(super) fn raise_cluster_version(&mut self, to: ClusterVersion) -> Result<OutcomeResult, Fault> {
+        let mut versions = self.versions.as_ref().unwrap_or(&self.machine.versions).clone();
+        if versions.raise(to, self.state.revision)? {
+            self.staged.put(Bytes::from_static(keys::CLUSTER_VERSION), versions.encode());
+            self.versions = Some(versions);
         }
         Ok(OutcomeResult::ClusterVersion)
     }

@@ -1,7 +1,7 @@
-//! Leases with keys in several partitions: what group 0 and the partitions do for them, see [`crate::lease()`].
+//! Applies the steps that copy a lease to partitions, seal the copies and end them; see [`crate::metadata::lease`].
 //!
-//! Invariant: a partition has a copy of a lease only while group 0 has it noted there, with the copy's number or a
-//! higher one. So a lease that all noted partitions have seen end has no key left, and gets none.
+//! Invariant: a partition has a copy of a lease only while group 0 has noted that partition, with the copy's number or
+//! a higher one. Once all noted partitions have applied its end, a lease therefore has no keys and cannot get any.
 
 use base::planted::{Defect, planted};
 use base::{Fault, GroupId, limits};
@@ -15,12 +15,12 @@ use crate::model::reject::{ReadError, Reject};
 use crate::store::keys;
 
 impl Apply<'_> {
-    pub(super) fn lease_spread(&mut self, step: &LeaseStep) -> Result<OutcomeResult, ReadError> {
+    pub(super) fn lease_step(&mut self, step: &LeaseStep) -> Result<OutcomeResult, ReadError> {
         Ok(match step {
             LeaseStep::Note(notes) => OutcomeResult::LeaseCheckpoint(self.note_partitions(notes)?),
             LeaseStep::Remove(leases) => OutcomeResult::LeaseExpire(self.remove_closed(leases)?),
             LeaseStep::Revoke(checked) => self.revoke_checked(checked)?,
-            // The first group has the leases themselves, and no copies.
+            // Group 0 has the leases themselves, and no copies.
             LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_) if self.machine.space.is_first() => {
                 return Err(Reject::LeaseNotFound.into());
             }
@@ -32,7 +32,7 @@ impl Apply<'_> {
         })
     }
 
-    /// A lease with keys in other groups is over: its row stays until they have seen that.
+    /// Ends a lease that has keys in other groups. Its row remains until they have applied the end.
     pub(super) fn close_lease(&mut self, found: Lease) {
         let closing = Lease { is_closing: true, ..found };
         self.staged.put(keys::lease(closing.id).into(), closing.encode());
@@ -105,22 +105,22 @@ impl Apply<'_> {
         Ok(made)
     }
 
-    /// Stops after `keys_max` keys like the end of leases in a cluster with one partition. What it did not come to is
-    /// not remembered as ended, so it comes again.
+    /// Stops after `keys_max` keys, as lease expiry does with one partition. Leases that it did not reach are not
+    /// recorded as ended, so they are proposed again.
     pub(super) fn end_copies(&mut self, leases: &[LeaseInstance], keys_max: usize) -> Result<u64, Fault> {
         let before = lease::ended(&self.staged)?;
         let (mut ended, mut gone) = (before, 0);
-        let (mut deleted, mut room) = (0, limits::DELETE_BYTES_MAX);
+        let (mut deleted, mut bytes_left) = (0, limits::DELETE_BYTES_MAX);
         for end in leases {
             if deleted >= keys_max {
                 break;
             }
             let copy = lease(&self.staged, end.id)?;
             if copy.is_some_and(|copy| copy.instance <= end.instance || planted(Defect::EndById)) {
-                if deleted > 0 && !lease::is_deletable(&self.staged, end.id, room)? {
+                if deleted > 0 && !lease::is_deletable(&self.staged, end.id, bytes_left)? {
                     break;
                 }
-                let (keys, is_gone) = self.end_lease(end.id, &mut room)?;
+                let (keys, is_gone) = self.end_lease(end.id, &mut bytes_left)?;
                 deleted += keys;
                 if !is_gone {
                     break;
@@ -132,7 +132,7 @@ impl Apply<'_> {
         if ended > before && !planted(Defect::EndForgotten) {
             self.staged.put(Bytes::from_static(keys::LEASES_ENDED), lease::encode_counter(ended));
         }
-        // Told every time: whoever brings the end sees that this entry is through.
+        // Always reported, so that the proposer learns that this entry was applied.
         self.lease_changes.push(LeaseChange::Ended(ended));
         Ok(gone)
     }

@@ -46,9 +46,9 @@ impl Apply<'_> {
         Ok(OutcomeResult::LeaseRevoke)
     }
 
-    /// What the proposer believed is checked here: the lease may have been revoked, and granted anew, in between.
+    /// Checks each instance, since the lease may have been revoked and granted again after the proposal.
     pub(super) fn lease_expire(&mut self, expire: &LeaseExpire) -> Result<u64, Fault> {
-        let (mut expired, mut deleted, mut room) = (0u64, 0, limits::DELETE_BYTES_MAX);
+        let (mut expired, mut deleted, mut bytes_left) = (0u64, 0, limits::DELETE_BYTES_MAX);
         for expected in &expire.leases {
             if deleted >= limits::LEASE_EXPIRE_KEYS_MAX {
                 break;
@@ -59,11 +59,11 @@ impl Apply<'_> {
                 expired += 1;
                 continue;
             }
-            // The first goes as far as there is room; none after it begins that would not go whole.
-            if deleted > 0 && !lease::is_deletable(&self.staged, expected.id, room)? {
+            // The first lease is deleted as far as the limit allows; a later one only if it fits completely.
+            if deleted > 0 && !lease::is_deletable(&self.staged, expected.id, bytes_left)? {
                 break;
             }
-            let (keys, is_gone) = self.end_lease(expected.id, &mut room)?;
+            let (keys, is_gone) = self.end_lease(expected.id, &mut bytes_left)?;
             deleted += keys;
             expired += u64::from(is_gone);
         }
@@ -83,17 +83,17 @@ impl Apply<'_> {
         Ok(written)
     }
 
-    /// The lease, if it is the one that is meant, and not over.
+    /// The lease, if it is the expected instance and has not ended.
     pub(super) fn open_lease(&self, expected: &LeaseInstance) -> Result<Option<Lease>, Fault> {
         let found = lease(&self.staged, expected.id)?;
         Ok(found.filter(|found| found.instance == expected.instance && !found.is_closing))
     }
 
-    /// Deletes a lease with its keys, at one revision; answers with the number of keys. If they are too many it deletes
-    /// some, and the lease stays until the others are gone, too; then the second part is false.
-    pub(super) fn end_lease(&mut self, id: LeaseId, room: &mut usize) -> Result<(usize, bool), Fault> {
+    /// Deletes a lease and its keys at one revision. Returns the number of keys deleted and whether the lease is gone:
+    /// if there are too many keys, only some are deleted and the lease remains.
+    pub(super) fn end_lease(&mut self, id: LeaseId, bytes_left: &mut usize) -> Result<(usize, bool), Fault> {
         let mut writer = self.writer();
-        let (deleted, is_gone) = writer.delete_attached(id, room)?;
+        let (deleted, is_gone) = writer.delete_attached(id, bytes_left)?;
         let written = writer.finish();
         self.keep(written);
         if !is_gone {

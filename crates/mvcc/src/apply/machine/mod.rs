@@ -1,10 +1,11 @@
-//! The state machine: takes log entries, gives one atomic batch of rows and the answers.
+//! The state machine: applies log entries, and produces one atomic batch of rows and the responses.
 //!
-//! Invariant: rows, state and the caller's mark reach the engine in one batch or not at all, so after a crash the
-//! entries behind the mark are applied again, with the same result. A refused command changes nothing.
+//! Invariant: the rows, the state and the caller's mark (its log position) reach the engine in one batch or not at all,
+//! so after a crash the entries after the mark are applied again with the same result. A rejected command changes
+//! nothing.
 //!
-//! The first group counts revisions by itself. In every other, whatever writes brings its revision (see [`Stamped`]),
-//! and nothing is decided about the cluster: its machine knows no alarms and no users, so a host asks that of group 0.
+//! Group 0 counts its own revisions. In every other group, each write carries its revision (see [`Stamped`]) and
+//! cluster-wide commands are rejected. Those groups store no alarms or users, so a host checks both against group 0.
 //!
 //! [`Stamped`]: crate::Stamped
 
@@ -38,7 +39,7 @@ use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
 use crate::model::validate::Limits;
 use crate::read::key_counts::Buckets;
-use crate::store::cluster_version::Levels;
+use crate::store::cluster_version::VersionHistory;
 use crate::store::engine::{Batch, Engine, View};
 use crate::store::group_prefix::Space;
 use crate::store::keys;
@@ -47,10 +48,10 @@ use crate::store::state::{State, mark, state};
 use txn_participant::{HeldBack, Prepared};
 pub use txn_participant::{TxnRecords, TxnStep, txn_records};
 
-/// More than any clock gives out, and far from where numbers end.
+/// Higher than any revision that the oracle allocates, and far from integer overflow.
 const REVISION_MAX: i64 = 1 << 62;
 
-/// The position of one group's store: what its engine holds.
+/// The in-memory state of one group's store, matching what its engine holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
     space: Space,
@@ -58,7 +59,7 @@ pub struct Machine {
     mark: Option<Bytes>,
     alarms: Vec<Alarm>,
     reserve: Reserve,
-    levels: Levels,
+    versions: VersionHistory,
     auth: Arc<Auth>,
     rules: Arc<AddedRules>,
     buckets: Buckets,
@@ -67,7 +68,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Reads the position off `engine`.
+    /// Loads the state from `engine`.
     pub fn open(engine: &dyn Engine) -> Result<Self, Fault> {
         Self::of_view(&*engine.view(), engine.space())
     }
@@ -76,20 +77,20 @@ impl Machine {
         let state = state(view)?;
         let buckets = Buckets::load(view, state.keys)?;
         let (alarms, reserve) = (alarms(view)?, Reserve::load(view)?);
-        let (levels, auth) = (Levels::load(view)?, Arc::new(Auth::load(view)?));
+        let (versions, auth) = (VersionHistory::load(view)?, Arc::new(Auth::load(view)?));
         let rules = Arc::new(AddedRules::load(view)?);
         let (prepared, held_back) = (Prepared::load(view, &state)?, HeldBack::load(view, &state)?);
         let mark = mark(view)?;
-        Ok(Self { space, state, mark, alarms, reserve, levels, auth, rules, buckets, prepared, held_back })
+        Ok(Self { space, state, mark, alarms, reserve, versions, auth, rules, buckets, prepared, held_back })
     }
 
-    /// Whose store it is.
+    /// The group that owns the store.
     #[must_use]
     pub fn space(&self) -> Space {
         self.space
     }
 
-    /// Clock, floor and counters after the last finished batch.
+    /// The revision, compaction floor and counters after the last finished batch.
     #[must_use]
     pub fn state(&self) -> State {
         self.state
@@ -101,16 +102,16 @@ impl Machine {
         self.mark.clone()
     }
 
-    /// The alarms that are up after the last finished batch.
+    /// The active alarms after the last finished batch.
     #[must_use]
     pub fn alarms(&self) -> &[Alarm] {
         &self.alarms
     }
 
-    /// The cluster level after the last finished batch.
+    /// The cluster version after the last finished batch.
     #[must_use]
     pub fn level(&self) -> ClusterVersion {
-        self.levels.now()
+        self.versions.current()
     }
 
     /// Users and roles after the last finished batch.
@@ -119,7 +120,7 @@ impl Machine {
         &self.auth
     }
 
-    /// The rules for where keys lie that were added, after the last finished batch.
+    /// The partition rules added at run time, after the last finished batch.
     #[must_use]
     pub fn rules(&self) -> &Arc<AddedRules> {
         &self.rules
@@ -131,7 +132,7 @@ impl Machine {
         let shown = state(&*view)?;
         assert!(shown == self.state, "the view shows {shown:?}, the machine is at {:?}", self.state);
         let state = self.state;
-        let answers_left = limits::ANSWERS_BYTES_MAX;
+        let response_bytes_left = limits::ANSWERS_BYTES_MAX;
         let staged = Staged::new(self.buckets.over(view));
         let (lease_changes, alarms, reserve) = (Vec::new(), self.alarms.clone(), self.reserve);
         let (auth, rules) = (Arc::clone(&self.auth), Arc::clone(&self.rules));
@@ -140,7 +141,7 @@ impl Machine {
             machine: self,
             staged,
             state,
-            // Those that are held back are wanted later.
+            // Changes that are held back must be reported later.
             changes: (!prepared.is_empty()).then(Vec::new),
             prepared,
             revisions: Vec::new(),
@@ -148,18 +149,18 @@ impl Machine {
             lease_changes,
             alarms,
             reserve,
-            levels: None,
+            versions: None,
             auth,
             rules,
             members_changed: false,
             stamp: None,
-            answers_left,
+            response_bytes_left,
             broken: false,
         })
     }
 }
 
-/// A batch in the making. Dropped without [`finish`](Self::finish) it never happened.
+/// A batch in progress. It has no effect if it is dropped without [`finish`](Self::finish).
 pub struct Apply<'a> {
     machine: &'a mut Machine,
     staged: Staged,
@@ -172,15 +173,15 @@ pub struct Apply<'a> {
     /// Sorted.
     alarms: Vec<Alarm>,
     reserve: Reserve,
-    /// The levels, if a command raised the cluster.
-    levels: Option<Levels>,
+    /// The cluster versions, if a command raised the version.
+    versions: Option<VersionHistory>,
     auth: Arc<Auth>,
     rules: Arc<AddedRules>,
     members_changed: bool,
-    /// The revision that the command under way brought, and the events at it so far.
+    /// The revision of the stamped command in progress, and the number of events at it so far.
     stamp: Option<(i64, u32)>,
-    /// Bytes of pairs that the answers of this batch may still take together.
-    answers_left: usize,
+    /// The bytes of pairs that the responses of this batch may still contain in total.
+    response_bytes_left: usize,
     /// A fault left a command half staged.
     broken: bool,
 }
@@ -191,26 +192,26 @@ impl Apply<'_> {
         self.changes.get_or_insert_default();
     }
 
-    /// What happened to leases since the last call, in order; for the clock that decides when they are over.
+    /// The lease changes since the last call, in order, for the component that tracks their expiry.
     pub fn take_lease_changes(&mut self) -> Vec<LeaseChange> {
         std::mem::take(&mut self.lease_changes)
     }
 
-    /// The revisions that commands brought since the last call, whether or not they wrote anything.
+    /// The revisions of the stamped commands since the last call, whether or not they wrote anything.
     pub fn take_revisions(&mut self) -> Vec<Revision> {
         std::mem::take(&mut self.revisions)
     }
 
-    /// Whether anything was written down about members.
+    /// Whether any member record changed.
     #[must_use]
     pub fn members_changed(&self) -> bool {
         self.members_changed
     }
 
-    /// The cluster level after the commands so far.
+    /// The cluster version after the commands so far.
     #[must_use]
     pub fn level(&self) -> ClusterVersion {
-        self.levels.as_ref().unwrap_or(&self.machine.levels).now()
+        self.versions.as_ref().unwrap_or(&self.machine.versions).current()
     }
 
     /// Users and roles after the commands so far.
@@ -219,26 +220,26 @@ impl Apply<'_> {
         &self.auth
     }
 
-    /// The rules for where keys lie, after the commands so far.
+    /// The partition rules after the commands so far.
     #[must_use]
     pub fn rules(&self) -> &Arc<AddedRules> {
         &self.rules
     }
 
-    /// From now on the answers of this batch may take this many bytes of pairs together, instead of
+    /// Limits the remaining responses of this batch to this many bytes of pairs in total, instead of
     /// [`limits::ANSWERS_BYTES_MAX`].
     pub fn bound_answers(&mut self, bytes_max: usize) {
-        self.answers_left = bytes_max;
+        self.response_bytes_left = bytes_max;
     }
 
-    /// Clock, floor and counters after the commands so far.
+    /// The revision, compaction floor and counters after the commands so far.
     #[must_use]
     pub fn state(&self) -> State {
         self.state
     }
 
-    /// Applies one log entry. With `want_outcome` the answer is returned; without it, reads inside transactions are
-    /// not even run. An answer above [`limits::ANSWER_BYTES_MAX`] is [`OutcomeResult::AnswerTooLarge`].
+    /// Applies one log entry. With `want_outcome` the response is returned; without it, reads inside transactions are
+    /// skipped. A response above [`limits::ANSWER_BYTES_MAX`] becomes [`OutcomeResult::AnswerTooLarge`].
     pub fn command(&mut self, payload: &Bytes, want_outcome: bool) -> Result<Option<Outcome>, Fault> {
         let command = Command::decode(payload.clone())
             .map_err(|error| Fault::Corrupt { place: "log entry".into(), detail: error.to_string() })?;
@@ -247,8 +248,8 @@ impl Apply<'_> {
 
     /// Applies one command, like [`command`](Self::command) without the bytes.
     pub fn execute(&mut self, command: &Command, want_outcome: bool) -> Result<Option<Outcome>, Fault> {
-        assert!(!self.broken, "a batch goes on after a fault");
-        let granted = if want_outcome { self.answers_left.min(limits::ANSWER_BYTES_MAX) } else { 0 };
+        assert!(!self.broken, "a batch was continued after a fault");
+        let granted = if want_outcome { self.response_bytes_left.min(limits::ANSWER_BYTES_MAX) } else { 0 };
         let mut budget = if want_outcome { Budget::new(granted) } else { Budget::none() };
         let result = match self.at_its_revision(command, &mut budget) {
             Ok(_) if !budget.is_open() => OutcomeResult::AnswerTooLarge,
@@ -259,12 +260,12 @@ impl Apply<'_> {
                 return Err(fault);
             }
         };
-        self.answers_left -= granted - budget.left();
+        self.response_bytes_left -= granted - budget.left();
         let revision = self.state.newest();
         Ok(want_outcome.then_some(Outcome { revision, result }))
     }
 
-    /// Runs a command at the revision that it brings, or at the next one.
+    /// Runs a command at its stamped revision, or else at the next revision.
     fn at_its_revision(&mut self, command: &Command, budget: &mut Budget) -> Result<OutcomeResult, ReadError> {
         let Command::Stamped(stamped) = command else {
             if !self.machine.space.is_first() && command.needs_revision() {
@@ -285,7 +286,7 @@ impl Apply<'_> {
         })
     }
 
-    /// Whether somebody who knows `known` rules may be wrong about where these keys lie.
+    /// Whether a sender that knew only `known` rules may have routed these keys to the wrong partition.
     fn have_moved(&self, known: u32, needs: impl FnOnce() -> Vec<Need>) -> bool {
         // Most clusters have no such rule.
         known < self.rules.count() && self.rules.have_moved(known, &needs())
@@ -295,8 +296,8 @@ impl Apply<'_> {
     fn out_of_order(&self, what: &str) -> Fault {
         let (group, last) = (self.machine.space.group().0, self.state.newest().0);
         let detail = format!(
-            "it {what}, and the store of group {group} is at {last}: revisions must ascend, up to {REVISION_MAX}; if \
-             other members go on, replace this one"
+            "the entry {what}, but the store of group {group} is at {last}: revisions must ascend, up to \
+             {REVISION_MAX}; if the other members keep running, replace this one"
         );
         Fault::Corrupt { place: "log entry".into(), detail }
     }
@@ -311,7 +312,7 @@ impl Apply<'_> {
         Ok(result)
     }
 
-    /// What is to be done, if whoever asks for it may have it done now. What a member does by itself is always allowed.
+    /// Checks the sender's permissions and returns the inner command. Commands that members issue are always allowed.
     fn permitted<'a>(&self, command: &'a Command) -> Result<&'a Command, ReadError> {
         let (who, what) = match command {
             Command::ByUser(request) => (Some(&request.identity), &request.command),
@@ -323,7 +324,7 @@ impl Apply<'_> {
         Ok(what)
     }
 
-    /// Whether the command may run under the alarms that are up; how much it takes of the space that is kept for them.
+    /// Checks the command against the active alarms, and returns how many bytes of the quota reserve it uses.
     fn admit(&self, command: &Command) -> Result<u64, Reject> {
         if command.is_about_cluster() && !self.machine.space.is_first() {
             return Err(Reject::NotInFirstGroup);
@@ -345,15 +346,15 @@ impl Apply<'_> {
             Command::LeaseRevoke(revoke) => self.lease_revoke(revoke)?,
             Command::LeaseExpire(expire) => OutcomeResult::LeaseExpire(self.lease_expire(expire)?),
             Command::LeaseCheckpoint(checkpoint) => OutcomeResult::LeaseCheckpoint(self.lease_checkpoint(checkpoint)?),
-            Command::LeaseStep(step) => self.lease_spread(step)?,
+            Command::LeaseStep(step) => self.lease_step(step)?,
             Command::Transaction(entry) => self.transaction(entry)?,
             Command::Alarm(change) => OutcomeResult::Alarm(self.alarm(*change)),
             Command::Member(change) => self.member(change)?,
-            Command::ClusterVersion(level) => self.raise_level(*level)?,
+            Command::ClusterVersion(level) => self.raise_cluster_version(*level)?,
             Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut self.staged, *until)?,
             Command::Auth(change) => self.change_auth(change)?,
             Command::Rule(step) => self.step_rule(step),
-            Command::ByUser(_) | Command::Stamped(_) => panic!("a command within another one holds a third"),
+            Command::ByUser(_) | Command::Stamped(_) => panic!("a wrapped command contains another wrapper"),
         })
     }
 
@@ -367,9 +368,9 @@ impl Apply<'_> {
     }
 
     fn delete_range(&mut self, delete: &DeleteRange, budget: &mut Budget) -> Result<DeleteResult, ReadError> {
-        let mut room = limits::DELETE_BYTES_MAX;
+        let mut bytes_left = limits::DELETE_BYTES_MAX;
         let mut writer = self.writer();
-        let result = writer.delete_range(delete, &mut room, budget)?;
+        let result = writer.delete_range(delete, &mut bytes_left, budget)?;
         let written = writer.finish();
         self.keep(written);
         Ok(result)
@@ -385,8 +386,8 @@ impl Apply<'_> {
         Ok(result)
     }
 
-    /// Only moves the floor: replicas agree on it, each one sweeps in its own time. The revision of a group above 0
-    /// says nothing about others, so its floor may come to lie above.
+    /// Only raises the floor: replicas agree on it, and each sweeps at its own pace. The revision of a group above 0
+    /// can lag behind that of other groups, so its floor may be above its revision.
     fn compact(&mut self, compact: &Compact) -> Result<CompactResult, Reject> {
         if compact.revision <= self.state.compacted {
             return Err(Reject::Compacted);
@@ -418,12 +419,12 @@ impl Apply<'_> {
     /// engine until the batch is written; if that fails the node must stop.
     #[must_use = "the batch has to be written"]
     pub fn finish(mut self, mark: Bytes) -> (Batch, Vec<Change>) {
-        assert!(!self.broken, "a batch is finished after a fault");
+        assert!(!self.broken, "a batch was finished after a fault");
         assert!(self.state.revision >= self.machine.state.revision, "the revision went backwards");
         let is_first = self.machine.space.is_first();
         assert!(
             !is_first || self.state.compacted <= self.state.revision,
-            "floor {} above the present",
+            "compaction floor {} is above the current revision",
             self.state.compacted
         );
         self.staged.put(Bytes::from_static(keys::STATE), self.state.encode());
@@ -441,13 +442,13 @@ impl Apply<'_> {
         self.machine.reserve = self.reserve;
         self.machine.auth = self.auth;
         self.machine.rules = self.rules;
-        if let Some(levels) = self.levels {
-            self.machine.levels = levels;
+        if let Some(versions) = self.versions {
+            self.machine.versions = versions;
         }
         let batch = self.staged.into_batch();
         self.machine.buckets.write(&batch);
         let mut changes = self.changes.unwrap_or_default();
-        // A transaction that ended in this batch may have written below what came before its end.
+        // A transaction that finished in this batch may have written at a lower revision than earlier commands.
         let is_in_order = changes.is_sorted_by_key(|change| change.revision);
         if !(self.prepared.is_empty() && self.machine.held_back.is_empty() && is_in_order) {
             changes = self.machine.held_back.release(changes, self.state.revision);
@@ -457,7 +458,7 @@ impl Apply<'_> {
     }
 }
 
-/// Runs a checked path. Once the budget is exceeded reads are left out, and what the result says is of no use.
+/// Runs a checked path. Once the budget is exceeded, reads are skipped and the result is incomplete.
 fn run(writer: &mut Writer<'_>, path: &Path<'_>, budget: &mut Budget) -> Result<TxnResult, Fault> {
     let mut nested = path.nested.iter();
     let mut responses = Vec::new();
@@ -472,12 +473,12 @@ fn run(writer: &mut Writer<'_>, path: &Path<'_>, budget: &mut Budget) -> Result<
             Op::Put(put) => match writer.put(put, budget) {
                 Ok(prev_kv) => OpResult::Put(PutResult { prev_kv }),
                 Err(ReadError::Fault(fault)) => return Err(fault),
-                Err(ReadError::Reject(reject)) => panic!("a checked put of {:?} was refused: {reject}", put.key),
+                Err(ReadError::Reject(reject)) => panic!("a checked put of {:?} was rejected: {reject}", put.key),
             },
             Op::DeleteRange(delete) => match writer.delete_range(delete, &mut { usize::MAX }, budget) {
                 Ok(deleted) => OpResult::DeleteRange(deleted),
                 Err(ReadError::Fault(fault)) => return Err(fault),
-                Err(ReadError::Reject(reject)) => panic!("a checked delete of {:?} was refused: {reject}", delete.key),
+                Err(ReadError::Reject(reject)) => panic!("a checked delete of {:?} was rejected: {reject}", delete.key),
             },
             Op::Txn(_) => {
                 let inner = nested.next().expect("one path for each nested transaction");

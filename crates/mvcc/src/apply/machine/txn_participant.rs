@@ -1,8 +1,9 @@
-//! Transactions over several groups, as their entries in the log of one group change its store (see [`txn`]).
+//! Applies the log entries of cross-partition transactions to the store of one group (see [`txn`]).
 //!
-//! Invariant: the store is complete up to its revision. A transaction that has prepared may still write at the revision
-//! that it prepared at, or at a later one, so until it is over the revision stays below that. Others go on meanwhile:
-//! [`State::ahead`](crate::State::ahead) says how far. Their changes are told when everything before them is.
+//! Invariant: the store is complete up to its revision. A prepared transaction may still write at or after the revision
+//! at which it prepared, so the store's revision stays below that until the transaction finishes. Other commands
+//! continue meanwhile, and [`State::ahead`](crate::State::ahead) records how far. Their changes are reported once all
+//! earlier changes have been.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,12 +23,12 @@ use crate::store::engine::View;
 use crate::store::keys;
 use crate::store::state::State;
 
-/// What a group keeps about transactions over several groups.
+/// What a group keeps about transactions over several partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnRecords {
-    /// The records, by name.
+    /// The records, sorted by transaction ID.
     pub records: Vec<Record>,
-    /// The decision records, by name.
+    /// The decision records, sorted by transaction ID.
     pub decisions: Vec<Decision>,
     /// See [`Store::floor`].
     pub floor: Revision,
@@ -38,7 +39,7 @@ pub struct TxnRecords {
 pub struct TxnStep {
     /// The entry.
     pub entry: Entry,
-    /// The group's answer to it.
+    /// The group's response to it.
     pub answer: Option<txn::Answer>,
     /// The record of the transaction after it.
     pub record: Option<Record>,
@@ -48,14 +49,14 @@ pub struct TxnStep {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Prepared(BTreeSet<(Revision, TxnId)>);
 
-/// Changes behind the store's revision.
+/// Changes above the store's revision, which cannot be reported yet.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct HeldBack(BTreeMap<Revision, Change>);
 
-/// Everything that a store keeps about transactions over several groups.
+/// Everything that a store keeps about transactions over several partitions.
 ///
 /// # Errors
-/// Damage.
+/// The store is corrupt.
 pub fn txn_records(view: &dyn View) -> Result<TxnRecords, Fault> {
     let mut kept = TxnRecords { floor: floor(view)?, ..TxnRecords::default() };
     let (from, to) = keys::transaction_bounds();
@@ -109,7 +110,7 @@ impl Prepared {
 
 impl HeldBack {
     pub(super) fn load(view: &dyn View, state: &State) -> Result<Self, Fault> {
-        let changes = if state.ahead > 0 { history::behind(view, state)? } else { Vec::new() };
+        let changes = if state.ahead > 0 { history::changes_ahead(view, state)? } else { Vec::new() };
         Ok(Self(changes.into_iter().map(|change| (change.revision, change)).collect()))
     }
 
@@ -117,7 +118,7 @@ impl HeldBack {
         self.0.is_empty()
     }
 
-    /// Takes new changes, and gives those that nothing can come before any more.
+    /// Adds new changes, and returns those up to `complete_to`, which no other change can precede.
     pub(super) fn release(&mut self, changes: Vec<Change>, complete_to: Revision) -> Vec<Change> {
         for change in changes {
             match self.0.get_mut(&change.revision) {
@@ -131,7 +132,7 @@ impl HeldBack {
 }
 
 impl Apply<'_> {
-    /// What the entries so far did about transactions over several groups, since the last call.
+    /// What the entries so far did about transactions over several partitions, since the last call.
     pub fn take_txn_steps(&mut self) -> Vec<TxnStep> {
         std::mem::take(&mut self.txn_steps)
     }
@@ -159,7 +160,7 @@ impl Apply<'_> {
         result
     }
 
-    /// The store has got writes up to `newest`.
+    /// Updates the state for a store that has writes up to `newest`.
     fn place(&mut self, newest: Revision) {
         self.state.revision = self.prepared.complete_to(newest);
         self.state.ahead = (newest.0 - self.state.revision.0).unsigned_abs();
@@ -178,8 +179,8 @@ impl Apply<'_> {
             match written {
                 Ok(()) => {}
                 Err(ReadError::Fault(fault)) => return Err(fault),
-                Err(ReadError::Reject(why)) => {
-                    let detail = format!("it was found to be possible when it prepared, and is refused now: {why}");
+                Err(ReadError::Reject(reject)) => {
+                    let detail = format!("a write that passed its checks at prepare was rejected at commit: {reject}");
                     return Err(Fault::Corrupt { place: "a committed transaction".into(), detail });
                 }
             }
@@ -214,7 +215,7 @@ impl Store for Records<'_, '_> {
     fn set_record(&mut self, id: TxnId, record: Option<Record>) {
         record.iter().for_each(|record| self.0.prepared.follow(record));
         if !self.0.prepared.is_empty() {
-            // What follows is told when this is over.
+            // Later changes are reported when this transaction finishes.
             self.0.changes.get_or_insert_default();
         }
         self.set(keys::txn_record(id), record.map(|record| record.encode()));

@@ -14,10 +14,10 @@ use crate::model::span::Span;
 use crate::store::engine::View;
 use crate::store::keys;
 
-/// How far a permission reaches.
+/// The end of the key range that a permission covers.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Reach {
-    /// Up to this key, which is not in it.
+    /// Up to this key, exclusive.
     To(Bytes),
     Everything,
 }
@@ -66,7 +66,7 @@ impl Auth {
             if is_covered {
                 return true;
             }
-            // The one that reaches farthest from here.
+            // Continue with the permission that extends farthest from here.
             match held().filter(|permission| permission.span().contains(&at)).map(Permission::reach).max() {
                 None => return false,
                 Some(Reach::Everything) => return true,
@@ -75,10 +75,11 @@ impl Auth {
         }
     }
 
-    /// Whether whoever asks is allowed all of this; `None` is somebody without a name. `view` must show the leases.
+    /// Checks that the caller has all these permissions; `None` is an unauthenticated caller. `view` must contain the
+    /// leases.
     ///
     /// # Errors
-    /// The refusal, in etcd's words; or damage.
+    /// The reject that etcd would return, or a fault if the store is corrupt.
     pub fn check(&self, who: Option<&Identity>, needs: &[Need], view: &dyn View) -> Result<(), ReadError> {
         if !self.enabled {
             return Ok(());
@@ -91,7 +92,7 @@ impl Auth {
         for need in needs {
             match need {
                 Need::User => {}
-                // Not bound to the auth revision, as in etcd: one change of users may follow the other.
+                // As in etcd, this ignores the auth revision, so that an administrator can make consecutive changes.
                 Need::Root => {
                     if !Self::is_root(user.ok_or(Reject::UserNotFound)?) {
                         return Err(Reject::PermissionDenied.into());
@@ -114,7 +115,7 @@ impl Auth {
         Ok(())
     }
 
-    /// The user, if nothing has changed since it was recognized.
+    /// Returns the user, provided that the auth revision has not changed since authentication.
     fn current<'a>(&self, who: &Identity, user: Option<&'a User>) -> Result<&'a User, Reject> {
         if who.revision < self.revision {
             return Err(Reject::OldAuthRevision);

@@ -1,6 +1,6 @@
-//! What can be changed about users and roles, and when that is refused: etcd's rules, in etcd's words.
+//! Applies changes to users and roles, with etcd's rules and error messages.
 //!
-//! Invariant: a refused change changes nothing.
+//! Invariant: a rejected change has no effect.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::model::reject::Reject;
 pub(crate) type Rows = Vec<(Bytes, Option<Bytes>)>;
 
 impl Auth {
-    /// Makes a change; answers with the rows to write.
+    /// Applies a change and returns the rows to write.
     pub(crate) fn change(&mut self, change: &AuthChange) -> Result<Rows, Reject> {
         match change {
             AuthChange::Enable => return self.enable(),
@@ -32,7 +32,7 @@ impl Auth {
             AuthChange::UserPassword(name, password) => {
                 let since = self.revision + 1;
                 let user = self.users.get_mut(name).ok_or(Reject::UserNotFound)?;
-                // Who was made without a password never gets one, as in etcd.
+                // As in etcd, a user created without a password never gets one.
                 user.password = user.password.as_ref().map(|_| password.clone());
                 user.since = since;
                 return Ok(self.changed([name], []));
@@ -43,8 +43,8 @@ impl Auth {
                 if !exists {
                     return Err(Reject::RoleNotFound);
                 }
-                let is_news = user.roles.insert(role.clone());
-                return Ok(if is_news { self.changed([name], []) } else { Rows::new() });
+                let is_new = user.roles.insert(role.clone());
+                return Ok(if is_new { self.changed([name], []) } else { Rows::new() });
             }
             AuthChange::UserRevoke(name, role) => {
                 if role == ROOT {
@@ -121,7 +121,7 @@ impl Auth {
             return Rows::new();
         }
         self.enabled = false;
-        // Tokens of before are void when users count again.
+        // Existing tokens must be invalid when authentication is enabled again.
         self.secret = Secret::default();
         let mut rows = self.changed([], []);
         rows.push(rows::secret(self));
@@ -136,12 +136,12 @@ impl Auth {
         vec![rows::secret(self)]
     }
 
-    /// While users count, the root user and the root role stay as they are.
+    /// While authentication is enabled, the root user and the root role are protected.
     fn refuse_for_root(&self, name: &str) -> Result<(), Reject> {
         if self.enabled && name == ROOT { Err(Reject::InvalidAuthManagement) } else { Ok(()) }
     }
 
-    /// Notes a change: the rows of these users and roles, and the next auth revision.
+    /// Increments the auth revision, and returns its row with the rows of these users and roles.
     fn changed<'a>(
         &mut self,
         users: impl IntoIterator<Item = &'a String>,

@@ -1,12 +1,12 @@
 //! Users, roles and permissions, replicated through the log.
 //!
-//! Invariant: who may do what is part of the state, so every member decides the same about a command when it applies
-//! it, whatever was true when the command was proposed. Each change raises the *auth revision*. A user's request names
-//! the auth revision at which the user was recognized; if anything about users has changed since, it is refused, and
-//! the client signs in again. As long as users do not count (`enabled` is false) nobody is asked who he is.
+//! Invariant: permissions are part of the replicated state, so every member makes the same decision when it applies a
+//! command, whatever held when the command was proposed. Each change increments the *auth revision*. A request carries
+//! the auth revision at which its user was authenticated; if users or roles have changed since, it is rejected and the
+//! client authenticates again. While authentication is disabled, no identity is required.
 //!
-//! Passwords come as hashes: the member that takes the request makes them. See `change` for what can be changed,
-//! `access` for what a command needs, `rows` for the bytes.
+//! Passwords arrive as hashes, computed by the member that receives the request. `change` applies changes, `access`
+//! checks permissions, and `rows` has the encoding.
 
 mod access;
 mod change;
@@ -19,17 +19,18 @@ use base::Fault;
 use crate::model::auth::{Permission, Secret};
 use crate::store::engine::View;
 
-/// The user that must exist, and the role that it must have, before users count. The role may do everything.
+/// The user that must exist, and the role that it must have, before authentication can be enabled. The role has all
+/// permissions.
 pub const ROOT: &str = "root";
 
 /// A user.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct User {
-    /// The hash of the password. `None` for a user that cannot sign in, and is known by a certificate only.
+    /// The password hash. `None` for a user that can authenticate only with a certificate.
     pub password: Option<Secret>,
     /// Names of the roles.
     pub roles: BTreeSet<String>,
-    /// The auth revision at which the user was made, or got the present password. What was signed before is void.
+    /// The auth revision at which the user was created or the password last changed. Older tokens are invalid.
     pub since: u64,
 }
 
@@ -41,7 +42,7 @@ pub type Role = Vec<Permission>;
 pub struct Auth {
     enabled: bool,
     revision: u64,
-    /// Members sign the tokens of users with it. Empty until it is first needed, and when users do not count.
+    /// Signs the tokens of users. Empty until it is first needed, and while authentication is disabled.
     secret: Secret,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
@@ -55,27 +56,27 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Reads everything about users.
+    /// Loads all users and roles.
     ///
     /// # Errors
-    /// Damage.
+    /// The store is corrupt.
     pub fn load(view: &dyn View) -> Result<Self, Fault> {
         rows::load(view)
     }
 
-    /// Whether users count.
+    /// Whether authentication is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Grows with each change.
+    /// The auth revision, which increases with each change.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// What members sign tokens with, once it was made.
+    /// The secret that members sign tokens with, once it has been set.
     #[must_use]
     pub fn secret(&self) -> Option<&Secret> {
         Some(&self.secret).filter(|secret| !secret.0.is_empty())
@@ -104,7 +105,7 @@ impl Auth {
     }
 }
 
-/// Whether the row must stay in the cluster: who has it can sign in as anybody.
+/// Whether the row must never leave the cluster: it allows authenticating as any user.
 #[must_use]
 pub fn is_secret(row_key: &[u8]) -> bool {
     row_key == crate::store::keys::TOKEN_SECRET

@@ -1,4 +1,4 @@
-//! The rows about users and roles. The layout is in `docs/formats/mvcc.md`.
+//! The rows that store users and roles. The layout is specified in `docs/formats/mvcc.md`.
 
 use base::codec::{put_bytes, put_varint};
 use base::{DecodeError, Fault, Reader};
@@ -95,7 +95,7 @@ fn decoded<T>(
     })
 }
 
-/// Each role and permission takes bytes of the input, so a count beyond it ends with the input.
+/// Each role and permission consumes input, so an excessive count fails at the end of the input.
 fn read_user(reader: &mut Reader) -> Result<User, DecodeError> {
     let [has_password] = read_flags(reader, "user flags")?;
     let since = reader.varint("revision of a user")?;

@@ -1,4 +1,4 @@
-//! The encoding of commands about users, as parts of log entries.
+//! The encoding of identities, permissions and changes to users and roles in log entries.
 
 use base::codec::{put_bytes, put_varint};
 use base::{DecodeError, Reader};
@@ -79,7 +79,7 @@ impl AuthChange {
     }
 
     pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let kind = reader.u8("change of users")?;
+        let kind = reader.u8("auth change kind")?;
         let name = |reader: &mut Reader| read_name(reader, "name");
         let secret = |reader: &mut Reader| reader.bytes("password").map(Secret);
         Ok(match kind {
@@ -98,7 +98,7 @@ impl AuthChange {
                 Self::RoleRevoke(name(reader)?, reader.bytes("permission key")?, reader.bytes("permission end")?)
             }
             SECRET => Self::Secret(secret(reader)?),
-            _ => return Err(reader.error("change of users")),
+            _ => return Err(reader.error("auth change kind")),
         })
     }
 }

@@ -26,16 +26,16 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Who asks.
+/// The authenticated sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The user's name.
     pub user: String,
-    /// The auth revision at which the user was recognized.
+    /// The auth revision at which the user was authenticated.
     pub revision: u64,
 }
 
-/// What may be done with some keys.
+/// Access rights to a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permission {
     /// First key.
@@ -56,41 +56,41 @@ impl Permission {
     }
 }
 
-/// A change of users and roles. Does not move the revision of the store.
+/// A change to users and roles. Does not advance the revision of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthChange {
-    /// From now on users count.
+    /// Enables authentication.
     Enable,
-    /// From now on they do not.
+    /// Disables authentication.
     Disable,
-    /// A new user with the hash of a password, or without one.
+    /// Adds a user, with an optional password hash.
     UserAdd(String, Option<Secret>),
-    /// A user less.
+    /// Deletes a user.
     UserDelete(String),
-    /// Another password, as a hash.
+    /// Replaces a user's password hash.
     UserPassword(String, Secret),
-    /// The user gets the role.
+    /// Grants a role (second) to a user (first).
     UserGrant(String, String),
-    /// The user loses the role.
+    /// Revokes a role (second) from a user (first).
     UserRevoke(String, String),
-    /// A new role.
+    /// Adds a role.
     RoleAdd(String),
-    /// A role less; its users lose it.
+    /// Deletes a role and revokes it from all users.
     RoleDelete(String),
-    /// The role may do this.
+    /// Grants a permission to a role.
     RoleGrant(String, Permission),
-    /// The role has no permission of its own for these keys any more: `key`, `range_end`.
+    /// Revokes the role's permission for exactly this `key` and `range_end`.
     RoleRevoke(String, Bytes, Bytes),
-    /// What members sign tokens with from now on, unless they have something already.
+    /// Sets the secret that members sign tokens with, unless one is already set.
     Secret(Secret),
 }
 
-/// A command, and the user who asks for it.
+/// A command and the user who issued it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ByUser {
     /// The user.
     pub identity: Identity,
-    /// What is to be done; itself not by a user.
+    /// The command; never a `ByUser` itself.
     pub command: Command,
 }
 

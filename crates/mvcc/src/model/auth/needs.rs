@@ -1,14 +1,14 @@
-//! What a request needs to be allowed, and whether a user has it.
+//! The permissions that each request requires.
 //!
-//! Invariant: the needs of a command cover every key that it reads, compares, writes or answers with, on all of its
-//! paths, nested transactions included. A property test runs commands and looks at what they touched.
+//! Invariant: the needs of a command cover every key that it reads, compares, writes or returns, on all of its
+//! branches, including nested transactions. A property test runs commands and checks which keys they touched.
 
 use base::LeaseId;
 
 use crate::model::command::{Command, DeleteRange, LeaseStep, Op, Put, RangeRequest, Txn};
 use crate::model::span::Span;
 
-/// What is done with keys.
+/// A kind of access to keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
     /// They are read, compared or watched.
@@ -17,10 +17,10 @@ pub enum Right {
     Write,
 }
 
-/// One thing that a user must be allowed.
+/// One permission that a request requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
-    /// Nothing but to be a user.
+    /// Any authenticated user.
     User,
     /// The root role.
     Root,
@@ -33,7 +33,7 @@ pub enum Need {
 }
 
 impl Command {
-    /// What a user must be allowed to have this done.
+    /// The permissions required to run this command.
     #[must_use]
     pub fn needs(&self) -> Vec<Need> {
         let mut needs = Vec::new();
@@ -61,7 +61,8 @@ impl Command {
         needs
     }
 
-    /// Whether only clients have this done: a member proposes it for a user, or while users do not count.
+    /// Whether only clients issue this command: a member proposes it on behalf of a user, or while authentication is
+    /// disabled.
     #[must_use]
     pub fn is_of_clients(&self) -> bool {
         match self {
@@ -84,7 +85,7 @@ impl Command {
 }
 
 impl RangeRequest {
-    /// What a user must be allowed to read this.
+    /// The permissions required for this read.
     #[must_use]
     pub fn needs(&self) -> Vec<Need> {
         vec![Need::Keys(Right::Read, Span::new(&self.key, &self.range_end))]
@@ -92,7 +93,7 @@ impl RangeRequest {
 }
 
 impl Txn {
-    /// What a user must be allowed to have this done.
+    /// The permissions required to run this transaction.
     #[must_use]
     pub fn needs(&self) -> Vec<Need> {
         let mut needs = Vec::new();
@@ -107,7 +108,7 @@ fn of_put(put: &Put, needs: &mut Vec<Need>) {
         needs.push(Need::Keys(Right::Read, Span::Key(put.key.clone())));
     }
     if put.lease.0 != 0 {
-        // Who shares a lease can lose his keys with it, and who may not revoke it must not hang anything on it.
+        // Keys that share a lease are deleted together, so attaching a key requires the right to revoke the lease.
         needs.push(Need::Attached(Right::Write, put.lease));
     }
 }
@@ -121,7 +122,7 @@ fn of_delete(delete: &DeleteRange, needs: &mut Vec<Need>) {
 }
 
 fn of_txn(txn: &Txn, needs: &mut Vec<Need>) {
-    // Even one without operations tells something to its sender.
+    // Even a transaction without operations reveals information to its sender.
     needs.push(Need::User);
     needs.extend(txn.compares.iter().map(|compare| {
         let span = Span::new(&compare.key, &compare.range_end);

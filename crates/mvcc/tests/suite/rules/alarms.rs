@@ -1,4 +1,4 @@
-//! Alarms: what is refused while a member is out of space, and what is not.
+//! Alarms: which commands are rejected while a member is out of space.
 
 use base::limits::{RESERVED_BYTES, RESERVED_WRITE_BYTES_MAX};
 use base::{ClusterVersion, LeaseId, NodeId, Revision};

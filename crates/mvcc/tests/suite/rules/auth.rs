@@ -1,4 +1,4 @@
-//! Users and roles: what may be changed when, and who may do what with which keys when a command is applied.
+//! Users and roles: which changes are allowed, and how permissions are checked when a command is applied.
 
 use base::LeaseId;
 use mvcc::{
@@ -36,13 +36,13 @@ fn refused(store: &mut Store, change: AuthChange) -> Reject {
     reject
 }
 
-/// The command as this user asks for it now.
+/// The command, issued by this user at the current auth revision.
 fn by(store: &Store, user: &str, command: Command) -> Command {
     let identity = Identity { user: text(user), revision: store.machine.auth().revision() };
     Command::ByUser(Box::new(ByUser { identity, command }))
 }
 
-/// A store in which users count: root, and `u`, who may read r*, write w* and both b*, and the single key "one".
+/// A store with authentication enabled: root, and `u`, who may read r*, write w* and both b*, and the single key "one".
 fn guarded() -> Store {
     let mut store = Store::new();
     for key in ["b1", "one", "one1", "r1", "secret", "w1"] {

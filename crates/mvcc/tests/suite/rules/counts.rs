@@ -1,4 +1,4 @@
-//! Counts of ranges with many keys: exact now and at every revision that can be read, without a visit to each key.
+//! Counts of large ranges are exact at every readable revision, and do not visit every key.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Groups above 0: revisions that come from a clock, with gaps; a floor that is decided elsewhere; and no say in what
-//! is the whole cluster's.
+//! Groups above 0: revisions come from the oracle and have gaps, the compaction floor is chosen externally, and
+//! cluster-wide commands are rejected.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -129,7 +129,7 @@ fn the_floor_may_lie_above_what_an_idle_group_has_seen() {
     // The first group counts by itself: its floor never lies ahead.
     let mut first = Store::new();
     assert_eq!(first.reject(&compact(50)), Reject::FutureRevision);
-    // It learns the clock from whoever compacts for all groups.
+    // It learns the cluster's revision from the node that compacts all groups.
     let compacted = first.apply(&stamped(60, compact(50)));
     assert_eq!(compacted.result, OutcomeResult::Compact(mvcc::CompactResult { compacted: Revision(50) }));
     assert_eq!(first.machine.state().revision, Revision(60));

@@ -1,4 +1,4 @@
-//! Events, compaction as a watcher sees it, the fingerprint, and what a crash may cost.
+//! Events, compaction as a watcher sees it, the hash, and recovery after a crash.
 
 use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
@@ -336,7 +336,7 @@ fn a_level_of_a_later_release_stops_the_member() {
     let mut apply = store.machine.begin(store.engine.view()).unwrap();
     let later = ClusterVersion(ClusterVersion::LATEST.0 + 1);
     let fault = apply.execute(&Command::ClusterVersion(later), true).expect_err("unknown").to_string();
-    assert!(fault.contains("start this member with the version that the other members run"), "{fault}");
+    assert!(fault.contains("start this member with the release that the other members run"), "{fault}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Leases with keys in several partitions: noted in group 0, copied where their keys are, and ended everywhere.
+//! Leases with keys in several partitions: noted in group 0, copied to the partitions, and ended in all of them.
 
 use std::sync::Arc;
 

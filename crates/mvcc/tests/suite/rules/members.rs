@@ -1,4 +1,4 @@
-//! Members: an id is used once, and an address belongs to one member.
+//! Members: an ID is never reused, and a peer URL belongs to one member.
 
 use base::NodeId;
 use mvcc::{Command, Engine, MemberChange, MemberRecord, MemberStep, OutcomeResult, Reject};

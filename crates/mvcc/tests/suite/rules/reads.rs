@@ -1,4 +1,4 @@
-//! Range: spans, revisions, order, limits, filters, and reads in pieces.
+//! Range reads: spans, revisions, sorting, limits, filters and chunked reads.
 
 use base::Revision;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Compares, operations, nesting, duplicate keys, limits, and that a transaction happens wholly or not at all.
+//! Transactions: compares, operations, nesting, duplicate keys, limits and atomicity.
 
 use base::{LeaseId, Revision};
 use bytes::Bytes;
@@ -359,7 +359,7 @@ fn an_answer_beyond_its_bytes_is_left_out_and_the_writes_stay() {
         let mut apply = store.machine.begin(store.engine.view()).unwrap();
         apply.bound_answers(bytes);
         let outcome = apply.execute(command, true).unwrap().unwrap();
-        // What the batch has left is less by what was answered before.
+        // Earlier responses reduce the batch's remaining budget.
         let next = apply.execute(&Command::Txn(success(vec![Op::Range(get("z"))])), true).unwrap().unwrap();
         assert!(matches!(next.result, OutcomeResult::Txn(_)), "an empty answer always fits");
         let (batch, _) = apply.finish(Bytes::copy_from_slice(&store.applied.to_be_bytes()));
