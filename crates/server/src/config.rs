@@ -1,4 +1,5 @@
-//! What a node is told at start. Parsed and checked at the edge (flags, environment); trusted from here on.
+//! The configuration of a node. The caller parses and validates it from flags and the environment; this crate trusts
+//! it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ pub const INITIAL_CLUSTER_TOKEN: &str = "etcd-cluster";
 /// Default of [`Config::slow_request`].
 pub const SLOW_REQUEST: Duration = Duration::from_millis(500);
 
-/// The etcd version whose API this release speaks; clients parse it to decide what they may use.
+/// The etcd API version that this release implements. Clients parse it to detect features.
 pub const API_VERSION: &str = "3.7.1";
 /// Major and minor number of [`API_VERSION`].
 pub(crate) const CLUSTER_VERSION: &str = "3.7";
@@ -35,15 +36,15 @@ pub enum AutoCompaction {
 pub struct Config {
     /// Human-readable member name, unique in the cluster.
     pub name: String,
-    /// Where the node keeps its log and state. Created if missing, locked while the node runs.
+    /// The directory for the log and the state. Created if missing, and locked while the node runs.
     pub data_dir: PathBuf,
-    /// Where the log goes if not into the data directory.
+    /// The directory for the log, if it is not in the data directory.
     pub wal_dir: Option<PathBuf>,
     /// Addresses to bind for clients.
     pub listen_client: Vec<Listen>,
-    /// Client URLs told to others; port 0 stands for the one that the system picks.
+    /// The client URLs to advertise. Port 0 is replaced by the port that the operating system assigns.
     pub advertise_client_urls: Vec<String>,
-    /// Addresses to bind for health and metrics alone.
+    /// Addresses to bind for health checks and metrics only.
     pub listen_http: Vec<Listen>,
     /// Addresses to bind for peers.
     pub listen_peer: Vec<Listen>,
@@ -51,21 +52,21 @@ pub struct Config {
     pub client_tls: Option<tls::Settings>,
     /// Certificates for other members.
     pub peer_tls: Option<tls::Settings>,
-    /// Peer URLs told to others; one of them must stand in `initial_cluster` under `name`.
+    /// The peer URLs to advertise. One of them must appear in `initial_cluster` under `name`.
     pub initial_advertise_peer_urls: Vec<String>,
     /// The members the cluster starts with.
     pub initial_cluster: Vec<InitialMember>,
-    /// Keeps apart clusters with equal members; part of the cluster id.
+    /// Distinguishes clusters that have the same members; an input to the cluster ID.
     pub initial_cluster_token: String,
     /// Whether the cluster is being created or already runs.
     pub initial_cluster_state: ClusterState,
-    /// Whether this member is to go on alone, as a new cluster, because the others are lost.
+    /// Whether to restart this member as a new single-member cluster, because the other members are lost.
     pub force_new_cluster: bool,
-    /// The consensus protocol; `None` is the one that the data directory has, and Raft for a new one.
+    /// The consensus protocol. `None` means the one recorded in the data directory, or Raft for a new directory.
     pub consensus: Option<Protocol>,
-    /// How the keys of a new cluster are spread; `None` is one partition, or what the cluster has.
+    /// How a new cluster partitions its keys. `None` means the existing layout, or one partition for a new cluster.
     pub partitioning: Option<Partitioning>,
-    /// How a transaction over several partitions is decided, if its client does not say.
+    /// The commit protocol for cross-partition transactions whose client does not choose one.
     pub commit_protocol: CommitProtocol,
     /// The member with the highest priority should lead, if it can. 0 is no preference.
     pub leader_priority: u8,
@@ -85,21 +86,21 @@ pub struct Config {
     pub quota_backend_bytes: i64,
     /// Automatic compaction of history; `None` turns it off.
     pub auto_compaction: Option<AutoCompaction>,
-    /// How often the leader compares what the members hold; `None` is never.
+    /// The interval at which the leader compares the members' data; `None` disables the check.
     pub corrupt_check_interval: Option<Duration>,
-    /// A request that takes longer gives a line in the log.
+    /// Requests that take longer than this are logged.
     pub slow_request: Duration,
-    /// How the server finds clients that have vanished.
+    /// Keepalive settings for detecting dead clients.
     pub client_ping: ClientPing,
-    /// Time between two progress responses to a watch that asked for them and sees no events.
+    /// The interval between progress notifications to an idle watch that requested them.
     pub watch_progress_interval: Duration,
     /// Threads that serve clients; 0 picks one for every two cores, at least one.
     pub client_threads: usize,
-    /// Open files and connections that the system allows this node.
+    /// The process's limit on file descriptors.
     pub descriptors_max: u64,
     /// Memory for cached blocks of the state engine, in bytes.
     pub cache_bytes: u64,
-    /// How clients prove who they are.
+    /// How clients authenticate.
     pub access: AccessConfig,
     /// Skip fdatasync: for tests on throw-away data only (etcd `--unsafe-no-fsync`).
     pub unsafe_no_fsync: bool,
@@ -117,20 +118,20 @@ pub struct Listen {
 /// Whether the address serves plaintext, TLS or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Speaks {
-    /// Plain text: `http://`.
+    /// Plaintext: `http://`.
     Plain,
     /// TLS: `https://`.
     Tls,
-    /// Either, as each client likes.
+    /// Either, detected per connection.
     Both,
 }
 
-/// Pings to clients. A client that does not answer is disconnected, which frees what it holds.
+/// Keepalive pings. A client that does not respond is disconnected, which releases its resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientPing {
     /// Time between two pings.
     pub interval: Duration,
-    /// Time that the client has to answer.
+    /// The timeout for the client's response.
     pub timeout: Duration,
 }
 
@@ -154,6 +155,6 @@ pub struct InitialMember {
 pub enum ClusterState {
     /// All members start together for the first time.
     New,
-    /// The cluster runs already; this node was added to it.
+    /// The cluster is already running, and this node was added to it.
     Existing,
 }

@@ -1,4 +1,4 @@
-//! Damaged bytes on the two sockets: peers' frames and greetings, clients' requests.
+//! Fuzz tests for network input: peer frames and handshakes, client requests, and certificates.
 
 use api::etcdserverpb as pb;
 use bytes::{Bytes, BytesMut};
@@ -79,25 +79,25 @@ fn a_clients_request_is_translated_or_refused() {
         .seed(range.encode_to_vec())
         .seed(txn(0).encode_to_vec())
         .seed(txn(3).encode_to_vec());
-    // A field of two bytes in a message becomes an operation of hundreds: what a request may hold is bounded by its
-    // size, 1.5 MiB, and by the number of its operations.
+    // A two-byte field can decode to an operation of hundreds of bytes. A request is bounded by its size, 1.5 MiB, and
+    // by its number of operations.
     fuzz.allocating(16 << 20).run(|input| {
         let bytes = || Bytes::copy_from_slice(input);
         if let Ok(request) = pb::RangeRequest::decode(bytes()) {
             let _refused = convert::range_request(request).validate();
         }
         if let Ok(request) = pb::PutRequest::decode(bytes()) {
-            logged(&Command::Put(convert::put_request(request)));
+            assert_round_trips(&Command::Put(convert::put_request(request)));
         }
         if let Ok(request) = pb::DeleteRangeRequest::decode(bytes()) {
-            logged(&Command::DeleteRange(convert::delete_request(request)));
+            assert_round_trips(&Command::DeleteRange(convert::delete_request(request)));
         }
         if let Ok(request) = pb::CompactionRequest::decode(bytes()) {
-            logged(&convert::compact_request(&request));
+            assert_round_trips(&convert::compact_request(&request));
         }
         if let Ok(Ok(txn)) = pb::TxnRequest::decode(bytes()).map(convert::txn_request) {
             assert!(txn.is_read_only() || !txn.success.iter().chain(&txn.failure).all(|op| matches!(op, Op::Range(_))));
-            logged(&Command::Txn(txn));
+            assert_round_trips(&Command::Txn(txn));
         }
     });
 }
@@ -107,7 +107,7 @@ fn a_compressed_message_is_unpacked_or_refused() {
     const BYTES_MAX: usize = 10_000;
     let seed = |bytes: usize| gzip::packed(&vec![7; bytes])[PREFIX_BYTES..].to_vec();
     let fuzz = fuzz::Fuzz::new("gzip", env!("CARGO_MANIFEST_DIR")).seed(seed(100)).seed(seed(100 * BYTES_MAX));
-    // Room for the window and the tables of the format.
+    // Enough for gzip's window and tables.
     fuzz.allocating(256 << 10).run(|input| {
         if let Ok(message) = gzip::unpack(input, BYTES_MAX) {
             assert!(message.len() <= BYTES_MAX);
@@ -129,8 +129,8 @@ fn a_certificate_is_read_or_refused_and_its_names_fit_a_line() {
     });
 }
 
-/// What passes the checks can be logged and read back.
-fn logged(command: &Command) {
+/// Asserts that a valid command survives encoding and decoding.
+fn assert_round_trips(command: &Command) {
     if command.validate(&Limits::default()).is_ok() {
         assert_eq!(Command::decode(command.encode()).as_ref(), Ok(command));
     }

@@ -1,4 +1,4 @@
-//! Queues `Applied` events for the node thread, and wakes that thread only if it asked to be woken.
+//! Queues `Applied` events for the node thread, and wakes that thread only if it is waiting for them.
 
 use std::sync::Mutex;
 
@@ -25,7 +25,7 @@ impl AppliedEvents {
         Self { queue: Mutex::default(), node }
     }
 
-    /// Queues events for the node's next turn. The turn begins now only if the node waits for them.
+    /// Queues events for the node's next turn, and starts that turn only if the node is waiting for them.
     pub(crate) fn push(&self, events: impl IntoIterator<Item = Event>) {
         let mut queue = self.queue.locked();
         queue.events.extend(events);
@@ -36,7 +36,7 @@ impl AppliedEvents {
         }
     }
 
-    /// Queues events for a turn that begins now.
+    /// Queues events and starts a turn immediately.
     pub(crate) fn push_and_wake(&self, events: impl IntoIterator<Item = Event>) {
         self.queue.locked().events.extend(events);
         self.wake();
@@ -83,7 +83,7 @@ mod tests {
         applied_events.end_turn(false, &mut events);
         assert!(events.is_empty(), "the event stays for the next turn");
         applied_events.end_turn(true, &mut events);
-        assert_eq!(events.len(), 1, "came before the node said that it waits, and must not be missed");
+        assert_eq!(events.len(), 1, "an event queued before the node started waiting must not be missed");
         applied_events.push(applied(2));
         assert!(woken.try_recv().is_ok());
         applied_events.end_turn(false, &mut events);

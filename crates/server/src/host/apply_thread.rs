@@ -1,5 +1,5 @@
-//! The state machine's thread: runs decided commands on the engine, in one atomic batch for all that a group has
-//! waiting, and answers the clients that wait for them.
+//! The apply thread: applies committed commands to the engine, in one atomic batch per group, and responds to the
+//! clients that wait for them.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::host::applier::{Applier, ApplyJob, Decided};
 use crate::shared::mailbox::Outbox;
 
-/// Commands executed in one round at most: bounds the overlay and the time until the first answer.
+/// The maximum number of commands per round. Bounds the size of the overlay and the latency of the first response.
 const BATCH_COMMANDS_MAX: usize = 2048;
 /// How long apply pauses at a time while the engine's flushes catch up.
 const STALL_PAUSE: Duration = Duration::from_millis(1);
@@ -33,12 +33,12 @@ impl ApplyThread {
                 ApplyJob::Apply(decided) => {
                     let mut round = vec![decided];
                     next = gather(&mut round, jobs);
-                    if self.wait_for_room().is_break() {
+                    if self.wait_for_flushes().is_break() {
                         // No more commands: the next batch depends on this one. The next start applies both from the
                         // log.
                         return Ok(());
                     }
-                    // Group 0 first: a watch must lose its permission before it hears what was written after that.
+                    // The meta group goes first: a watch must lose its permission before it receives later writes.
                     round.sort_by_key(|decided| decided.group);
                     self.applier.apply(round, &mut self.outbox)?;
                 }
@@ -48,9 +48,8 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Waits while the engine's flushes catch up. Gives up if the node stops, because then nothing may be left that
-    /// flushes.
-    fn wait_for_room(&self) -> ControlFlow<()> {
+    /// Waits until the engine's flushes catch up. Breaks if the node stops, because the flushing thread may be gone.
+    fn wait_for_flushes(&self) -> ControlFlow<()> {
         while self.applier.pressure() == Pressure::Full {
             if *self.stop.borrow() {
                 return ControlFlow::Break(());

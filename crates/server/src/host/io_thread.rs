@@ -1,4 +1,4 @@
-//! Slow reads and snapshots: log entries for followers that lag, chunks of snapshots in both directions.
+//! The I/O thread: reads log entries for lagging followers, and reads and writes snapshot chunks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use crate::host::applier::ApplyJob;
 
-/// A job for the io thread, with the name of the node's effect that asks for it.
+/// A job for the I/O thread, named after the effect that requests it.
 pub(crate) enum IoJob {
     Load(GroupId, LoadRequest),
     SnapshotOpen(GroupId, SnapshotId),
@@ -63,7 +63,7 @@ impl IoThread {
                     // The entries were compacted meanwhile; the kernel sends a snapshot instead.
                     Loaded::Compacted(_) => Vec::new(),
                 };
-                self.tell(Event::Loaded { group, to: request.to, entries });
+                self.notify(Event::Loaded { group, to: request.to, entries });
             }
             IoJob::SnapshotOpen(group, id) => {
                 let view = self.engine.stream_view(Space::of(group)?);
@@ -77,26 +77,26 @@ impl IoThread {
                 })?;
                 info!(%group, index = %mark.position.index, "sending a snapshot");
                 self.outgoing.insert(id, SnapshotReader::new(view));
-                self.tell(Event::SnapshotOpened { id, mark });
+                self.notify(Event::SnapshotOpened { id, mark });
             }
             IoJob::SnapshotRead(id) => {
                 if let Some(outgoing) = self.outgoing.get_mut(&id)
                     && let Some(chunk) = outgoing.next_chunk()?
                 {
-                    self.tell(Event::SnapshotChunk { id, chunk: chunk.bytes, last: chunk.last });
+                    self.notify(Event::SnapshotChunk { id, chunk: chunk.bytes, last: chunk.last });
                 }
             }
             IoJob::SnapshotClose(id) => drop(self.outgoing.remove(&id)),
             IoJob::SnapshotWrite { group, id, sequence, chunk } => self.write(group, id, sequence, chunk)?,
             IoJob::SnapshotInstall { group, id, mark } => {
                 let Some((_, incoming)) = self.incoming.remove(&id) else {
-                    self.tell(Event::SnapshotFailed { id });
+                    self.notify(Event::SnapshotFailed { id });
                     return Ok(());
                 };
                 info!(%group, index = %mark.position.index, "installing a snapshot");
                 let built = match incoming.finish().and_then(|builder| builder.finish(&mark)) {
                     Ok(built) => built,
-                    Err(fault) => return self.give_up(id, fault),
+                    Err(fault) => return self.fail_snapshot(id, fault),
                 };
                 // The apply thread is gone only while the process stops.
                 drop(self.apply.send(ApplyJob::Install { group, id, built }));
@@ -116,27 +116,27 @@ impl IoThread {
         }
         let Some((_, incoming)) = self.incoming.get_mut(&id) else { return Ok(()) };
         match incoming.take(chunk) {
-            Ok(_) => self.tell(Event::SnapshotWritten { id, sequence }),
+            Ok(_) => self.notify(Event::SnapshotWritten { id, sequence }),
             Err(fault) => {
                 self.incoming.remove(&id);
-                return self.give_up(id, fault);
+                return self.fail_snapshot(id, fault);
             }
         }
         Ok(())
     }
 
-    /// A snapshot that arrived damaged, or does not fit the disk, is sent again. Any other error of our own disk stops
-    /// the node.
-    fn give_up(&self, id: SnapshotId, fault: Fault) -> Result<(), Fault> {
+    /// Reports a snapshot that is corrupt or does not fit on the disk as failed, so that it is sent again. Any other
+    /// local I/O error stops the node.
+    fn fail_snapshot(&self, id: SnapshotId, fault: Fault) -> Result<(), Fault> {
         if matches!(fault, Fault::Io { .. }) && !is_full(&fault) {
             return Err(fault);
         }
-        warn!(%fault, "a snapshot cannot be used; it will be sent again");
-        self.tell(Event::SnapshotFailed { id });
+        warn!(%fault, "cannot install the snapshot; the leader will send it again");
+        self.notify(Event::SnapshotFailed { id });
         Ok(())
     }
 
-    fn tell(&self, event: Event) {
+    fn notify(&self, event: Event) {
         // The node thread is gone only while the process stops.
         drop(self.node.send(vec![event]));
     }

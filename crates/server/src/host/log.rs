@@ -1,10 +1,11 @@
-//! The log. The node thread writes it itself while the disk is quick, the log thread otherwise.
+//! Shared access to the write-ahead log. The node thread writes it while the disk is fast, and the log thread
+//! otherwise.
 //!
-//! Handing a batch to another thread and back costs two wake-ups, as much as a flush on a good disk. So the node thread
-//! writes its turn's records itself while flushes are short. If they take longer, or the log thread is writing already,
-//! the log thread writes them, and the node thread goes on meanwhile.
+//! Handing a batch to another thread and back costs two wake-ups, as much as an fsync on a fast disk. The node thread
+//! therefore writes its turn's records itself while fsyncs are short. If they are slow, or the log thread is already
+//! writing, the log thread writes them while the node thread continues.
 //!
-//! Invariant: batches reach the log in the order of their numbers, whichever thread writes them.
+//! Invariant: batches reach the log in LSN order, whichever thread writes them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
@@ -40,13 +41,13 @@ impl Batch {
 /// A job for the log thread.
 pub(crate) enum LogJob {
     Write(Batch),
-    /// The node thread has written while this thread slept: see whether segments need maintenance.
-    LookAfter,
+    /// The node thread wrote while the log thread slept: check whether the segments need maintenance.
+    Maintain,
 }
 
 /// If flushes take longer than this on average, the log thread writes. A node thread that waited longer for the disk
 /// would delay reads and heartbeats.
-const QUICK: Duration = Duration::from_millis(1);
+const FAST_FLUSH_MAX: Duration = Duration::from_millis(1);
 /// Upper bounds for what an entry takes beside its payload, and a batch beside its records.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 const FRAME_OVERHEAD_BYTES: u64 = 16 * 1024;
@@ -55,29 +56,29 @@ const AVERAGED_OVER: u32 = 8;
 
 /// How long flushes take, as a moving average.
 #[derive(Default)]
-struct Pulse {
+struct FlushLatency {
     average: Duration,
 }
 
-impl Pulse {
+impl FlushLatency {
     fn observe(&mut self, took: Duration) {
         self.average = (self.average * (AVERAGED_OVER - 1) + took) / AVERAGED_OVER;
     }
 
-    fn is_quick(&self) -> bool {
-        self.average <= QUICK
+    fn is_fast(&self) -> bool {
+        self.average <= FAST_FLUSH_MAX
     }
 }
 
-struct Open {
+struct OpenLog {
     wal: Wal,
-    pulse: Pulse,
+    latency: FlushLatency,
 }
 
 /// The log of a node.
 pub(crate) struct Log {
-    open: Mutex<Open>,
-    /// Flushes so far; they tell the log thread when the segments need maintenance.
+    open: Mutex<OpenLog>,
+    /// The number of flushes so far, by which the log thread schedules segment maintenance.
     flushes: AtomicU64,
     /// The log thread sleeps until it gets a job.
     sleeps: AtomicBool,
@@ -87,7 +88,7 @@ pub(crate) struct Log {
 impl Log {
     pub(crate) fn new(wal: Wal, metrics: Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
-            open: Mutex::new(Open { wal, pulse: Pulse::default() }),
+            open: Mutex::new(OpenLog { wal, latency: FlushLatency::default() }),
             flushes: AtomicU64::new(0),
             sleeps: AtomicBool::new(false),
             metrics,
@@ -99,13 +100,13 @@ impl Log {
         self.write_to(&mut self.open.locked(), batches)
     }
 
-    /// Whether the log has room for these batches, or can make it. Only a full disk keeps it from that.
-    pub(crate) fn has_room_for(&self, batches: &[Batch]) -> Result<bool, Fault> {
+    /// Whether the log has or can allocate space for these batches. False only if the disk is full.
+    pub(crate) fn has_space_for(&self, batches: &[Batch]) -> Result<bool, Fault> {
         self.open.locked().wal.make_room(batches.iter().map(Batch::bytes_max).sum())
     }
 
     /// Frees old segments while batches wait for space. This uses a little of the space that the log sets aside for it.
-    pub(crate) fn give_back(&self) -> Result<(), Fault> {
+    pub(crate) fn reclaim_segments(&self) -> Result<(), Fault> {
         let mut open = self.open.locked();
         open.wal.maintain()?;
         if open.wal.stats().staged_bytes > 0 && open.wal.has_room_for_staged() {
@@ -119,7 +120,7 @@ impl Log {
         self.open.locked().wal.trim()
     }
 
-    /// Whether the log can grow. If it could not, it tries again.
+    /// Whether the log can grow. Retries the allocation if it failed before.
     pub(crate) fn can_grow(&self) -> Result<bool, Fault> {
         let mut open = self.open.locked();
         if open.wal.is_full() {
@@ -129,7 +130,7 @@ impl Log {
     }
 
     /// Does one step of maintenance; returns whether there is more to do.
-    pub(crate) fn look_after(&self) -> Result<bool, Fault> {
+    pub(crate) fn maintain(&self) -> Result<bool, Fault> {
         self.open.locked().wal.maintain()
     }
 
@@ -144,14 +145,14 @@ impl Log {
         self.flushes.load(Ordering::SeqCst) == seen
     }
 
-    fn write_to(&self, open: &mut Open, batches: &[Batch]) -> Result<Synced<Lsn>, Fault> {
+    fn write_to(&self, open: &mut OpenLog, batches: &[Batch]) -> Result<Synced<Lsn>, Fault> {
         let started = Instant::now();
         for batch in batches {
             open.wal.append(batch.lsn, &batch.records)?;
         }
         let synced = open.wal.sync()?;
         let took = started.elapsed();
-        open.pulse.observe(took);
+        open.latency.observe(took);
         self.metrics.wal_fsync.observe(took);
         self.metrics.disks.waited(took, SLOW_SYNC, || open.wal.place());
         self.flushes.fetch_add(1, Ordering::SeqCst);
@@ -165,18 +166,18 @@ pub(crate) struct LogWriter {
     thread: Sender<LogJob>,
     /// The last batch that the log thread was given and has not reported yet.
     handed: Option<Lsn>,
-    /// Whether the disk was quick when this was last checked.
-    is_quick: bool,
+    /// Whether the disk was fast at the last check.
+    is_fast: bool,
 }
 
 impl LogWriter {
     pub(crate) fn new(log: Arc<Log>, thread: Sender<LogJob>) -> Self {
-        Self { log, thread, handed: None, is_quick: true }
+        Self { log, thread, handed: None, is_fast: true }
     }
 
     /// Whether this thread may wait for the disk.
     pub(crate) const fn may_wait(&self) -> bool {
-        self.is_quick && self.handed.is_none()
+        self.is_fast && self.handed.is_none()
     }
 
     /// Makes the batches durable now and returns the proof, or leaves them to the log thread and returns `None`.
@@ -187,17 +188,17 @@ impl LogWriter {
             Err(TryLockError::WouldBlock) => None,
         };
         if let Some(open) = &open {
-            self.is_quick = open.pulse.is_quick();
+            self.is_fast = open.latency.is_fast();
         }
         // If the batches do not fit, a new segment must be made, which takes too long for this thread.
         let needed: u64 = batches.iter().map(Batch::bytes_max).sum();
         // On a full disk the log thread decides what may still be written.
-        let fits = |open: &MutexGuard<'_, Open>| open.wal.room() >= needed && !open.wal.is_full();
+        let fits = |open: &MutexGuard<'_, OpenLog>| open.wal.room() >= needed && !open.wal.is_full();
         if let Some(mut open) = open.filter(|open| self.may_wait() && fits(open)) {
             let synced = self.log.write_to(&mut open, &batches)?;
             drop(open);
             if self.log.sleeps.swap(false, Ordering::SeqCst) {
-                self.hand_over(LogJob::LookAfter);
+                self.hand_over(LogJob::Maintain);
             }
             return Ok(Some(synced));
         }
@@ -249,7 +250,7 @@ mod tests {
     fn batches(jobs: &Receiver<LogJob>) -> Vec<Batch> {
         let writes = jobs.try_iter().filter_map(|job| match job {
             LogJob::Write(batch) => Some(batch),
-            LogJob::LookAfter => None,
+            LogJob::Maintain => None,
         });
         writes.collect()
     }
@@ -260,7 +261,7 @@ mod tests {
         let write = |writer: &mut LogWriter, lsn| {
             writer.write(batch(lsn)).expect("the disk is fine").map(|synced| synced.get().0)
         };
-        assert_eq!(write(&mut writer, 1), Some(1), "nobody else is at it");
+        assert_eq!(write(&mut writer, 1), Some(1), "the log is not in use");
         let busy = log.open.locked();
         assert_eq!(write(&mut writer, 2), None);
         drop(busy);
@@ -286,12 +287,12 @@ mod tests {
         assert!((2..64).contains(&here), "{here} of 4 KiB or so in a segment of 64");
         let synced = log.write(&batches(&jobs)).expect("in order");
         writer.written(*synced.get());
-        while log.look_after().expect("the disk is fine") {}
+        while log.maintain().expect("the disk is fine") {}
         assert!(write(&mut writer).is_some(), "the next segment is ready");
     }
 
     #[test]
-    fn a_log_thread_that_sleeps_is_woken_to_look_after_the_segments() {
+    fn a_sleeping_log_thread_is_woken_for_maintenance() {
         let (log, mut writer, jobs) = writer();
         assert!(!log.prepare_to_sleep(7), "more was flushed than it has seen");
         assert!(log.prepare_to_sleep(0));
@@ -303,17 +304,17 @@ mod tests {
 
     #[test]
     fn a_disk_that_stalls_once_is_left_to_the_log_thread_for_a_while() {
-        let mut pulse = Pulse::default();
-        (0..100).for_each(|_| pulse.observe(Duration::from_micros(300)));
-        assert!(pulse.is_quick());
-        pulse.observe(Duration::from_millis(20));
-        assert!(!pulse.is_quick());
+        let mut latency = FlushLatency::default();
+        (0..100).for_each(|_| latency.observe(Duration::from_micros(300)));
+        assert!(latency.is_fast());
+        latency.observe(Duration::from_millis(20));
+        assert!(!latency.is_fast());
         let needed = (1..100).find(|_| {
-            pulse.observe(Duration::from_micros(300));
-            pulse.is_quick()
+            latency.observe(Duration::from_micros(300));
+            latency.is_fast()
         });
-        assert!((5..30).contains(&needed.expect("quick again")), "{needed:?}");
-        (0..100).for_each(|_| pulse.observe(Duration::from_millis(2)));
-        assert!(!pulse.is_quick());
+        assert!((5..30).contains(&needed.expect("fast again")), "{needed:?}");
+        (0..100).for_each(|_| latency.observe(Duration::from_millis(2)));
+        assert!(!latency.is_fast());
     }
 }

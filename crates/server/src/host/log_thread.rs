@@ -1,5 +1,5 @@
-//! The log thread: writes what the node thread does not write itself, all waiting batches with one flush, and maintains
-//! the segments, whichever thread writes.
+//! The log thread: writes the batches that the node thread hands over, with group commit, and maintains the log's
+//! segments regardless of which thread writes.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -14,16 +14,16 @@ use crate::shared::disk_space::DiskSpace;
 /// How long the log must be idle before its maintenance (segments, garbage) runs; it also runs between busy batches.
 const IDLE: Duration = Duration::from_millis(50);
 /// Flushes between two steps of maintenance on a busy log.
-const UPKEEP_EVERY: u64 = 64;
-/// How often batches that wait for room on the disk are tried again.
-const FULL_PAUSE: Duration = Duration::from_millis(100);
+const FLUSHES_PER_MAINTENANCE: u64 = 64;
+/// The retry interval for batches that wait for disk space.
+const DISK_FULL_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Decides when the segments need maintenance.
 struct SegmentSchedule {
     /// Flushes that maintenance has covered so far, and the time of its last step.
     kept_up: u64,
     stepped: Instant,
-    /// Flushes at the last call of `look`.
+    /// The number of flushes at the last call of `poll`.
     seen: u64,
     /// The last step left more to do.
     more: bool,
@@ -32,20 +32,20 @@ struct SegmentSchedule {
 impl SegmentSchedule {
     /// Takes a step if one is due. Returns how long to wait before the next call; `None` if there is nothing left to
     /// do.
-    fn look(&mut self, log: &Log) -> Result<Option<Duration>, Fault> {
+    fn poll(&mut self, log: &Log) -> Result<Option<Duration>, Fault> {
         let flushes = log.flushes();
         let idle = flushes == std::mem::replace(&mut self.seen, flushes);
         let due = flushes - self.kept_up;
-        // Work that was begun goes on at least this often, even if the log is never idle.
-        let goes_on = self.more && (idle || self.stepped.elapsed() >= IDLE);
-        if due < UPKEEP_EVERY && !goes_on && !(idle && due > 0) {
+        // Unfinished maintenance continues at least this often, even if the log is never idle.
+        let resumes = self.more && (idle || self.stepped.elapsed() >= IDLE);
+        if due < FLUSHES_PER_MAINTENANCE && !resumes && !(idle && due > 0) {
             return Ok((!idle).then_some(IDLE));
         }
-        self.kept_up += due.min(UPKEEP_EVERY);
+        self.kept_up += due.min(FLUSHES_PER_MAINTENANCE);
         self.stepped = Instant::now();
         // One step at a time, so that a write that comes meanwhile waits for no more than that.
-        self.more = log.look_after()?;
-        let behind = due >= 2 * UPKEEP_EVERY;
+        self.more = log.maintain()?;
+        let behind = due >= 2 * FLUSHES_PER_MAINTENANCE;
         Ok(Some(if idle || behind { Duration::ZERO } else { IDLE }))
     }
 }
@@ -68,24 +68,24 @@ pub(crate) fn run(
         let mut batches = Vec::new();
         match first {
             Ok(LogJob::Write(batch)) => batches.push(batch),
-            Ok(LogJob::LookAfter) | Err(RecvTimeoutError::Timeout) => {}
+            Ok(LogJob::Maintain) | Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         // Group commit: whatever came while the last flush was running goes with this one.
         batches.extend(jobs.try_iter().filter_map(|job| match job {
             LogJob::Write(batch) => Some(batch),
-            LogJob::LookAfter => None,
+            LogJob::Maintain => None,
         }));
         while !batches.is_empty() {
             let rest = batches.split_off(fitting(log, &batches)?);
             if batches.is_empty() {
-                // Messages that depend on these batches are held back; the node goes on with everything else.
+                // Messages that depend on these batches are held back; the node continues with everything else.
                 space.log_waits(true);
-                log.give_back()?;
+                log.reclaim_segments()?;
                 batches = rest;
-                match jobs.recv_timeout(FULL_PAUSE) {
+                match jobs.recv_timeout(DISK_FULL_BACKOFF) {
                     Ok(LogJob::Write(batch)) => batches.push(batch),
-                    Ok(LogJob::LookAfter) | Err(RecvTimeoutError::Timeout) => {}
+                    Ok(LogJob::Maintain) | Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 }
                 continue;
@@ -97,14 +97,14 @@ pub(crate) fn run(
             }
             batches = rest;
         }
-        wait = schedule.look(log)?;
+        wait = schedule.poll(log)?;
     }
 }
 
 /// How many of the batches can be written now: all, or on a full disk perhaps the first alone, or none.
 fn fitting(log: &Log, batches: &[Batch]) -> Result<usize, Fault> {
     for count in [batches.len(), 1] {
-        if log.has_room_for(&batches[..count])? {
+        if log.has_space_for(&batches[..count])? {
             return Ok(count);
         }
     }

@@ -1,12 +1,13 @@
-//! The production host of `node::Node`: threads, sockets, disk. It carries out effects and decides nothing.
+//! The production host of `node::Node`: its threads, sockets and disk. The host executes effects and makes no
+//! decisions.
 //!
 //! ```text
-//! client threads ──Request──► node thread ──Persist──► the log: here while the disk is quick, else the log thread
+//! client threads ──Request──► node thread ──Persist──► the log: here while the disk is fast, else the log thread
 //!                               │  ▲  └────Apply────► apply thread ──Applied───► node thread, if it waits for that
-//!        peers ◄──────frames────┘  └─────────────────── answers in batches ────► client threads
+//!        peers ◄──────frames────┘  └─────────────────── responses in batches ──► client threads
 //! ```
-//! Invariant: the node thread waits for the disk only if the disk was quick a moment ago, and never for more than one
-//! flush and one small command in a turn.
+//! Invariant: the node thread waits for the disk only if recent flushes were fast, and for at most one flush and one
+//! small command per turn.
 
 pub(crate) mod applied_events;
 pub(crate) mod applier;

@@ -1,4 +1,4 @@
-//! The node's thread: collects events, lets the node take its turn, carries out the effects.
+//! The node thread: collects events, runs a turn of the node, and executes the resulting effects.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,17 +24,17 @@ use crate::peer::transport::Transport;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::node_status::NodeStatus;
 
-/// How long a removed member keeps running, so that its last answers arrive.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+/// How long a removed member keeps running, so that its last responses are delivered.
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How often missing replicas of the partitions are published.
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
-/// The same after a change of leader; not at once, since hundreds of partitions may follow.
+/// The delay before missing replicas are published after a leader change, since hundreds of partitions may follow.
 const REPLICAS_AFTER_ELECTION: Duration = Duration::from_millis(100);
 /// A turn begins once it has this many events, even if more are waiting.
 const EVENTS_PER_TURN_MAX: usize = 4096;
 
-/// If the disk took longer than this, messages of peers are read before the node judges which peers are silent.
-const ABSENCE_MAX: Duration = Duration::from_millis(20);
+/// If the disk took longer than this, peer messages are read before the node checks which peers are unresponsive.
+const DISK_STALL_MAX: Duration = Duration::from_millis(20);
 
 pub(crate) struct NodeThread {
     pub(crate) node: Node,
@@ -54,7 +54,7 @@ pub(crate) struct NodeThread {
     pub(crate) stop: watch::Receiver<bool>,
     /// When this node learned that it had been removed from the cluster.
     pub(crate) removed: Option<Instant>,
-    /// Whether there are more groups than one.
+    /// Whether there is more than one group.
     pub(crate) has_partitions: bool,
     /// The value of [`Node::leader_changes`] when the leaders were last published.
     pub(crate) leader_changes: Option<u64>,
@@ -79,7 +79,7 @@ impl NodeThread {
                         Some(batch) => first = batch,
                         None => return Ok(()),
                     },
-                    rung = timer.rung() => rung?,
+                    expired = timer.expired() => expired?,
                 }
             } else if *self.stop.borrow() {
                 return Ok(());
@@ -102,7 +102,7 @@ impl NodeThread {
         }
     }
 
-    /// Does what the turn has left for this thread: runs a small command, and writes the log if the disk is quick.
+    /// Finishes the turn on this thread: applies a small command, and writes the log if the disk is fast.
     async fn end_turn(&mut self, events: &mut Vec<Event>) -> Result<(), Fault> {
         if self.unwritten.is_empty() && !self.apply.has_small() {
             return Ok(());
@@ -115,7 +115,7 @@ impl NodeThread {
             let batches = std::mem::take(&mut self.unwritten);
             events.extend(self.log.write(batches)?.map(Event::Persisted));
         }
-        if clock::now().since(begun) > ABSENCE_MAX {
+        if clock::now().since(begun) > DISK_STALL_MAX {
             // Read what peers sent meanwhile before the node looks at the clock again. This takes two passes of the
             // runtime: one to notice that sockets are readable, one to read them.
             tokio::task::yield_now().await;
@@ -130,7 +130,7 @@ impl NodeThread {
             match &event {
                 Event::Persisted(lsn) => self.log.written(*lsn.get()),
                 Event::Applied { group, index } => self.apply.applied(*group, *index),
-                _ => self.link_meter.hears(now, &event),
+                _ => self.link_meter.on_event(now, &event),
             }
             self.node.handle(now, event);
         }
@@ -172,7 +172,7 @@ impl NodeThread {
     }
 
     fn send(&mut self, now: Instant, to: NodeId, message: &PeerMessage) {
-        self.link_meter.sends(now, to, message);
+        self.link_meter.on_send(now, to, message);
         self.transport.send(to, message);
     }
 
@@ -200,10 +200,10 @@ impl NodeThread {
         }
         let removed = status.removed.map(|_| *self.removed.get_or_insert(now));
         self.node_status.publish(status);
-        if removed.is_some_and(|since| now.since(since) >= LAST_WORDS) {
+        if removed.is_some_and(|since| now.since(since) >= REMOVAL_GRACE_PERIOD) {
             return Err(Fault::Refused(String::from(
-                "this member was removed from the cluster; to take this machine in again: `sinew member add`, then \
-                 start it with an empty data directory and --initial-cluster-state existing",
+                "this member was removed from the cluster; to rejoin, run `sinew member add`, then start it with an \
+                 empty data directory and --initial-cluster-state existing",
             )));
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! A timer finer than the runtime's millisecond: the node paces its rounds in tenths of a millisecond.
+//! A high-resolution timer. The node paces its rounds in tenths of a millisecond, but tokio's timers have millisecond
+//! resolution.
 
 use std::os::fd::OwnedFd;
 
@@ -8,7 +9,7 @@ use rustix::time::{
 };
 use tokio::io::unix::AsyncFd;
 
-/// A timer on the node's clock. Must be made inside a runtime.
+/// A timer on the node's clock. Must be created inside a runtime.
 pub(crate) struct Timer {
     descriptor: AsyncFd<OwnedFd>,
     due: Instant,
@@ -42,7 +43,7 @@ impl Timer {
     }
 
     /// Waits until the timer fires.
-    pub(crate) async fn rung(&mut self) -> Result<(), Fault> {
+    pub(crate) async fn expired(&mut self) -> Result<(), Fault> {
         let mut ready = self.descriptor.readable().await.map_err(|error| fault(&error))?;
         // Setting the timer makes the descriptor unreadable until it fires again, so its counter need not be read.
         ready.clear_ready();
@@ -63,13 +64,13 @@ mod tests {
     use crate::clock;
 
     #[tokio::test]
-    async fn rings_at_the_time_and_not_before() {
+    async fn fires_at_the_deadline_and_not_before() {
         let mut timer = Timer::new().unwrap();
         for wait in [0, 300, 2000] {
             let due = clock::now() + Duration::from_micros(wait);
             timer.set(due).unwrap();
-            timer.rung().await.unwrap();
-            assert!(clock::now() >= due, "rang before {due:?}");
+            timer.expired().await.unwrap();
+            assert!(clock::now() >= due, "fired before {due:?}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! gRPC calls counted by method and outcome, under the names that etcd's dashboards read (`grpc_server_*`).
+//! Counts gRPC calls by method and status code, under the names that etcd's dashboards use (`grpc_server_*`).
 //!
 //! Invariant: each call that starts is counted as handled exactly once, with the code that the client received, or as
-//! canceled if the client left before. Each client thread has its own counters, so counting never waits; `/metrics`
-//! adds them up.
+//! canceled if the client disconnected first. Each client thread has its own counters, so counting never contends;
+//! `/metrics` sums them.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
@@ -105,8 +105,9 @@ const METHODS: [(&str, &str, Kind); 64] = [
     ("grpc.health.v1.Health", "Check", Kind::Unary),
     ("grpc.health.v1.Health", "Watch", Kind::Server),
 ];
-/// Unary methods that wait for others, or go through all data: they are never reported as slow.
-const PATIENT: [&str; 8] = ["Lock", "Campaign", "Progress", "Compact", "Defragment", "Hash", "HashKV", "MoveLeader"];
+/// Unary methods that block on other clients or scan all data. They are never reported as slow.
+const LONG_RUNNING: [&str; 8] =
+    ["Lock", "Campaign", "Progress", "Compact", "Defragment", "Hash", "HashKV", "MoveLeader"];
 /// The codes of gRPC, by number, as the metric names them.
 const CODES: [&str; 17] = [
     "OK",
@@ -151,7 +152,7 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    /// Counts a call that begins, if its method is one of ours.
+    /// Counts the start of a call. Returns `None` for an unknown method.
     pub(crate) fn start(self: &Arc<Self>, path: &str, client_version: Option<&http::HeaderValue>) -> Option<Call> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
         let method = METHODS.iter().position(|method| method.1 == name && method.0 == service)?;
@@ -193,7 +194,7 @@ impl AllCalls {
             for (at, method) in METHODS.iter().enumerate() {
                 let sum: u64 = threads.iter().map(|calls| counter(&calls.methods[at]).get()).sum();
                 let labels = labels(*method);
-                writeln!(out, "{name}{{{labels}}} {sum}").expect("a String takes everything");
+                writeln!(out, "{name}{{{labels}}} {sum}").expect("writing to a String cannot fail");
             }
         };
         family("grpc_server_started_total", "RPCs started on the server.", &|calls| &calls.started);
@@ -206,12 +207,13 @@ impl AllCalls {
                 let sum: u64 = threads.iter().map(|calls| calls.methods[at].handled[code].get()).sum();
                 if sum > 0 || code == 0 {
                     let labels = labels(*method);
-                    writeln!(out, "{name}{{grpc_code=\"{word}\",{labels}}} {sum}").expect("a String takes everything");
+                    writeln!(out, "{name}{{grpc_code=\"{word}\",{labels}}} {sum}")
+                        .expect("writing to a String cannot fail");
                 }
             }
         }
         let name = "grpc_server_handling_seconds";
-        header(out, name, "histogram", "Time from the request to the end of the answer, by method.");
+        header(out, name, "histogram", "Time from the request to the end of the response, by method.");
         for (at, method) in METHODS.iter().enumerate() {
             let took: Vec<&Histogram> = threads.iter().map(|calls| &calls.methods[at].took).collect();
             // Methods that were never called are left out, since each takes twenty lines.
@@ -225,13 +227,13 @@ impl AllCalls {
             for (kind, word) in ["unary", "stream"].iter().enumerate() {
                 let sum: u64 = threads.iter().map(|calls| calls.by_version[at][kind].get()).sum();
                 writeln!(out, "{name}{{client_api_version=\"{version}\",type=\"{word}\"}} {sum}")
-                    .expect("a String takes everything");
+                    .expect("writing to a String cannot fail");
             }
         }
         let mut total = |name: &str, help: &str, counter: &dyn Fn(&Calls) -> &Counter| {
             let sum: u64 = threads.iter().map(|calls| counter(calls).get()).sum();
             header(out, name, "counter", help);
-            writeln!(out, "{name} {sum}").expect("a String takes everything");
+            writeln!(out, "{name} {sum}").expect("writing to a String cannot fail");
         };
         let help = "Bytes of messages received from gRPC clients.";
         total("etcd_network_client_grpc_received_bytes_total", help, &|calls| &calls.received_bytes);
@@ -249,7 +251,7 @@ fn labels((service, name, kind): (&str, &str, Kind)) -> String {
     format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{}\"", kind.name())
 }
 
-/// One call under way. It counts as handled when it is dropped.
+/// A call in progress. It counts as handled when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Call {
     calls: Arc<Calls>,
@@ -275,7 +277,7 @@ impl Call {
 
     /// Whether the call is reported if it is slow.
     pub(crate) fn should_be_quick(&self) -> bool {
-        self.is_unary() && !PATIENT.contains(&METHODS[self.method].1)
+        self.is_unary() && !LONG_RUNNING.contains(&METHODS[self.method].1)
     }
 
     /// Service and name.
@@ -356,7 +358,7 @@ mod tests {
                 }
             }
         }
-        for name in PATIENT {
+        for name in LONG_RUNNING {
             assert!(METHODS.iter().any(|(_, known, kind)| *known == name && *kind == Kind::Unary), "{name}");
         }
         // Plus the two methods of the health service, which has its own descriptors.

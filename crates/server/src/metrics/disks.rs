@@ -11,7 +11,7 @@ use crate::metrics::{Counter, header, line};
 
 /// A flush of the log that takes longer causes a warning: all writes wait for it.
 pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(500);
-/// A flush of the engine that takes longer causes a warning. It writes some ten megabytes, and lets the log go first.
+/// An engine flush that takes longer is logged as a warning. It writes about ten megabytes and yields to the log.
 pub(crate) const SLOW_FLUSH: Duration = Duration::from_secs(10);
 
 /// One disk, in bytes.
@@ -30,7 +30,7 @@ pub(crate) struct Disks {
     lines: LineLimit,
 }
 
-/// Where the disks are.
+/// A path on each disk.
 #[derive(Debug)]
 pub(crate) struct Places {
     pub(crate) data: PathBuf,
@@ -56,7 +56,7 @@ impl Disks {
         self.slow.add(1);
         if let Some(left_out) = self.lines.take(Instant::now()) {
             let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-            warn!(took_ms, file = place(), left_out, "slow disk: a flush took long");
+            warn!(took_ms, file = place(), left_out, "slow disk: a flush took too long");
         }
     }
 
@@ -67,10 +67,10 @@ impl Disks {
                 line(out, format_args!("{name}{{holds=\"{holds}\"}} {}", value(disk).load(Ordering::Relaxed)));
             }
         };
-        family("sinew_disk_free_bytes", "Room left on the disk that holds the data, or the log.", |disk| &disk.free);
-        family("sinew_disk_size_bytes", "Size of that disk.", |disk| &disk.size);
+        family("sinew_disk_free_bytes", "Free space on the disk that holds the data or the log.", |disk| &disk.free);
+        family("sinew_disk_size_bytes", "Size of the disk that holds the data or the log.", |disk| &disk.size);
         let name = "sinew_disk_slow_flushes_total";
-        header(out, name, "counter", "Flushes of the log over 500 ms, and of the engine over 10 s.");
+        header(out, name, "counter", "Log flushes slower than 500 ms and engine flushes slower than 10 s.");
         line(out, format_args!("{name} {}", self.slow.get()));
     }
 }
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_room_and_only_what_is_slow_is_counted() {
+    fn space_is_measured_and_only_slow_flushes_are_counted() {
         let disks = Disks::default();
         disks.measure(&Places::of(&std::env::temp_dir()));
         disks.waited(SLOW_SYNC, SLOW_SYNC, || String::from("the log"));

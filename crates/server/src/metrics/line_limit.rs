@@ -20,9 +20,8 @@ struct Lines {
 }
 
 impl LineLimit {
-    /// Whether a line may be written now, and if so how many were left out since the last one.
+    /// Returns the number of lines suppressed since the last one, or `None` if this line must be suppressed.
     pub(crate) fn take(&self, now: Instant) -> Option<u64> {
-        // A panic cannot leave more than a wrong count.
         let mut lines = self.0.locked();
         if lines.second.is_none_or(|second| now.saturating_duration_since(second) >= Duration::from_secs(1)) {
             (lines.second, lines.written) = (Some(now), 0);

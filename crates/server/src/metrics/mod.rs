@@ -1,4 +1,5 @@
-//! Counters and histograms, written out in the Prometheus text format under etcd's names where they mean the same.
+//! Counters and histograms, exported in the Prometheus text format. They use etcd's names where the meaning is the
+//! same.
 
 pub(crate) mod calls;
 pub(crate) mod disks;
@@ -22,7 +23,7 @@ use crate::metrics::line_limit::LineLimit;
 use crate::metrics::peers::Traffic;
 use crate::metrics::refusals::Refusals;
 
-/// A number that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -36,7 +37,7 @@ impl Counter {
     }
 }
 
-/// Buckets of etcd's disk histograms: 1 ms doubling to 8.192 s; ours begin lower, since our disks are faster than that.
+/// The buckets of etcd's disk histograms, 1 ms doubling up to 8.192 s, extended downwards for faster disks.
 const BOUNDS: [u64; 18] = [
     62, 125, 250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000, 1_024_000,
     2_048_000, 4_096_000, 8_192_000,
@@ -91,7 +92,7 @@ impl Histogram {
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     pub(crate) calls: AllCalls,
-    /// Unary calls that took longer than they should, and the lines about them.
+    /// Unary calls that exceeded the slow-request threshold, and the rate limit for logging them.
     pub(crate) slow_calls: Counter,
     pub(crate) slow_call_lines: LineLimit,
     pub(crate) refusals: Refusals,
@@ -127,7 +128,7 @@ pub(crate) struct Metrics {
     pub(crate) watch_history_reads: Counter,
 }
 
-/// Values that are read, not counted.
+/// Values that are sampled at each scrape.
 #[derive(Debug, Default)]
 pub(crate) struct Gauges {
     /// The id of this member.
@@ -146,7 +147,7 @@ pub(crate) struct Gauges {
     pub(crate) log_first_index: u64,
     pub(crate) pending_proposals: u64,
     pub(crate) db_size_bytes: u64,
-    /// As etcd tells it: negative without a quota.
+    /// Negative if there is no quota, as in etcd.
     pub(crate) quota_bytes: i64,
     pub(crate) revision: i64,
     pub(crate) compacted_revision: i64,
@@ -170,7 +171,7 @@ impl Metrics {
         found
     }
 
-    /// The state was written, or read, in this time.
+    /// Records the duration of a write or read of the state.
     pub(crate) fn applied_in(&self, took: Duration) {
         if took > SLOW {
             self.slow_applies.add(1);
@@ -181,56 +182,56 @@ impl Metrics {
     pub(crate) fn render(&self, gauges: &Gauges) -> String {
         let mut out = String::with_capacity(8192);
         let o = &mut out;
-        header(o, "etcd_server_id", "gauge", "This member, in hexadecimal.");
+        header(o, "etcd_server_id", "gauge", "The ID of this member, in hexadecimal.");
         line(o, format_args!("etcd_server_id{{server_id=\"{:x}\"}} 1", gauges.member.0));
         header(o, "etcd_server_version", "gauge", "The etcd version whose API is served.");
         line(o, format_args!("etcd_server_version{{server_version=\"{API_VERSION}\"}} 1"));
         header(o, "etcd_cluster_version", "gauge", "The etcd version whose features the cluster has.");
         line(o, format_args!("etcd_cluster_version{{cluster_version=\"{CLUSTER_VERSION}\"}} 1"));
-        gauge(o, "etcd_server_is_learner", "Whether this member only learns.", u64::from(gauges.is_learner));
+        gauge(o, "etcd_server_is_learner", "Whether this member is a learner.", u64::from(gauges.is_learner));
         gauge(o, "etcd_server_has_leader", "Whether a leader is known.", u64::from(gauges.has_leader));
         if let Some((all, lacking)) = gauges.partitions {
-            gauge(o, "sinew_partitions", "Partitions over which the keys are spread.", all);
-            gauge(o, "sinew_partitions_without_leader", "Partitions of which no leader is known.", lacking);
-            let help = "Partitions led here with a replica that is silent or far behind.";
+            gauge(o, "sinew_partitions", "Number of partitions.", all);
+            gauge(o, "sinew_partitions_without_leader", "Partitions without a known leader.", lacking);
+            let help = "Partitions led by this member that have an unresponsive or lagging replica.";
             gauge(o, "sinew_partitions_without_replica", help, gauges.under_replicated);
-            let help = "The revision at which all partitions can be read here without a leader.";
+            let help = "The revision at which all partitions can be read on this member without a leader.";
             gauge(o, "sinew_partitions_complete_revision", help, gauges.complete_revision);
         }
         if let Some(counts) = &gauges.transactions {
             transactions::render(o, counts);
         }
-        gauge(o, "etcd_server_is_leader", "Whether this member leads.", u64::from(gauges.is_leader));
+        gauge(o, "etcd_server_is_leader", "Whether this member is the leader.", u64::from(gauges.is_leader));
         counter(o, "etcd_server_leader_changes_seen_total", "Leader changes seen.", &self.leader_changes);
         gauge(o, "etcd_server_proposals_committed_total", "Commit index.", gauges.committed_index);
         gauge(o, "etcd_server_proposals_applied_total", "Applied index.", gauges.applied_index);
-        gauge(o, "sinew_log_first_index", "First index that the log of group 0 retains.", gauges.log_first_index);
-        gauge(o, "etcd_server_proposals_pending", "Writes under way.", gauges.pending_proposals);
+        gauge(o, "sinew_log_first_index", "First index in the meta group's log.", gauges.log_first_index);
+        gauge(o, "etcd_server_proposals_pending", "Writes in progress.", gauges.pending_proposals);
         counter(o, "etcd_server_proposals_failed_total", "Writes that failed or timed out.", &self.proposals_failed);
         counter(o, "etcd_server_heartbeat_send_failures_total", "Heartbeats sent too late.", &self.late_heartbeats);
         counter(o, "etcd_server_slow_apply_total", "Writes and large reads over 100 ms.", &self.slow_applies);
-        counter(o, "etcd_server_slow_read_indexes_total", "Reads no leader confirmed in time.", &self.slow_reads);
+        counter(o, "etcd_server_slow_read_indexes_total", "Reads not confirmed in time.", &self.slow_reads);
         counter(o, "etcd_server_read_indexes_failed_total", "Reads that were not confirmed.", &self.failed_reads);
-        counter(o, "etcd_server_health_success", "Answers of /health that all is well.", &self.healthy_answers);
-        counter(o, "etcd_server_health_failures", "Answers of /health that it is not.", &self.unhealthy_answers);
-        gauge(o, "etcd_server_quota_backend_bytes", "Storage quota; -1 is none.", gauges.quota_bytes);
+        counter(o, "etcd_server_health_success", "Successful health checks.", &self.healthy_answers);
+        counter(o, "etcd_server_health_failures", "Failed health checks.", &self.unhealthy_answers);
+        gauge(o, "etcd_server_quota_backend_bytes", "Storage quota, or -1 if unlimited.", gauges.quota_bytes);
         gauge(o, "etcd_mvcc_db_total_size_in_bytes", "Bytes of the state on disk.", gauges.db_size_bytes);
         gauge(o, "etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the state in use.", gauges.db_size_bytes);
         gauge(o, "etcd_debugging_mvcc_current_revision", "Current revision.", gauges.revision);
-        gauge(o, "etcd_debugging_mvcc_compact_revision", "Compaction floor.", gauges.compacted_revision);
-        gauge(o, "etcd_debugging_mvcc_keys_total", "Keys.", gauges.keys);
-        counter(o, "etcd_debugging_lease_granted_total", "Leases granted here.", &self.leases_granted);
-        counter(o, "etcd_debugging_lease_revoked_total", "Leases ended by clients here.", &self.leases_revoked);
-        counter(o, "etcd_debugging_lease_renewed_total", "Renewals of leases here.", &self.leases_renewed);
+        gauge(o, "etcd_debugging_mvcc_compact_revision", "Last compacted revision.", gauges.compacted_revision);
+        gauge(o, "etcd_debugging_mvcc_keys_total", "Number of keys.", gauges.keys);
+        counter(o, "etcd_debugging_lease_granted_total", "Leases granted via this member.", &self.leases_granted);
+        counter(o, "etcd_debugging_lease_revoked_total", "Leases revoked via this member.", &self.leases_revoked);
+        counter(o, "etcd_debugging_lease_renewed_total", "Leases renewed via this member.", &self.leases_renewed);
         counter(o, "etcd_mvcc_put_total", "Put requests.", &self.puts);
         counter(o, "etcd_mvcc_range_total", "Range requests.", &self.ranges);
         counter(o, "etcd_mvcc_delete_total", "DeleteRange requests.", &self.deletes);
         counter(o, "etcd_mvcc_txn_total", "Txn requests.", &self.txns);
         let watch = &gauges.watch;
-        gauge(o, "etcd_debugging_mvcc_watch_stream_total", "Watch streams.", watch.streams);
-        gauge(o, "etcd_debugging_mvcc_watcher_total", "Watches.", watch.watchers);
+        gauge(o, "etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", watch.streams);
+        gauge(o, "etcd_debugging_mvcc_watcher_total", "Active watches.", watch.watchers);
         gauge(o, "etcd_debugging_mvcc_slow_watcher_total", "Watches that are not up to date.", watch.slow_watchers);
-        gauge(o, "etcd_debugging_mvcc_pending_events_total", "Changes waiting for watches.", watch.pending);
+        gauge(o, "etcd_debugging_mvcc_pending_events_total", "Events waiting to be sent.", watch.pending);
         header(o, "etcd_debugging_mvcc_events_total", "counter", "Events sent to watches.");
         line(o, format_args!("etcd_debugging_mvcc_events_total {}", watch.events));
         counter(o, "sinew_watch_history_reads_total", "Pages of history read for watches.", &self.watch_history_reads);
@@ -255,11 +256,11 @@ impl Metrics {
         counter(
             o,
             "sinew_client_connections_refused_total",
-            "Client connections refused: too many.",
+            "Client connections refused because of the connection limit.",
             &self.client_connections_refused,
         );
         gauge(o, "sinew_client_connections_open", "Client connections that are open.", gauges.client_connections);
-        counter(o, "sinew_slow_requests_total", "Requests slower than the bound for a log line.", &self.slow_calls);
+        counter(o, "sinew_slow_requests_total", "Requests over the slow-request threshold.", &self.slow_calls);
         self.refusals.write(o);
         self.disks.write(o);
         write_alarms(o, &gauges.members, &gauges.alarms);
@@ -267,11 +268,11 @@ impl Metrics {
     }
 }
 
-/// Writes both alarms of each member, up or not, so that an alerting rule also sees one clear. Then writes the alarms
-/// of removed members and of the whole cluster.
+/// Writes both alarms of each member, active or not, so that an alerting rule also sees an alarm clear. Then writes the
+/// alarms of removed members and of the whole cluster.
 fn write_alarms(out: &mut String, members: &[NodeId], alarms: &[Alarm]) {
     let name = "sinew_alarm";
-    header(out, name, "gauge", "Whether an alarm is up, by kind and member; member 0 is the whole cluster.");
+    header(out, name, "gauge", "Whether an alarm is active, by kind and member; member 0 is the whole cluster.");
     let both = |member| [AlarmKind::NoSpace, AlarmKind::Corrupt].map(|kind| Alarm { member, kind });
     let others = alarms.iter().copied().filter(|alarm| !members.contains(&alarm.member));
     for alarm in members.iter().copied().flat_map(both).chain(others) {
@@ -289,7 +290,7 @@ fn write_certificates(out: &mut String, certificates: &[(&str, tls::Kept)]) {
         return;
     }
     let name = "sinew_certificate_expiry_timestamp_seconds";
-    header(out, name, "gauge", "When the first certificate of a file ends, in seconds since 1970.");
+    header(out, name, "gauge", "Expiry of the first certificate in each file, as Unix time.");
     for (used_for, tls::Kept { file, facts }) in certificates {
         let file = file.display().to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
         line(out, format_args!("{name}{{used_for=\"{used_for}\",file=\"{file}\"}} {}", facts.not_after));
@@ -302,7 +303,7 @@ pub(crate) fn header(out: &mut String, name: &str, kind: &str, help: &str) {
 }
 
 pub(crate) fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    writeln!(out, "{text}").expect("a String takes everything");
+    writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
 fn counter(out: &mut String, name: &str, help: &str, counter: &Counter) {
@@ -320,12 +321,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_member_tells_the_alarms_of_all() {
+    fn every_member_reports_all_alarms() {
         let mut out = String::new();
         let alarms = [0, 0xb].map(|member| Alarm { member: NodeId(member), kind: AlarmKind::Corrupt });
         write_alarms(&mut out, &[NodeId(0xa), NodeId(0xb)], &alarms);
-        let said = |kind, member, is_up| format!("{{kind=\"{kind}\",member=\"{member}\"}} {is_up}\n");
-        for line in [said("NOSPACE", "a", 0), said("NOSPACE", "b", 0), said("CORRUPT", "b", 1), said("CORRUPT", "0", 1)]
+        let series = |kind, member, is_up| format!("{{kind=\"{kind}\",member=\"{member}\"}} {is_up}\n");
+        for line in
+            [series("NOSPACE", "a", 0), series("NOSPACE", "b", 0), series("CORRUPT", "b", 1), series("CORRUPT", "0", 1)]
         {
             assert!(out.contains(&line), "{line}: {out}");
         }

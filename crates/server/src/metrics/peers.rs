@@ -1,6 +1,6 @@
-//! Traffic between this member and each other one, counted under the names that etcd's dashboards know.
+//! Per-peer traffic metrics, under the names that etcd's dashboards use.
 //!
-//! Invariant: only the node thread counts. `/metrics` shows every node that was a member at any time since the start.
+//! Invariant: only the node thread updates them. `/metrics` shows every node that has been a member since startup.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,12 +40,12 @@ impl Link {
 pub(crate) struct Traffic(Mutex<BTreeMap<NodeId, Arc<Link>>>);
 
 impl Traffic {
-    /// The counters of one member; the same at each call.
+    /// The counters of one member, created on first use.
     pub(crate) fn with(&self, id: NodeId) -> Arc<Link> {
         Arc::clone(self.0.locked().entry(id).or_default())
     }
 
-    /// Writes what is known, as seen from `me`.
+    /// Writes the metrics, with `me` as the local member.
     pub(crate) fn write(&self, out: &mut String, me: NodeId) {
         let links = self.0.locked();
         let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&Link) -> u64, label: &str| {
@@ -69,7 +69,7 @@ impl Traffic {
         family(name, "gauge", "Whether there is a connection to the peer.", &is_connected, &remote);
 
         let name = "etcd_network_peer_round_trip_time_seconds";
-        header(out, name, "histogram", "From a heartbeat to its answer, measured by the leader.");
+        header(out, name, "histogram", "Heartbeat round-trip time, measured by the leader.");
         for (id, link) in &*links {
             Histogram::write_sum(&[&link.round_trip], out, name, &format!("To=\"{:x}\"", id.0));
         }

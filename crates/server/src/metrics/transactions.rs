@@ -1,11 +1,11 @@
-//! Metrics of transactions over several partitions.
+//! Metrics of cross-partition transactions.
 
 use node::TxnCounts;
 
 use super::{gauge, header, line};
 
 pub(super) fn render(o: &mut String, counts: &TxnCounts) {
-    header(o, "sinew_txn_total", "counter", "Transactions over several partitions, by outcome.");
+    header(o, "sinew_txn_total", "counter", "Cross-partition transactions, by outcome.");
     let outcomes = [("committed", counts.committed), ("aborted", counts.aborted), ("unknown", counts.unknown)];
     for (outcome, count) in outcomes {
         line(o, format_args!("sinew_txn_total{{outcome=\"{outcome}\"}} {count}"));
@@ -14,10 +14,15 @@ pub(super) fn render(o: &mut String, counts: &TxnCounts) {
         header(o, name, "counter", help);
         line(o, format_args!("{name} {count}"));
     };
-    counter("sinew_txn_restarts_total", "Transactions begun anew after giving way to older ones.", counts.restarted);
-    counter("sinew_txn_recoveries_total", "Transactions ended in place of their coordinators.", counts.recovered);
+    counter("sinew_txn_restarts_total", "Transactions restarted after yielding to older ones.", counts.restarted);
+    counter("sinew_txn_recoveries_total", "Transactions resolved by recovery.", counts.recovered);
     counter("sinew_txn_rounds_total", "Rounds of messages from coordinators to partitions.", counts.rounds);
     counter("sinew_txn_waits_total", "Requests that had to wait for locks.", counts.waits);
-    gauge(o, "sinew_txn_open", "Transactions that hold locks, by partition led here.", counts.open);
-    gauge(o, "sinew_txn_waiting", "Requests that wait for locks now.", counts.waiting);
+    gauge(
+        o,
+        "sinew_txn_open",
+        "Transactions that hold locks, summed over the partitions that this member leads.",
+        counts.open,
+    );
+    gauge(o, "sinew_txn_waiting", "Requests currently waiting for locks.", counts.waiting);
 }

@@ -1,4 +1,4 @@
-//! What the tasks of all peer connections share; all of them run on the node thread.
+//! State shared by the tasks of all peer connections, which all run on the node thread.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,29 +19,29 @@ use crate::shared::failure::Failure;
 use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::NodeStatus;
 
-/// What a greeting says of this node's data.
+/// The properties of this node's data that it sends in the handshake.
 #[derive(Clone)]
 pub(crate) struct OwnData {
-    /// Number of group 0's consensus protocol.
+    /// The ID of the meta group's consensus protocol.
     pub(crate) protocol: u8,
-    /// The random number of the data directory.
+    /// The random ID of the data directory.
     pub(crate) incarnation: u64,
-    /// How the keys are spread, if there are several partitions.
+    /// The partition layout, if there are several partitions.
     pub(crate) partitioning: Option<String>,
 }
 
-/// What the rest of the node gives to its connections.
+/// The parts of the server that peer connections use.
 pub(crate) struct Dependencies {
     pub(crate) member_list: Arc<MemberList>,
     pub(crate) failure: Arc<Failure>,
     pub(crate) node_status: Arc<NodeStatus>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
-    /// Sends other members' questions to the client thread that answers them.
+    /// Passes other members' requests to the client thread that serves them.
     pub(crate) questions: mpsc::Sender<Asked>,
 }
 
-/// What the data directory says of the other members, and of its own past.
+/// What the data directory records about other members and about this member's earlier starts.
 pub(crate) struct PeerRecords {
     pub(crate) known: KnownPeers,
     pub(crate) starts: Starts,
@@ -65,14 +65,14 @@ pub(crate) struct Shared {
     pub(crate) peers: RefCell<BTreeMap<NodeId, Rc<Outgoing>>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
-    /// Sends other members' questions to the client thread that answers them.
+    /// Passes other members' requests to the client thread that serves them.
     pub(crate) questions: mpsc::Sender<Asked>,
     pub(crate) accepted: Cell<usize>,
-    /// The other members are being asked about an unknown node.
+    /// Set while the other members are being queried about an unknown node.
     pub(crate) asking: Cell<bool>,
 }
 
-/// The greeting for member `to`.
+/// The handshake message for member `to`.
 pub(crate) fn hello(shared: &Shared, to: NodeId) -> Hello {
     Hello {
         cluster: shared.member_list.cluster(),

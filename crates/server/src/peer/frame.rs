@@ -1,4 +1,5 @@
-//! Frames: `length u32 | crc32c u32 | body`, little-endian, the checksum over length and body (docs/formats/peer.md).
+//! Framing of peer messages: `length u32 | crc32c u32 | body`, little-endian. The checksum covers the length and the
+//! body. See docs/formats/peer.md.
 
 use base::limits;
 use bytes::{Buf, Bytes, BytesMut};
@@ -7,7 +8,7 @@ use thiserror::Error;
 /// Bytes before the body.
 pub(crate) const HEADER_BYTES: usize = 8;
 
-/// The bytes on a connection are not frames of ours.
+/// A malformed frame.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(crate) enum FrameError {
     #[error("frame of {0} bytes exceeds the limit of {max}", max = limits::PEER_FRAME_BYTES_MAX)]
@@ -22,14 +23,14 @@ pub(crate) fn put(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; HEADER_BYTES]);
     write(out);
     let length = out.len() - start - HEADER_BYTES;
-    assert!(length <= limits::PEER_FRAME_BYTES_MAX, "a message of {length} bytes exceeds every bound of its parts");
+    assert!(length <= limits::PEER_FRAME_BYTES_MAX, "a message of {length} bytes exceeds the frame size limit");
     let length_bytes = (length as u32).to_le_bytes();
     let crc = crc32c::crc32c_append(crc32c::crc32c(&length_bytes), &out[start + HEADER_BYTES..]);
     out[start..start + 4].copy_from_slice(&length_bytes);
     out[start + 4..start + HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Takes the next whole frame off `input`; `None` until it is all there.
+/// Removes the next frame from `input`. Returns `None` if it is incomplete.
 pub(crate) fn take(input: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
     let Some(header) = input.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let length_bytes = [header[0], header[1], header[2], header[3]];

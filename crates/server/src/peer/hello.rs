@@ -1,7 +1,7 @@
-//! The greeting: the first frame in each direction of a peer connection.
+//! The handshake: the first frame in each direction of a peer connection.
 //!
-//! The node that connects introduces itself. The accepting node answers with its own greeting, or with the reason why
-//! it refuses.
+//! The connecting node sends a [`Hello`]. The accepting node responds with its own, or with the reason for refusing the
+//! connection.
 
 use base::codec::{put_bytes, put_varint};
 use base::{ClusterId, DecodeError, NodeId, Reader};
@@ -17,27 +17,27 @@ const TEXT_BYTES_MAX: usize = 4096;
 /// The size limit of the partitioning rules.
 const RULES_BYTES_MAX: usize = 256 * 1024;
 
-/// How a node introduces itself.
+/// The identity that a node presents in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Hello {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
-    /// The member that the sender believes to have reached.
+    /// The member that the sender expects to reach.
     pub(crate) to: NodeId,
-    /// Number of the consensus protocol of group 0.
+    /// The ID of the meta group's consensus protocol.
     pub(crate) protocol: u8,
-    /// The random number of the sender's data directory.
+    /// The random ID of the sender's data directory.
     pub(crate) incarnation: u64,
     pub(crate) name: String,
     pub(crate) client_urls: Vec<String>,
-    /// How the keys are spread, if there are several partitions.
+    /// The partition layout, if there are several partitions.
     pub(crate) partitioning: Option<String>,
 }
 
-/// The answer of the accepting side.
+/// The response of the accepting node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Welcome {
-    /// The connection is accepted; this is the greeting of the accepting node.
+    /// The connection is accepted; this is the accepting node's identity.
     Accepted(Hello),
     /// The connection is refused, for this reason.
     Refused(String),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_several_partitions_says_so_and_the_first_release_does_not_understand_it() {
+    fn a_hello_with_partitions_has_its_own_magic() {
         let hello = Hello { partitioning: Some("4 1".into()), ..hello() };
         let mut out = Vec::new();
         hello.encode(&mut out);

@@ -1,11 +1,11 @@
-//! Events from peers on their way to the node's next turn.
+//! Buffers events from peers until the node's next turn.
 
 use std::cell::RefCell;
 
 use node::Event;
 use tokio::sync::Notify;
 
-/// Events from peers, collected until the node's next turn. Same thread, so no lock.
+/// The buffered events. Only the node thread uses them, so there is no lock.
 #[derive(Default)]
 pub(crate) struct Inbox {
     events: RefCell<Vec<Event>>,

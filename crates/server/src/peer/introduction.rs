@@ -1,11 +1,11 @@
-//! The first messages that a member sends on a connection: its latest starts, see `storage::starts`.
+//! The first messages that a member sends on a connection: the list of its latest starts. See `storage::starts`.
 //!
-//! Invariant: no message of a member is processed before its starts are checked. The first release neither sends nor
-//! reads starts: they are encoded in messages that it ignores, each of which holds a word of 62 bits.
+//! Invariant: no message from a member is processed before its starts are checked. The first release neither sends nor
+//! reads starts, so they are encoded in messages that it ignores, each of which carries one 62-bit word.
 //!
 //! ```text
 //! 0 | number of the last start | count, 8 bits      then `count` times:      1 | id of a start, oldest first
-//! 2 | id of a start of the receiver                 if it does not know it, its data is an old copy, and it must stop
+//! 2 | id of a start of the receiver                 a receiver that lacks it has stale data and must stop
 //! ```
 
 use node::PeerMessage;
@@ -29,15 +29,15 @@ pub(crate) enum HostMessage {
     Outdated(u64),
 }
 
-/// A number for a new start.
+/// Generates the ID of a new start.
 pub(crate) fn start_id() -> u64 {
     crate::clock::random() >> (u64::BITS - BITS)
 }
 
-/// Encodes `said` as a sequence of one-word messages.
-pub(crate) fn words(said: &HostMessage) -> Vec<PeerMessage> {
+/// Encodes `message` as a sequence of one-word messages.
+pub(crate) fn words(message: &HostMessage) -> Vec<PeerMessage> {
     let word = |kind: u64, value: u64| PeerMessage::Host(kind << BITS | value);
-    match said {
+    match message {
         HostMessage::Starts(starts) => {
             let count = word(LIST, starts.last << COUNT_BITS | starts.ids.len() as u64);
             std::iter::once(count).chain(starts.ids.iter().map(|id| word(ID, *id))).collect()
@@ -46,10 +46,10 @@ pub(crate) fn words(said: &HostMessage) -> Vec<PeerMessage> {
     }
 }
 
-/// Encodes `said` as frames.
-pub(crate) fn frames(said: &HostMessage) -> Vec<u8> {
+/// Encodes `message` as frames.
+pub(crate) fn frames(message: &HostMessage) -> Vec<u8> {
     let mut out = Vec::new();
-    for word in words(said) {
+    for word in words(message) {
         frame::put(&mut out, |out| word.encode(out));
     }
     out
@@ -57,14 +57,14 @@ pub(crate) fn frames(said: &HostMessage) -> Vec<u8> {
 
 /// Reassembles another host's message from its words.
 #[derive(Default)]
-pub(crate) struct Hearing {
+pub(crate) struct Decoder {
     starts: LatestStarts,
     missing: usize,
 }
 
-impl Hearing {
+impl Decoder {
     /// Whether a list of starts is incomplete, so that no other message may come yet.
-    pub(crate) const fn is_open(&self) -> bool {
+    pub(crate) const fn is_incomplete(&self) -> bool {
         self.missing > 0
     }
 
@@ -72,21 +72,21 @@ impl Hearing {
     pub(crate) fn take(&mut self, word: u64) -> Result<Option<HostMessage>, &'static str> {
         let value = word & ((1 << BITS) - 1);
         match word >> BITS {
-            LIST if !self.is_open() => {
+            LIST if !self.is_incomplete() => {
                 self.missing = (value & ((1 << COUNT_BITS) - 1)) as usize;
                 self.starts = LatestStarts { last: value >> COUNT_BITS, ids: Vec::new() };
                 if self.missing == 0 || self.missing > STARTS_MAX || self.missing as u64 > self.starts.last {
-                    return Err("an impossible number of starts");
+                    return Err("invalid number of starts");
                 }
                 Ok(None)
             }
-            ID if self.is_open() => {
+            ID if self.is_incomplete() => {
                 self.starts.ids.push(value);
                 self.missing -= 1;
-                Ok((!self.is_open()).then(|| HostMessage::Starts(std::mem::take(&mut self.starts))))
+                Ok((!self.is_incomplete()).then(|| HostMessage::Starts(std::mem::take(&mut self.starts))))
             }
-            OUTDATED if !self.is_open() => Ok(Some(HostMessage::Outdated(value))),
-            _ => Err("a list of starts that makes no sense"),
+            OUTDATED if !self.is_incomplete() => Ok(Some(HostMessage::Outdated(value))),
+            _ => Err("malformed list of starts"),
         }
     }
 }
@@ -97,27 +97,27 @@ mod tests {
 
     use super::*;
 
-    fn heard(said: &HostMessage) -> Vec<Option<HostMessage>> {
-        let mut input = BytesMut::from(&frames(said)[..]);
-        let mut hearing = Hearing::default();
-        let mut heard = Vec::new();
+    fn decoded(message: &HostMessage) -> Vec<Option<HostMessage>> {
+        let mut input = BytesMut::from(&frames(message)[..]);
+        let mut decoder = Decoder::default();
+        let mut decoded = Vec::new();
         while let Some(body) = frame::take(&mut input).expect("a frame") {
             let Ok(PeerMessage::Host(word)) = PeerMessage::decode(body) else { panic!("another message") };
-            heard.push(hearing.take(word).expect("sound"));
+            decoded.push(decoder.take(word).expect("a valid word"));
         }
-        heard
+        decoded
     }
 
     #[test]
-    fn what_is_said_is_heard_once_it_is_whole() {
+    fn a_message_is_decoded_once_it_is_complete() {
         let starts = HostMessage::Starts(LatestStarts { last: 300, ids: vec![(1 << BITS) - 1, 0, 7] });
-        assert_eq!(heard(&starts), [None, None, None, Some(starts)]);
-        assert_eq!(heard(&HostMessage::Outdated(7)), [Some(HostMessage::Outdated(7))]);
+        assert_eq!(decoded(&starts), [None, None, None, Some(starts)]);
+        assert_eq!(decoded(&HostMessage::Outdated(7)), [Some(HostMessage::Outdated(7))]);
         assert!(start_id() < 1 << BITS);
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_lists_are_rejected() {
         let list = |last: u64, count: u64| LIST << BITS | last << COUNT_BITS | count;
         for words in [
             vec![ID << BITS],
@@ -128,10 +128,10 @@ mod tests {
             vec![list(9, 2), OUTDATED << BITS],
             vec![3 << BITS],
         ] {
-            let mut hearing = Hearing::default();
+            let mut decoder = Decoder::default();
             let (last, before) = words.split_last().expect("words");
-            assert!(before.iter().all(|word| hearing.take(*word) == Ok(None)));
-            assert!(hearing.take(*last).is_err(), "{words:x?}");
+            assert!(before.iter().all(|word| decoder.take(*word) == Ok(None)));
+            assert!(decoder.take(*last).is_err(), "{words:x?}");
         }
     }
 }

@@ -1,10 +1,10 @@
-//! How a node with an empty data directory finds out which member it is: it asks the members of the cluster it was
-//! added to.
+//! Joining a cluster: a node with an empty data directory requests its member ID from the members of the cluster that
+//! it was added to.
 //!
-//! Invariant: a node that lost its data gets no answer that lets it vote as the member it was. Every member that votes
-//! has had the data, since new members are learners first. So a member refuses the request if it knows that the asking
-//! member votes, or has met it with another data directory (decided in `vetting::admit`). More than half of the others
-//! must answer: at least one of them has stored the decision that gave the vote.
+//! Invariant: a node that lost its data is never allowed to vote under its old identity. Every voter has had the data,
+//! because new members start as learners. A member therefore refuses the request if it knows that the requesting member
+//! is a voter, or has seen it with another data directory (see `vetting::admit`). A majority of the other members must
+//! respond, so that at least one of them has stored the promotion to voter.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -24,36 +24,36 @@ use crate::shared::peer_url::{self, Place};
 
 /// Every request begins with this: "SINEWJ" and the version of the format.
 const MAGIC: &[u8; 7] = b"SINEWJ\x01";
-/// Prefix of the text that carries the cluster level among the URLs.
-const LEVEL_SCHEME: &str = "sinew-level:";
-/// How long members that do not answer are asked again.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(250);
-/// Bound on one attempt to reach one member.
-const ATTEMPT: Duration = Duration::from_secs(3);
+/// The prefix of the pseudo-URL that carries the cluster version.
+const VERSION_SCHEME: &str = "sinew-level:";
+/// How long unresponsive members are retried.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+/// The timeout for one attempt to reach one member.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const MEMBERS_MAX: u64 = 1024;
 
-/// Asks which member is to be reached at these URLs.
+/// Requests the identity of the member with these peer URLs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JoinRequest {
-    /// The random number of the data directory that is about to be made.
+    /// The random ID of the data directory that is about to be created.
     pub(crate) incarnation: u64,
     pub(crate) peer_urls: Vec<String>,
-    /// The highest cluster level that the sender understands.
+    /// The highest cluster version that the sender supports.
     pub(crate) level: ClusterVersion,
 }
 
-/// The answer.
+/// The response to a [`JoinRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum JoinAnswer {
     /// The sender is this member.
     Welcome {
         cluster: ClusterId,
         node: NodeId,
-        /// Number of the consensus protocol of group 0.
+        /// The ID of the meta group's consensus protocol.
         protocol: u8,
         members: Vec<Member>,
-        /// How the keys are spread, if there are several partitions.
+        /// The partition layout, if there are several partitions.
         partitioning: Option<String>,
     },
     /// The sender may not join, for this reason.
@@ -81,7 +81,7 @@ impl JoinRequest {
         out.extend_from_slice(&self.incarnation.to_le_bytes());
         // A member of the first release expects only URLs here, and ignores those that it does not know.
         let mut texts = self.peer_urls.clone();
-        texts.push(format!("{LEVEL_SCHEME}{}", self.level));
+        texts.push(format!("{VERSION_SCHEME}{}", self.level));
         put_texts(out, &texts);
     }
 
@@ -94,9 +94,9 @@ impl JoinRequest {
         }
         let incarnation = reader.u64("incarnation")?;
         let (levels, peer_urls): (Vec<_>, Vec<_>) =
-            texts(&mut reader, "peer url")?.into_iter().partition(|text| text.starts_with(LEVEL_SCHEME));
+            texts(&mut reader, "peer url")?.into_iter().partition(|text| text.starts_with(VERSION_SCHEME));
         let level = match levels.first() {
-            Some(text) => text[LEVEL_SCHEME.len()..].parse().map_err(|_| reader.error("cluster level"))?,
+            Some(text) => text[VERSION_SCHEME.len()..].parse().map_err(|_| reader.error("cluster version"))?,
             None => ClusterVersion::FIRST.0,
         };
         reader.finish("end of join request")?;
@@ -177,14 +177,14 @@ fn text(reader: &mut Reader, what: &'static str) -> Result<String, DecodeError> 
     String::from_utf8(reader.bytes(what)?.to_vec()).map_err(|_| reader.error(what))
 }
 
-/// Asks the members named in the flags, and those they name, until enough have answered; refusals are final.
+/// Queries the members named in the flags, and the members that they name, until a majority agrees. A refusal is final.
 ///
 /// # Errors
-/// A text that says what to do.
+/// A message for the operator that says how to proceed.
 pub(crate) fn ask(config: &Config, certificates: &Certificates, incarnation: u64) -> Result<Joined, String> {
     let peer_urls = config.initial_advertise_peer_urls.clone();
     let request = JoinRequest { incarnation, peer_urls, level: ClusterVersion::LATEST };
-    let in_other_words = in_other_words(config, &request);
+    let with_alternative_urls = with_alternative_urls(config, &request);
     let mine = |member: &&InitialMember| {
         member.name == config.name || peer_url::overlap(&member.peer_urls, &request.peer_urls)
     };
@@ -192,20 +192,20 @@ pub(crate) fn ask(config: &Config, certificates: &Certificates, incarnation: u64
     let mut urls: Vec<String> = named.flat_map(|member| &member.peer_urls).cloned().collect();
     if urls.is_empty() {
         return Err(String::from(
-            "--initial-cluster-state existing, but --initial-cluster names no other member: name those of the cluster \
-             to join, as `sinew member add` prints them",
+            "--initial-cluster-state is existing, but --initial-cluster names no other member: list the members of \
+             the cluster to join, as printed by `sinew member add`",
         ));
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + JOIN_TIMEOUT;
     let mut answered: BTreeMap<String, Joined> = BTreeMap::new();
-    let mut trouble = String::new();
+    let mut last_error = String::new();
     loop {
         for url in urls.clone() {
             if answered.contains_key(&url) {
                 continue;
             }
             let attempt = |request| attempt(certificates, &url, request);
-            let answer = match (attempt(&request), &in_other_words) {
+            let answer = match (attempt(&request), &with_alternative_urls) {
                 (Ok(JoinAnswer::Refused(reason)), Some(request)) => match attempt(request) {
                     Ok(JoinAnswer::Refused(_)) => Ok(JoinAnswer::Refused(reason)),
                     answer => answer,
@@ -219,7 +219,7 @@ pub(crate) fn ask(config: &Config, certificates: &Certificates, incarnation: u64
                     urls.extend(others.filter(|other| !urls.contains(other)).cloned().collect::<Vec<_>>());
                     answered.insert(url, Joined { cluster, node, protocol, members, partitioning });
                 }
-                Err(error) => trouble = format!("{url}: {error}"),
+                Err(error) => last_error = format!("{url}: {error}"),
             }
         }
         if let Some(joined) = agreed(&answered) {
@@ -227,17 +227,18 @@ pub(crate) fn ask(config: &Config, certificates: &Certificates, incarnation: u64
         }
         if Instant::now() > deadline {
             return Err(format!(
-                "cannot join the cluster: {} of its members answered, more than half of the others have to; {trouble}",
+                "cannot join the cluster: {} of its members responded, but a majority of the other members must; \
+                 {last_error}",
                 answered.len()
             ));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_BACKOFF);
     }
 }
 
 /// The same request with every other form of this node's URLs: IP addresses instead of host names, and the URLs that
 /// `--initial-cluster` has for it. The cluster may know the node by any of them.
-fn in_other_words(config: &Config, request: &JoinRequest) -> Option<JoinRequest> {
+fn with_alternative_urls(config: &Config, request: &JoinRequest) -> Option<JoinRequest> {
     let listed = config.initial_cluster.iter().filter(|member| member.name == config.name);
     let listed = listed.flat_map(|member| member.peer_urls.clone());
     let mut peer_urls = request.peer_urls.clone();
@@ -253,14 +254,14 @@ fn in_other_words(config: &Config, request: &JoinRequest) -> Option<JoinRequest>
 fn agreed(answered: &BTreeMap<String, Joined>) -> Option<Joined> {
     let first = answered.values().next()?;
     let Joined { cluster, node, protocol, ref partitioning, .. } = *first;
-    // The longest list is from the member that knows most.
+    // The longest list comes from the most up-to-date member.
     let members = answered.values().map(|joined| &joined.members).max_by_key(|members| members.len())?;
     let others = members.iter().filter(|member| member.id != node);
     let agree = |joined: &Joined| {
         (joined.cluster, joined.node, joined.protocol, &joined.partitioning) == (cluster, node, protocol, partitioning)
     };
-    let heard = |member: &&Member| member.peer_urls.iter().any(|url| answered.get(url).is_some_and(agree));
-    let (all, agreeing) = (others.clone().count(), others.filter(heard).count());
+    let agrees = |member: &&Member| member.peer_urls.iter().any(|url| answered.get(url).is_some_and(agree));
+    let (all, agreeing) = (others.clone().count(), others.filter(agrees).count());
     (agreeing > all / 2).then(|| {
         let (members, partitioning) = (members.clone(), partitioning.clone());
         Joined { cluster, node, protocol, members, partitioning }
@@ -268,18 +269,18 @@ fn agreed(answered: &BTreeMap<String, Joined>) -> Option<Joined> {
 }
 
 fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Result<JoinAnswer, String> {
-    let place = Place::of(url).ok_or("not a peer url")?;
+    let place = Place::of(url).ok_or("invalid peer URL")?;
     let addresses = place.authority().to_socket_addrs().map_err(|error| error.to_string())?;
-    let mut failed = String::from("the name has no address");
+    let mut failed = String::from("the host name resolves to no address");
     for address in addresses {
-        match TcpStream::connect_timeout(&address, ATTEMPT) {
+        match TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(ATTEMPT)).map_err(|error| error.to_string())?;
+                stream.set_read_timeout(Some(ATTEMPT_TIMEOUT)).map_err(|error| error.to_string())?;
                 if !place.is_secure() {
-                    return converse(stream, request);
+                    return exchange(stream, request);
                 }
                 let tls = certificates.peer.as_ref().ok_or(NO_CERTIFICATES)?;
-                return converse(tls.connect_blocking(stream, place.host())?, request);
+                return exchange(tls.connect_blocking(stream, place.host())?, request);
             }
             Err(error) => failed = error.to_string(),
         }
@@ -287,7 +288,7 @@ fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Res
     Err(failed)
 }
 
-fn converse(mut stream: impl Read + Write, request: &JoinRequest) -> Result<JoinAnswer, String> {
+fn exchange(mut stream: impl Read + Write, request: &JoinRequest) -> Result<JoinAnswer, String> {
     let text = |error: std::io::Error| tls::messages::explain(&error, None, tls::messages::Side::Dialling);
     let mut out = Vec::new();
     frame::put(&mut out, |out| request.encode(out));
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_half_of_the_others_must_say_the_same() {
+    fn a_majority_of_the_other_members_must_agree() {
         let joined = |node: u64| Joined {
             cluster: ClusterId(1),
             node: NodeId(node),

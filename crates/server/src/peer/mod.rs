@@ -1,7 +1,7 @@
-//! Connections with the other members: framed, checksummed messages over TCP, one connection per direction.
+//! The peer transport: framed, checksummed messages over TCP, with one connection per direction.
 //!
-//! Invariant: the node thread never waits for a peer. What does not fit a peer's bounded queue is dropped; the protocol
-//! repeats it. Any malformed byte ends the connection it came on, and nothing else.
+//! Invariant: the node thread never waits for a peer. A message that does not fit in the peer's bounded queue is
+//! dropped, and the protocol retransmits it. Malformed input closes only the connection that it arrived on.
 
 pub(crate) mod call;
 pub(crate) mod context;

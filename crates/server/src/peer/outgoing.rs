@@ -1,8 +1,7 @@
-//! The messages to one peer, and the connection that sends them.
+//! The send queue for one peer, and the choice of the connection that drains it.
 //!
-//! Invariant: one connection at a time sends from the queue. That is the connection that this node made, if there is
-//! one. If the peer cannot be reached at its known address, because it has moved, its messages go back on the
-//! connection that the peer made.
+//! Invariant: only one connection at a time drains the queue. The outbound connection is preferred. If the peer has
+//! moved and is unreachable at its known address, messages are sent on the inbound connection that the peer opened.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -30,18 +29,18 @@ pub(crate) struct Outgoing {
     /// Frames not yet taken by the connection.
     queue: RefCell<Vec<u8>>,
     /// The number of the connection that sends from the queue; 0 if there is none.
-    taker: Cell<u64>,
-    takers: Cell<u64>,
+    sender: Cell<u64>,
+    senders: Cell<u64>,
     /// The last attempt to connect failed.
-    is_out_of_reach: Cell<bool>,
+    is_unreachable: Cell<bool>,
     /// The sending connection has something to send, or another one has taken over.
     ready: Notify,
     /// A connection that the peer made may be needed now.
     needed: Notify,
 }
 
-/// The right to send from the queue, until this is dropped or another connection takes over.
-pub(crate) struct Turn<'a> {
+/// The exclusive right to drain the queue, until this is dropped or another connection takes over.
+pub(crate) struct SendPermit<'a> {
     outgoing: &'a Outgoing,
     number: u64,
 }
@@ -53,9 +52,9 @@ impl Outgoing {
             inbox,
             gone: Cell::default(),
             queue: RefCell::default(),
-            taker: Cell::default(),
-            takers: Cell::default(),
-            is_out_of_reach: Cell::default(),
+            sender: Cell::default(),
+            senders: Cell::default(),
+            is_unreachable: Cell::default(),
             ready: Notify::new(),
             needed: Notify::new(),
         }
@@ -63,7 +62,7 @@ impl Outgoing {
 
     /// Queues a message; false if the queue is full. Without a connection it is dropped.
     pub(crate) fn put(&self, message: &PeerMessage) -> bool {
-        if self.taker.get() == 0 {
+        if self.sender.get() == 0 {
             return true;
         }
         let mut queue = self.queue.borrow_mut();
@@ -91,42 +90,42 @@ impl Outgoing {
     }
 
     /// The peer cannot be reached at its known address.
-    pub(crate) fn out_of_reach(&self) {
-        self.is_out_of_reach.set(true);
+    pub(crate) fn mark_unreachable(&self) {
+        self.is_unreachable.set(true);
         self.needed.notify_waiters();
     }
 
     /// This node has connected to the peer. The new connection takes over, also from one that the peer made.
-    pub(crate) fn reached(&self) -> Turn<'_> {
-        self.is_out_of_reach.set(false);
+    pub(crate) fn reached(&self) -> SendPermit<'_> {
+        self.is_unreachable.set(false);
         self.take()
     }
 
     /// Waits until a connection that the peer made is the only one that can send.
-    pub(crate) async fn needed(&self) -> Turn<'_> {
+    pub(crate) async fn needed(&self) -> SendPermit<'_> {
         loop {
             let woken = self.needed.notified();
-            if self.is_out_of_reach.get() && self.taker.get() == 0 && !self.gone.get() {
+            if self.is_unreachable.get() && self.sender.get() == 0 && !self.gone.get() {
                 return self.take();
             }
             woken.await;
         }
     }
 
-    fn take(&self) -> Turn<'_> {
-        let number = self.takers.get() + 1;
-        self.takers.set(number);
-        if self.taker.replace(number) != 0 {
+    fn take(&self) -> SendPermit<'_> {
+        let number = self.senders.get() + 1;
+        self.senders.set(number);
+        if self.sender.replace(number) != 0 {
             // The connection before stops when it has sent what it took.
             self.ready.notify_one();
         }
-        // Every connection needs this event: on each, the node first announces its level.
+        // Every connection needs this event, because the node first announces its supported cluster version on each.
         self.inbox.push(Event::PeerConnected(self.peer));
-        Turn { outgoing: self, number }
+        SendPermit { outgoing: self, number }
     }
 }
 
-impl Turn<'_> {
+impl SendPermit<'_> {
     /// Sends the introduction, and then the queue until the connection breaks, and returns why; or until another
     /// connection takes over.
     pub(crate) async fn send(
@@ -140,9 +139,9 @@ impl Turn<'_> {
         let mut buffer = Vec::new();
         loop {
             if outgoing.gone.get() {
-                return Err(String::from("it is no member any more"));
+                return Err(String::from("the peer was removed from the cluster"));
             }
-            if outgoing.taker.get() != number {
+            if outgoing.sender.get() != number {
                 return Ok(());
             }
             std::mem::swap(&mut *outgoing.queue.borrow_mut(), &mut buffer);
@@ -160,10 +159,10 @@ impl Turn<'_> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SendPermit<'_> {
     fn drop(&mut self) {
-        if self.outgoing.taker.get() == self.number {
-            self.outgoing.taker.set(0);
+        if self.outgoing.sender.get() == self.number {
+            self.outgoing.sender.set(0);
             self.outgoing.queue.borrow_mut().clear();
             self.outgoing.inbox.push(Event::PeerLost(self.outgoing.peer));
             self.outgoing.needed.notify_waiters();
@@ -183,24 +182,24 @@ mod tests {
     fn the_connection_of_the_peer_is_used_only_while_there_is_no_other() {
         let inbox = Rc::<Inbox>::default();
         let outgoing = Outgoing::new(NodeId(2), Rc::clone(&inbox));
-        let told = || {
+        let drain_events = || {
             let mut events = Vec::new();
             inbox.drain(&mut events);
             events.iter().map(|event| matches!(event, Event::PeerConnected(NodeId(2)))).collect::<Vec<_>>()
         };
         let mut context = Context::from_waker(Waker::noop());
         let mut needed = pin!(outgoing.needed());
-        assert!(needed.as_mut().poll(&mut context).is_pending(), "nobody has tried to connect yet");
+        assert!(needed.as_mut().poll(&mut context).is_pending(), "no connection was attempted yet");
         let own = outgoing.reached();
-        outgoing.out_of_reach();
-        assert!(needed.as_mut().poll(&mut context).is_pending(), "our own connection stands");
+        outgoing.mark_unreachable();
+        assert!(needed.as_mut().poll(&mut context).is_pending(), "the outbound connection is open");
         drop(own);
-        assert_eq!(told(), [true, false], "connected, and lost");
+        assert_eq!(drain_events(), [true, false], "connected, and lost");
         let Poll::Ready(theirs) = needed.as_mut().poll(&mut context) else { panic!("there is no other way") };
         let own = outgoing.reached();
         drop(theirs);
-        assert_eq!(told(), [true, true], "a connection that was replaced is not lost");
+        assert_eq!(drain_events(), [true, true], "a connection that was replaced is not lost");
         drop(own);
-        assert_eq!(told(), [false]);
+        assert_eq!(drain_events(), [false]);
     }
 }

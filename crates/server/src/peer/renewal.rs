@@ -28,20 +28,20 @@ pub(super) async fn keep_renewing(shared: Rc<Shared>) {
         let latest = match tokio::task::spawn_blocking(renew).await {
             Ok(Ok(latest)) => latest,
             Ok(Err(fault)) => {
-                warn!(%fault, "an old copy of this data could not be told from it for another hour");
+                warn!(%fault, "cannot record a new start; a recent copy of this data cannot be detected as stale until the retry in an hour");
                 continue;
             }
             // The runtime is shutting down.
             Err(_) => return,
         };
-        let said = HostMessage::Starts(latest);
-        *shared.introduction.borrow_mut() = introduction::frames(&said);
+        let message = HostMessage::Starts(latest);
+        *shared.introduction.borrow_mut() = introduction::frames(&message);
         for peer in shared.peers.borrow().values() {
             // If the queue is full, the peer gets an incomplete list, disconnects, and gets the whole list on the next
             // connection.
-            let is_said = introduction::words(&said).iter().all(|word| peer.put(word));
-            if !is_said {
-                debug!("a peer hears of the latest start at its next connection");
+            let is_queued = introduction::words(&message).iter().all(|word| peer.put(word));
+            if !is_queued {
+                debug!("peer queue is full; the latest start will be sent on the next connection");
             }
             peer.flush();
         }

@@ -1,4 +1,4 @@
-//! Connecting to peers, reading frames from their sockets, and noticing that they are gone.
+//! Peer sockets: connecting, reading frames, and detecting dead peers.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use crate::shared::certificates::Certificates;
 use crate::shared::peer_url::Place;
 use crate::shared::port::Dialect;
 
-/// A connection whose other end acknowledges nothing for this long is given up.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// A connection is closed if the other end acknowledges nothing for this long.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A frame that has begun must be complete within this time. Otherwise, if its length was damaged, this node would wait
 /// for the end of the frame and miss what the peer sends meanwhile. Enough for the longest frame at 1 MB/s.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(16);
 /// How much is read at once.
 const READ_BYTES: usize = 64 * 1024;
-/// Room below which a new buffer is taken for the next read.
+/// A new buffer is allocated for the next read if less capacity than this remains.
 const READ_BYTES_MIN: usize = 4 * 1024;
 
 /// The error for an `https://` peer URL on a node without peer certificates.
@@ -42,7 +42,7 @@ fn is_tls(first: &[u8]) -> bool {
 
 /// The refusal of plaintext on a TLS port, in a form that both members and joining nodes can decode.
 fn wants_tls(_first: &[u8]) -> Vec<u8> {
-    let reason = "this port speaks TLS: the peer URL must begin with https:// (`sinew member update`)";
+    let reason = "this port requires TLS: the peer URL must begin with https:// (`sinew member update`)";
     let mut out = Vec::new();
     frame::put(&mut out, |out| Welcome::Refused(String::from(reason)).encode(out));
     out
@@ -51,7 +51,7 @@ fn wants_tls(_first: &[u8]) -> Vec<u8> {
 /// Connects to the member at this URL, with TLS if the URL says so.
 pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socket, String> {
     let text = |error: std::io::Error| error.to_string();
-    let place = Place::of(url).ok_or("not a peer url")?;
+    let place = Place::of(url).ok_or("invalid peer URL")?;
     let stream = TcpStream::connect(place.authority()).await.map_err(text)?;
     set_keepalive(&stream).map_err(text)?;
     if !place.is_secure() {
@@ -69,13 +69,14 @@ pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -
     sent.await.map_err(|error| error.to_string())
 }
 
-/// Sets a connection up so that a vanished peer is noticed: unacknowledged bytes and unanswered probes end the
-/// connection. Otherwise TCP's pauses between retransmissions could grow so long that they outlast a healed network.
+/// Configures keepalive so that unacknowledged data or probes close the connection. Otherwise TCP's retransmission
+/// backoff could delay reconnecting long after the network has recovered.
 pub(crate) fn set_keepalive(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
-    socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
-    let probes = socket2::TcpKeepalive::new().with_time(SILENCE_MAX).with_interval(PROBE_INTERVAL).with_retries(3);
+    socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT))?;
+    let probes =
+        socket2::TcpKeepalive::new().with_time(DEAD_PEER_TIMEOUT).with_interval(PROBE_INTERVAL).with_retries(3);
     socket.set_tcp_keepalive(&probes)
 }
 
@@ -91,20 +92,20 @@ pub(crate) async fn read_frame(
     }
 }
 
-/// Reads on, but not beyond the time by which a frame that has begun must be complete.
+/// Reads more input, and fails if a partial frame is not completed within [`FRAME_TIMEOUT`].
 pub(crate) async fn read_rest(
     stream: &mut (impl AsyncRead + Unpin),
     input: &mut BytesMut,
-    whole_by: &mut Option<Instant>,
+    frame_deadline: &mut Option<Instant>,
 ) -> Result<usize, String> {
     if input.is_empty() {
         return read_more(stream, input).await;
     }
-    let deadline = *whole_by.get_or_insert_with(|| Instant::now() + FRAME_TIMEOUT);
+    let deadline = *frame_deadline.get_or_insert_with(|| Instant::now() + FRAME_TIMEOUT);
     match tokio::time::timeout_at(deadline, read_more(stream, input)).await {
         // The timeout alone is not enough: a peer that never pauses would keep it from being checked.
         Ok(read) if Instant::now() < deadline => read,
-        Ok(_) | Err(_) => Err(format!("a frame is not whole within {FRAME_TIMEOUT:?}")),
+        Ok(_) | Err(_) => Err(format!("incomplete frame after {FRAME_TIMEOUT:?}")),
     }
 }
 
@@ -128,7 +129,7 @@ mod tests {
     use crate::peer::join::JoinAnswer;
 
     #[test]
-    fn tls_is_told_from_frames() {
+    fn tls_is_distinguished_from_frames() {
         for (first, expected) in [
             (&[0x16, 3, 1, 2][..], true),
             (&[0x16, 3, 3, 0], true),

@@ -1,7 +1,7 @@
-//! Connections to and from the other nodes, all on the node thread.
+//! Opens, accepts and serves peer connections, all on the node thread.
 //!
-//! Each node dials every other node and sends on that connection; it receives on the connections the others dialled.
-//! If a peer has moved to an unknown address, the node sends on the connection that the peer made.
+//! Each node dials every other node and sends on that outbound connection; it receives on the inbound connections. If a
+//! peer has moved to an unknown address, the node sends on the inbound connection from that peer.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::peer::context::{self, Dependencies, OwnData, PeerRecords, Shared};
 use crate::peer::frame;
 use crate::peer::hello::{Hello, Welcome};
 use crate::peer::inbox::Inbox;
-use crate::peer::introduction::{self, Hearing, HostMessage};
+use crate::peer::introduction::{self, Decoder, HostMessage};
 use crate::peer::join::JoinRequest;
 use crate::peer::outgoing::Outgoing;
 use crate::peer::renewal::keep_renewing;
@@ -34,11 +34,11 @@ use crate::peer::vetting::{self, Refusal};
 use crate::shared::member_list::Member;
 use crate::shared::port::Port;
 
-/// A dialled or accepted connection must introduce itself within this time.
+/// The timeout for the handshake of an outbound or inbound connection.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// First and longest pause between attempts to reach a peer.
-const REDIAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// Connections from peers, introduced or not.
+/// The initial and the maximum backoff between attempts to reach a peer.
+const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The maximum number of inbound connections, including those still in the handshake.
 const ACCEPTED_MAX: usize = 256;
 
 /// The connections of this node.
@@ -86,7 +86,7 @@ impl Transport {
         transport
     }
 
-    /// Starts connecting to new members, and stops with removed ones.
+    /// Connects to new members and disconnects from removed ones.
     pub(crate) fn follow_members(&mut self) {
         let version = self.shared.member_list.version();
         if self.version.replace(version) == Some(version) {
@@ -128,23 +128,23 @@ impl Transport {
     }
 }
 
-/// Connects to a member, again and again, until it is removed. Its address may change meanwhile.
+/// Keeps reconnecting to a member until it is removed. Its address may change between attempts.
 async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
-    let mut pause = REDIAL.0;
+    let mut pause = REDIAL_BACKOFF.0;
     let mut last_error = String::new();
     let link = shared.metrics.traffic.with(id);
     while let Some(member) = shared.member_list.member(id).filter(|_| !outgoing.is_gone()) {
         match dial(&shared, &member).await {
             Ok(stream) => {
                 info!(peer = %member.name, id = %format_args!("{:x}", member.id.0), "connected to peer");
-                pause = REDIAL.0;
+                pause = REDIAL_BACKOFF.0;
                 last_error.clear();
-                let ended = converse(&shared, &member, stream, &outgoing).await;
+                let ended = serve_outbound(&shared, &member, stream, &outgoing).await;
                 warn!(peer = %member.name, id = %format_args!("{:x}", member.id.0), reason = %ended, "lost connection to peer");
             }
             Err(error) => {
                 link.failures.add(1);
-                outgoing.out_of_reach();
+                outgoing.mark_unreachable();
                 // Logged once per reason, not once per attempt.
                 if error != last_error {
                     warn!(peer = %member.name, id = %format_args!("{:x}", member.id.0), urls = ?member.peer_urls, %error, "cannot reach peer");
@@ -153,17 +153,17 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
             }
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(REDIAL.1);
+        pause = (pause * 2).min(REDIAL_BACKOFF.1);
     }
 }
 
 async fn dial(shared: &Shared, member: &Member) -> Result<Socket, String> {
-    let mut error = String::from("no peer url");
+    let mut error = String::from("the member has no peer URL");
     for url in &member.peer_urls {
         match tokio::time::timeout(HELLO_TIMEOUT, dial_url(shared, member, url)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(reason)) => error = reason,
-            Err(_) => error = format!("{url}: no answer within {HELLO_TIMEOUT:?}"),
+            Err(_) => error = format!("{url}: no response within {HELLO_TIMEOUT:?}"),
         }
     }
     Err(error)
@@ -178,10 +178,11 @@ async fn dial_url(shared: &Shared, member: &Member, url: &str) -> Result<Socket,
     let mut input = BytesMut::new();
     let body = read_frame(&mut stream, &mut input).await.map_err(|error| format!("{url}: {error}"))?;
     match Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))? {
-        Welcome::Refused(reason) => Err(format!("{url} refuses us: {reason}")),
+        Welcome::Refused(reason) => Err(format!("{url} refused the connection: {reason}")),
         Welcome::MustStop(reason) => {
-            // Going on would be dangerous: a member that never met this node might accept it as the member that it was.
-            let fault = Fault::Refused(format!("{url} does not take this node for a member: {reason}"));
+            // Continuing would be unsafe: a member that has never seen this node might accept it under its old
+            // identity.
+            let fault = Fault::Refused(format!("{url} rejected this node as a member: {reason}"));
             shared.failure.fail("peer", fault);
             Err(reason)
         }
@@ -198,20 +199,20 @@ async fn dial_url(shared: &Shared, member: &Member, url: &str) -> Result<Socket,
     }
 }
 
-/// Sends to a peer on the connection that this node made; returns why that ended. The peer sends on it, too, if it does
-/// not know this node's address.
-async fn converse(shared: &Shared, member: &Member, stream: Socket, outgoing: &Outgoing) -> String {
+/// Serves an outbound connection, and returns why it closed. The peer also sends on it if it does not know this node's
+/// address.
+async fn serve_outbound(shared: &Shared, member: &Member, stream: Socket, outgoing: &Outgoing) -> String {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let turn = outgoing.reached();
+    let permit = outgoing.reached();
     let link = shared.metrics.traffic.with(member.id);
     let introduction = shared.introduction.borrow().clone();
     let ended = tokio::select! {
-        ended = turn.send(&introduction, &mut writer, &link.sent_bytes) => {
-            Ended::from(ended.err().unwrap_or_else(|| String::from("another connection took its place")))
+        ended = permit.send(&introduction, &mut writer, &link.sent_bytes) => {
+            Ended::from(ended.err().unwrap_or_else(|| String::from("replaced by another connection")))
         }
-        ended = hear(shared, (member.id, &member.name), &mut reader, BytesMut::new(), None) => ended,
+        ended = receive_messages(shared, (member.id, &member.name), &mut reader, BytesMut::new(), None) => ended,
     };
-    part(ended, &mut writer).await
+    close(ended, &mut writer).await
 }
 
 /// Why a connection ended.
@@ -228,38 +229,38 @@ impl From<String> for Ended {
 }
 
 /// Before a connection closes, tells a peer with stale data that it must stop. Returns the reason for closing.
-async fn part(ended: Ended, writer: &mut WriteHalf<Socket>) -> String {
+async fn close(ended: Ended, writer: &mut WriteHalf<Socket>) -> String {
     if let Some(start) = ended.unknown
         && let Err(error) = socket::send(writer, &introduction::frames(&HostMessage::Outdated(start.id))).await
     {
-        debug!(%error, "a member with an old copy of its data was not told; it is when it connects again");
+        debug!(%error, "cannot notify a member that its data is stale; will retry when it reconnects");
     }
     ended.reason
 }
 
-/// Whether this message says that its sender reads answers on the connection it dialled. Other peers close the
-/// connection when they get one.
-fn hears_answers(said: &PeerMessage) -> bool {
-    matches!(said, PeerMessage::Understands(level) if *level >= ClusterVersion::HEARS_ANSWERS)
+/// Whether this message shows that its sender reads from its outbound connection. Older peers close the connection when
+/// they receive a message on it.
+fn reads_outbound(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Understands(level) if *level >= ClusterVersion::HEARS_ANSWERS)
 }
 
-/// Sends to a peer on the connection that it made, whenever there is no other way; returns why that ended.
-async fn answer(shared: &Shared, id: NodeId, writer: &mut WriteHalf<Socket>, answerable: &Notify) -> String {
-    answerable.notified().await;
+/// Sends on an inbound connection whenever the peer is otherwise unreachable. Returns why the connection closed.
+async fn send_on_inbound(shared: &Shared, id: NodeId, writer: &mut WriteHalf<Socket>, can_send: &Notify) -> String {
+    can_send.notified().await;
     let outgoing = loop {
         let found = shared.peers.borrow().get(&id).cloned();
         match found {
             Some(outgoing) => break outgoing,
             // The peer became known a moment ago, and has no queue yet.
-            None => tokio::time::sleep(REDIAL.1).await,
+            None => tokio::time::sleep(REDIAL_BACKOFF.1).await,
         }
     };
     let link = shared.metrics.traffic.with(id);
     loop {
-        let turn = outgoing.needed().await;
+        let permit = outgoing.needed().await;
         let introduction = shared.introduction.borrow().clone();
-        info!(id = %format_args!("{:x}", id.0), "answering a peer on the connection that it made");
-        if let Err(error) = turn.send(&introduction, writer, &link.sent_bytes).await {
+        info!(id = %format_args!("{:x}", id.0), "sending to a peer on its inbound connection");
+        if let Err(error) = permit.send(&introduction, writer, &link.sent_bytes).await {
             return error;
         }
     }
@@ -270,13 +271,13 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener, port: Arc<Port>) {
         match listener.accept().await {
             Ok((stream, address)) => {
                 if shared.accepted.get() >= ACCEPTED_MAX {
-                    warn!(%address, "too many peer connections, one refused");
+                    warn!(%address, "refused a peer connection: too many connections");
                     continue;
                 }
                 shared.accepted.set(shared.accepted.get() + 1);
                 let (shared, port) = (Rc::clone(&shared), Arc::clone(&port));
                 tokio::task::spawn_local(async move {
-                    let ended = receive(&shared, stream, address, &port).await;
+                    let ended = serve_inbound(&shared, stream, address, &port).await;
                     debug!(%address, reason = %ended, "peer connection ended");
                     shared.accepted.set(shared.accepted.get() - 1);
                 });
@@ -291,12 +292,12 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener, port: Arc<Port>) {
 }
 
 /// Serves one accepted connection until it ends; returns why.
-async fn receive(shared: &Shared, stream: TcpStream, address: SocketAddr, port: &Port) -> String {
+async fn serve_inbound(shared: &Shared, stream: TcpStream, address: SocketAddr, port: &Port) -> String {
     if let Err(error) = set_keepalive(&stream) {
         return error.to_string();
     }
     let Some(mut stream) = port.greet(stream, address, HELLO_TIMEOUT, &PEERS).await else {
-        return String::from("it did not come so far as to introduce itself");
+        return String::from("closed before the handshake");
     };
     let mut input = BytesMut::new();
     let hello = match tokio::time::timeout(HELLO_TIMEOUT, read_frame(&mut stream, &mut input)).await {
@@ -334,71 +335,71 @@ async fn receive(shared: &Shared, stream: TcpStream, address: SocketAddr, port: 
     }
     shared.member_list.heard_from(hello.node, hello.name.clone(), hello.client_urls);
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let answerable = Notify::new();
+    let can_send = Notify::new();
     let ended = tokio::select! {
-        ended = hear(shared, (hello.node, &hello.name), &mut reader, input, Some(&answerable)) => ended,
-        ended = answer(shared, hello.node, &mut writer, &answerable) => Ended::from(ended),
+        ended = receive_messages(shared, (hello.node, &hello.name), &mut reader, input, Some(&can_send)) => ended,
+        ended = send_on_inbound(shared, hello.node, &mut writer, &can_send) => Ended::from(ended),
     };
-    part(ended, &mut writer).await
+    close(ended, &mut writer).await
 }
 
-/// Receives messages from a peer until the connection ends; returns why. `answerable` is notified when the peer has
-/// said that it reads answers on this connection.
-async fn hear(
+/// Receives messages from a peer until the connection closes, and returns why. Notifies `can_send` once the peer is
+/// known to read from this connection.
+async fn receive_messages(
     shared: &Shared,
     (id, name): (NodeId, &str),
     reader: &mut ReadHalf<Socket>,
     mut input: BytesMut,
-    answerable: Option<&Notify>,
+    can_send: Option<&Notify>,
 ) -> Ended {
-    let mut hearing = Hearing::default();
+    let mut decoder = Decoder::default();
     let mut version = shared.member_list.version();
-    let mut whole_by = None;
+    let mut frame_deadline = None;
     let link = shared.metrics.traffic.with(id);
     loop {
         if version != shared.member_list.version() {
             version = shared.member_list.version();
             if shared.member_list.was_removed(id) {
-                return String::from("it is no member any more").into();
+                return String::from("the peer was removed from the cluster").into();
             }
         }
         match frame::take(&mut input) {
             Ok(Some(body)) => match PeerMessage::decode(body) {
                 Ok(PeerMessage::Forward { group, payload, .. }) if !is_command(group, &payload) => {
                     // In the log, such a command would stop every node.
-                    warn!(peer = %name, "peer forwarded a command that does not decode");
-                    return String::from("a command that does not decode").into();
+                    warn!(peer = %name, "peer forwarded a malformed command");
+                    return String::from("malformed command").into();
                 }
                 Ok(PeerMessage::Host(word)) => {
-                    whole_by = None;
-                    let heeded = match hearing.take(word) {
+                    frame_deadline = None;
+                    let handled = match decoder.take(word) {
                         Ok(None) => Ok(()),
-                        Ok(Some(said)) => on_introduction(shared, id, name, said).await,
+                        Ok(Some(message)) => on_introduction(shared, id, name, message).await,
                         Err(reason) => Err(String::from(reason).into()),
                     };
-                    if let Err(ended) = heeded {
+                    if let Err(ended) = handled {
                         return ended;
                     }
                 }
-                Ok(_) if hearing.is_open() => return String::from("its introduction is not whole").into(),
+                Ok(_) if decoder.is_incomplete() => return String::from("incomplete list of starts").into(),
                 Ok(message) => {
-                    whole_by = None;
-                    if let Some(answerable) = answerable.filter(|_| hears_answers(&message)) {
-                        answerable.notify_one();
+                    frame_deadline = None;
+                    if let Some(can_send) = can_send.filter(|_| reads_outbound(&message)) {
+                        can_send.notify_one();
                     }
                     shared.inbox.push(Event::Peer(id, message));
                 }
                 Err(error) => {
-                    warn!(peer = %name, %error, "peer sent a message that does not decode");
+                    warn!(peer = %name, %error, "peer sent a malformed message");
                     return error.to_string().into();
                 }
             },
-            Ok(None) => match read_rest(reader, &mut input, &mut whole_by).await {
+            Ok(None) => match read_rest(reader, &mut input, &mut frame_deadline).await {
                 Ok(bytes) => link.received_bytes.add(bytes as u64),
                 Err(error) => return error.into(),
             },
             Err(error) => {
-                warn!(peer = %name, %error, "peer sent a broken frame");
+                warn!(peer = %name, %error, "peer sent a malformed frame");
                 return error.to_string().into();
             }
         }
@@ -406,17 +407,18 @@ async fn hear(
 }
 
 /// Handles a peer's introduction, before any later message from that peer is processed.
-async fn on_introduction(shared: &Shared, id: NodeId, name: &str, said: HostMessage) -> Result<(), Ended> {
-    match said {
+async fn on_introduction(shared: &Shared, id: NodeId, name: &str, message: HostMessage) -> Result<(), Ended> {
+    match message {
         HostMessage::Starts(latest) => {
             let Some(start) = vetting::compare_starts(shared, id, latest).await? else { return Ok(()) };
-            let reason = String::from("it has an old copy of its data, and lacks what it has acknowledged since");
+            let reason =
+                String::from("the peer runs on an old copy of its data and lacks writes that it has acknowledged");
             warn!(peer = %name, id = %format_args!("{:x}", id.0), %reason, "peer refused");
             Err(Ended { reason, unknown: Some(start) })
         }
         HostMessage::Outdated(start_id) => {
-            vetting::admit_outdated(shared, name, start_id).await;
-            Err(String::from("it does not listen to this node").into())
+            vetting::stop_if_stale(shared, name, start_id).await;
+            Err(String::from("the peer reports that this node's data is stale").into())
         }
     }
 }

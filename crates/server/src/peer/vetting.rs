@@ -1,7 +1,7 @@
 //! Decides which nodes may connect as members, and which may join.
 //!
-//! Invariant: a member that has lost its data is refused by every member that met it before, because it does not know
-//! its promises any more.
+//! Invariant: a member that has lost its data is refused by every member that has seen it before, because it has lost
+//! its votes and acknowledged entries.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ use crate::shared::member_list::Member;
 use crate::shared::node_status::votes;
 use crate::shared::peer_url;
 
-/// How long a member may take to answer about an unknown node. That node waits for its greeting meanwhile.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for querying a member about an unknown node, whose handshake waits in the meantime.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a peer is refused.
 pub(crate) enum Refusal {
-    /// Its greeting does not fit this node or its cluster, or the peer could not be recorded on disk.
+    /// Its handshake does not match this node or its cluster, or the peer could not be recorded on disk.
     Unknown(String),
     /// It was removed from the cluster, or has lost the data that it had as this member.
     MustStop(String),
@@ -44,18 +44,18 @@ impl Refusal {
     }
 }
 
-/// Decides whether the sender of a greeting may speak as the member that it says it is.
+/// Checks whether the sender of a handshake may connect as the member that it claims to be.
 pub(crate) async fn vet(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
     if hello.cluster == shared.member_list.cluster() && is_unknown(shared, hello.node) {
         ask_members_about(shared, hello.node).await;
     }
-    if let Some(reason) = check_greeting(shared, hello) {
+    if let Some(reason) = check_hello(shared, hello) {
         return Err(Refusal::Unknown(reason));
     }
     if shared.member_list.was_removed(hello.node) {
         return Err(Refusal::MustStop(format!(
-            "member {:x} ({}) was removed from the cluster; to take this machine in again: `sinew member add`, then \
-             start it with an empty data directory and --initial-cluster-state existing",
+            "member {:x} ({}) was removed from the cluster; to rejoin, run `sinew member add`, then start it with an \
+             empty data directory and --initial-cluster-state existing",
             hello.node.0, hello.name
         )));
     }
@@ -75,15 +75,15 @@ async fn ask_members_about(shared: &Shared, node: NodeId) {
     }
     for member in shared.member_list.members().into_iter().filter(|member| member.id != shared.me.id) {
         let Some(url) = member.peer_urls.first() else { continue };
-        match tokio::time::timeout(ASK_TIMEOUT, members_according_to(shared, url)).await {
+        match tokio::time::timeout(QUERY_TIMEOUT, members_according_to(shared, url)).await {
             Ok(Ok(members)) if members.iter().any(|member| member.id == node) => {
-                info!(id = %format_args!("{:x}", node.0), by = %member.name, "a new member introduced");
+                info!(id = %format_args!("{:x}", node.0), by = %member.name, "learned of a new member from a peer");
                 shared.member_list.meet(members);
                 break;
             }
             Ok(Ok(_)) => {}
-            Ok(Err(reason)) => debug!(peer = %member.name, %reason, "no answer about an unknown node"),
-            Err(_) => debug!(peer = %member.name, "no answer about an unknown node in time"),
+            Ok(Err(reason)) => debug!(peer = %member.name, %reason, "query about an unknown node failed"),
+            Err(_) => debug!(peer = %member.name, "query about an unknown node timed out"),
         }
     }
     shared.asking.set(false);
@@ -105,13 +105,13 @@ async fn members_according_to(shared: &Shared, url: &str) -> Result<Vec<Member>,
         {
             Ok(members)
         }
-        JoinAnswer::Welcome { node, .. } => Err(format!("it takes this node for member {:x}", node.0)),
+        JoinAnswer::Welcome { node, .. } => Err(format!("the peer identifies this node as member {:x}", node.0)),
         JoinAnswer::Refused(reason) => Err(reason),
     }
 }
 
-/// Why a greeting is refused, if it is.
-fn check_greeting(shared: &Shared, hello: &Hello) -> Option<String> {
+/// Returns the reason for refusing a handshake, if any.
+fn check_hello(shared: &Shared, hello: &Hello) -> Option<String> {
     let cluster = shared.member_list.cluster();
     if hello.cluster != cluster {
         return Some(format!(
@@ -137,8 +137,8 @@ fn check_greeting(shared: &Shared, hello: &Hello) -> Option<String> {
             agreement.parse::<Partitioning>().map_or_else(|_| agreement.to_owned(), |has| has.in_words())
         };
         return Some(format!(
-            "different partitions: {} has {}, {} has {}; all members of a new cluster are started with the same \
-             --partitions and --partition-rule: start the wrong one again with an empty data directory",
+            "different partitions: {} has {}, {} has {}; all members of a new cluster need the same --partitions and \
+             --partition-rule: restart the misconfigured member with an empty data directory",
             shared.me.name,
             text(&shared.own.partitioning),
             hello.name,
@@ -151,7 +151,7 @@ fn check_greeting(shared: &Shared, hello: &Hello) -> Option<String> {
     None
 }
 
-/// Tells a node that wants to become a member which one it is, if it may.
+/// Responds to a join request with the node's member ID or a refusal.
 pub(crate) async fn answer_join(
     shared: &Shared,
     mut stream: Socket,
@@ -168,7 +168,7 @@ pub(crate) async fn answer_join(
     let ended = match &answer {
         JoinAnswer::Welcome { node, .. } => format!("it may join as member {:x}", node.0),
         JoinAnswer::Refused(reason) => {
-            warn!(%address, %reason, "a node may not join");
+            warn!(%address, %reason, "join request refused");
             reason.clone()
         }
     };
@@ -177,7 +177,7 @@ pub(crate) async fn answer_join(
     socket::send(&mut stream, &out).await.map_or_else(|error| error, |()| ended)
 }
 
-/// The member with one of these URLs; host names and IP addresses of one place are equal.
+/// Finds the member with one of these URLs. A host name matches the IP addresses that it resolves to.
 async fn find_by_url(shared: &Shared, urls: &[String]) -> Option<Member> {
     let members = shared.member_list.members();
     if let Some(member) = members.iter().find(|member| peer_url::overlap(&member.peer_urls, urls)) {
@@ -189,22 +189,22 @@ async fn find_by_url(shared: &Shared, urls: &[String]) -> Option<Member> {
         let wanted = peer_url::by_number(&urls);
         members.into_iter().find(|member| peer_url::overlap(&peer_url::by_number(&member.peer_urls), &wanted))
     };
-    tokio::time::timeout(ASK_TIMEOUT, tokio::task::spawn_blocking(look_up)).await.ok()?.ok()?
+    tokio::time::timeout(QUERY_TIMEOUT, tokio::task::spawn_blocking(look_up)).await.ok()?.ok()?
 }
 
 fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> JoinAnswer {
     let level = shared.member_list.level();
     if request.level < level {
         return JoinAnswer::Refused(format!(
-            "the cluster is at level {level}, the version of Sinew that wants to join understands levels up to {}: start \
-             it with the version that the members run",
+            "the cluster version is {level}, but the joining node supports cluster versions only up to {}: start it \
+             with the release that the members run",
             request.level
         ));
     }
     let urls = request.peer_urls.join(",");
     let Some(member) = member else {
         return JoinAnswer::Refused(format!(
-            "no member of this cluster is to be reached at {urls}: first add it with \
+            "no member of this cluster has the peer URL {urls}: first add it with \
              `sinew member add NAME --peer-urls={urls}`"
         ));
     };
@@ -215,9 +215,10 @@ fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> Join
     };
     if member.id == shared.me.id || is_lost {
         return JoinAnswer::Refused(format!(
-            "member {id:x} at {urls} has started before, from other data. It must not come back without it: it has \
-             forgotten what it promised. If that data still exists, perhaps on a disk that is not mounted, start with it. If \
-             not, and most of the other members run, replace it: `sinew member remove {id:x}`, then \
+            "member {id:x} at {urls} has started before with a different data directory. It cannot rejoin without \
+             that data, which holds its votes and acknowledged writes. If the data still exists, perhaps on an \
+             unmounted disk, start the member with it. Otherwise, if a majority of the other members is running, \
+             replace the member: `sinew member remove {id:x}`, then \
              `sinew member add NAME --peer-urls={urls}`",
             id = member.id.0
         ));
@@ -242,7 +243,7 @@ pub(crate) async fn check_incarnation(shared: &Shared, hello: &Hello) -> Result<
             let known = Arc::clone(&shared.known);
             let note = move || known.locked().note(node, incarnation);
             let noted = tokio::task::spawn_blocking(note).await.map_err(|error| Refusal::Unknown(error.to_string()))?;
-            let noted = noted.map_err(|fault| Refusal::Unknown(format!("cannot note the member: {fault}")))?;
+            let noted = noted.map_err(|fault| Refusal::Unknown(format!("cannot record the member: {fault}")))?;
             shared.noted.borrow_mut().insert(node, noted);
             noted
         }
@@ -251,8 +252,9 @@ pub(crate) async fn check_incarnation(shared: &Shared, hello: &Hello) -> Result<
         return Ok(());
     }
     Err(Refusal::MustStop(format!(
-        "member {:x} ({}) has lost the data it had: it must not come back as its old self, since it has forgotten what it \
-         promised. If that data still exists, perhaps on a disk that is not mounted, start with it; if not, replace the member",
+        "member {:x} ({}) has lost its data and cannot rejoin under its old identity, because its votes and \
+         acknowledged writes are gone. If the data still exists, perhaps on an unmounted disk, start the member with \
+         it; otherwise replace the member",
         node.0, hello.name
     )))
 }
@@ -268,12 +270,12 @@ pub(crate) async fn compare_starts(
     let starts = Arc::clone(&shared.starts);
     let meet = move || starts.locked().meet(node, &latest);
     let met = tokio::task::spawn_blocking(meet).await.map_err(|error| error.to_string())?;
-    met.map_err(|fault| format!("cannot note its last start: {fault}"))
+    met.map_err(|fault| format!("cannot record the peer's latest start: {fault}"))
 }
 
 /// Member `told_by` reports an earlier start of this member. If this node does not know that start, its data is a stale
 /// copy: it stops, and refuses to start from that copy again.
-pub(crate) async fn admit_outdated(shared: &Shared, told_by: &str, start_id: u64) {
+pub(crate) async fn stop_if_stale(shared: &Shared, told_by: &str, start_id: u64) {
     let starts = Arc::clone(&shared.starts);
     let note = move || {
         let mut starts = starts.locked();
@@ -287,6 +289,6 @@ pub(crate) async fn admit_outdated(shared: &Shared, told_by: &str, start_id: u64
         Ok(Err(fault)) => fault,
         Err(error) => Fault::Refused(error.to_string()),
     };
-    warn!(by = %told_by, "this node is refused: its data is an old copy");
+    warn!(by = %told_by, "a peer refused this node: its data is an old copy");
     shared.failure.fail("peer", fault);
 }

@@ -1,5 +1,5 @@
-//! Where the time of a call goes. The client port starts a timing, and code that waits on the call's behalf records
-//! each stage in it.
+//! Breaks the latency of a call down by stage. The client port starts a timing, and code that waits on behalf of the
+//! call records each stage in it.
 //!
 //! Invariant: each moment belongs to one stage, so the stages add up to the whole. Outside a timed call, recording a
 //! stage does nothing.
@@ -18,17 +18,17 @@ tokio::task_local! {
 /// What a call waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The request, until it is here as a whole.
+    /// Receiving the complete request.
     Receiving,
-    /// One of the few permits for large reads and answers.
+    /// Waiting for one of the few permits for large reads and responses.
     Queueing,
-    /// The leader and the log: a write until it is decided, a read until it may be answered.
+    /// Waiting for the leader and the log: until a write is committed, or until a read may be served.
     Deciding,
-    /// A decided write, until it is applied here.
+    /// Applying a committed write on this member.
     Applying,
-    /// Reading the state and building the answer.
+    /// Reading the state and building the response.
     Reading,
-    /// The client, until it has taken the answer.
+    /// Sending the response to the client.
     Sending,
 }
 
@@ -86,15 +86,15 @@ fn with(note: impl FnOnce(&CallTiming)) {
     TIMING.try_with(|timing| note(timing)).unwrap_or_default();
 }
 
-/// Waits for `work`. The time until it is done, or given up, belongs to `stage`.
+/// Awaits `work`, and attributes the time until it completes or is dropped to `stage`.
 pub(crate) async fn waits<F: Future>(stage: Stage, work: F) -> F::Output {
-    let _passing = Passing(stage);
+    let _guard = StageGuard(stage);
     work.await
 }
 
-struct Passing(Stage);
+struct StageGuard(Stage);
 
-impl Drop for Passing {
+impl Drop for StageGuard {
     fn drop(&mut self) {
         with(|timing| timing.passed(self.0));
     }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wait_that_is_given_up_counts_for_what_was_waited_for() {
+    async fn a_cancelled_wait_counts_for_its_stage() {
         let timing = CallTiming::new(Instant::now());
         let waiting = follow(Arc::clone(&timing), waits(Stage::Queueing, std::future::pending::<()>()));
         tokio::time::timeout(STEP, waiting).await.expect_err("it never ends");

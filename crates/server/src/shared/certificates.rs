@@ -1,4 +1,4 @@
-//! The certificates of this member: those for its clients, and those for other members.
+//! This member's TLS certificates, for the client port and for the peer port.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Reads what the settings name.
+    /// Loads the files that the settings name.
     pub(crate) fn load(client: Option<&Settings>, peer: Option<&Settings>) -> Result<Self, String> {
         let load = |who: &str, settings: Option<&Settings>| {
             let loaded = settings.cloned().map(Tls::load).transpose();
@@ -24,15 +24,15 @@ impl Certificates {
         Ok(Self { client: load("clients", client)?, peer: load("other members", peer)? })
     }
 
-    /// Reads again what has changed. This blocks.
+    /// Reloads the files that have changed. This blocks.
     pub(crate) fn refresh(&self) {
         for (who, tls) in self.all() {
             match tls.refresh() {
                 Refreshed::Unchanged => {}
-                Refreshed::Renewed => info!(used_for = who, "new certificates are used from now on"),
+                Refreshed::Renewed => info!(used_for = who, "reloaded the certificates"),
                 Refreshed::Failed(reason) => warn!(
                     used_for = who, %reason,
-                    "changed certificates cannot be used; those from before go on until the files are right"
+                    "cannot load the changed certificates; the previous ones stay in use until the files are fixed"
                 ),
             }
         }

@@ -21,7 +21,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// The client begins a call.
+    /// Counts the start of a call.
     pub(crate) fn calls(&self, now: Instant) {
         *self.calls.locked().at(now) += 1;
     }
@@ -61,7 +61,7 @@ impl Clients {
         self.0.locked().connections.len()
     }
 
-    /// What comes from each address; `watches` are those of each connection.
+    /// The totals per client address. `watches` is the number of watches on each connection.
     pub(crate) fn callers(&self, now: Instant, watches: &BTreeMap<ConnectionId, usize>) -> BTreeMap<IpAddr, Caller> {
         let mut callers = BTreeMap::<IpAddr, Caller>::new();
         for connection in self.0.locked().connections.values() {

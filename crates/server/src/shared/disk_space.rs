@@ -2,23 +2,23 @@
 //!
 //! ```text
 //! free space   an eighth of the disk, 256 MiB at most   writes that need space are refused, on all members
-//!              a quarter of that                        the reserve is given up; small writes are refused here, too
+//!              a quarter of that                        the reserve is released; small writes are refused here, too
 //! the reserve  a sixteenth of the disk, 32 MiB at most
 //! ```
-//! Invariant: reads, deletes, compaction, leases and elections go on at every level. [`crate::host::disk_thread`]
-//! measures, [`crate::background::quota_alarm`] raises the alarm.
+//! Invariant: reads, deletes, compaction, leases and elections continue at every level. [`crate::host::disk_thread`]
+//! measures the space, and [`crate::background::quota_alarm`] raises the alarm.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use storage::FreeSpace;
 
-/// How much room there is.
+/// The level of free disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Room {
     Ample,
     /// Enough to free space, not to store more.
     Low,
-    /// Hardly any.
+    /// Nearly exhausted.
     Short,
 }
 
@@ -41,14 +41,14 @@ pub(crate) fn reserve_bytes(total_bytes: u64) -> u64 {
     RESERVE_BYTES.min(total_bytes / RESERVE_PART)
 }
 
-/// Whether a disk has room for a reserve without leaving the level at which everything is allowed.
+/// Whether a disk can hold the reserve and stay at the level at which everything is allowed.
 pub(crate) fn fits_reserve(space: FreeSpace) -> bool {
     let low = low_bytes(space.total_bytes);
     space.free_bytes >= low + low / 4 + reserve_bytes(space.total_bytes)
 }
 
-/// The level of a disk whose previous level was `before`. There is hysteresis against flapping: leaving a level takes
-/// somewhat more than its threshold, and room for a reserve that was released.
+/// The level of a disk whose previous level was `before`. Hysteresis prevents flapping: leaving a level takes somewhat
+/// more than its threshold, plus the space for a reserve that was released.
 pub(crate) fn room(before: Room, space: FreeSpace, reserved_bytes: u64) -> Room {
     let (low, reserve) = (low_bytes(space.total_bytes), reserve_bytes(space.total_bytes));
     let missing = reserve.saturating_sub(reserved_bytes);
@@ -70,7 +70,7 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// The room on the disk that has least.
+    /// The level of the fullest disk.
     pub(crate) fn room(&self) -> Room {
         match self.room.load(Ordering::Relaxed) {
             0 => Room::Ample,
@@ -101,7 +101,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn the_room_follows_from_the_free_bytes_and_from_what_it_was() {
+    fn the_level_depends_on_free_space_and_the_previous_level() {
         use Room::{Ample, Low, Short};
         // Size of the disk, free and reserved space, all in MiB.
         let table = [

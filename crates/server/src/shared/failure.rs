@@ -1,4 +1,4 @@
-//! How the node ends: the first fault on any thread stops it, and all who wait for the end learn the reason.
+//! Stopping the node: the first fault on any thread stops it, and every waiter receives the reason.
 
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 
@@ -17,7 +17,7 @@ enum End {
     Failed(Fault),
 }
 
-/// Tells all threads when and why the node ends.
+/// Notifies all threads when the node stops, and why.
 #[derive(Debug)]
 pub(crate) struct Failure {
     end: Mutex<End>,
@@ -37,7 +37,7 @@ impl Failure {
         }
     }
 
-    /// From now on a fault that comes from a lost data directory is reported as that, whichever thread meets it first.
+    /// Registers the data directory, so that any fault caused by its loss is reported as such, on whichever thread.
     pub(crate) fn knows(&self, dir_watch: DirWatch) {
         // There is one data directory, so the first value stays true.
         let _ = self.dir_watch.set(dir_watch);
@@ -49,7 +49,7 @@ impl Failure {
         let fault = lost.unwrap_or(fault);
         let mut end = self.end.locked();
         if *end == End::Running {
-            error!(%thread, %fault, "the node stops");
+            error!(%thread, %fault, "stopping the node");
             *end = End::Failed(fault);
         }
         drop(end);

@@ -1,10 +1,10 @@
-//! Which prefixes are read and written most: a sketch of fixed size that is always on.
+//! Tracks the most frequently read and written key prefixes in a fixed-size sketch that is always enabled.
 //!
-//! It is the space-saving algorithm (Metwally et al., "Efficient computation of frequent and top-k elements in data
-//! streams", 2005) in sets of eight: a prefix that has no counter takes over the lowest one of its set. Only the count
-//! since then is reported, so nothing seems hotter than it is; a prefix that is never among the hot may be missing.
+//! This is the space-saving algorithm (Metwally et al., "Efficient computation of frequent and top-k elements in data
+//! streams", 2005) with eight-way sets: a prefix without a counter takes over the lowest counter of its set. Only the
+//! count since then is reported, so rates are never overestimated; a prefix that is never hot may be missing.
 //!
-//! Each client thread has a sketch of its own, so that counting never waits. One request costs a hash, a look at eight
+//! Each client thread has its own sketch, so counting does not contend. A request costs one hash, a scan of eight
 //! numbers and an addition.
 
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ struct Set {
     prefixes: [Prefix; WAYS],
 }
 
-/// How often each prefix was met, as far as it was among the most frequent.
+/// The counts of the most frequent prefixes.
 #[derive(Debug, Default)]
 struct Sketch {
     /// Empty until something is counted.
@@ -76,9 +76,9 @@ struct Sketch {
 impl Sketch {
     fn add(&mut self, prefix: &[u8], hash: u64, bytes: u64) {
         if self.sets.is_empty() {
-            let nobody = Prefix { length: 0, text: [0; PREFIX_BYTES_MAX] };
+            let empty = Prefix { length: 0, text: [0; PREFIX_BYTES_MAX] };
             let zeros = [0; WAYS];
-            let set = Set { hashes: zeros, counts: zeros, inherited: zeros, bytes: zeros, prefixes: [nobody; WAYS] };
+            let set = Set { hashes: zeros, counts: zeros, inherited: zeros, bytes: zeros, prefixes: [empty; WAYS] };
             self.sets = vec![set; SETS];
         }
         self.total += 1;
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_values_are_remembered_until_somebody_asks() {
+    fn the_largest_values_are_kept_until_taken() {
         let (all, now) = (HotPrefixes::default(), Instant::now());
         let thread = all.for_thread();
         for size in 0..100_usize {

@@ -1,17 +1,17 @@
-//! Whether this node knows a leader. Clients that send `hasleader` prefer an error to an answer from a node without
-//! one.
+//! Tracks whether this node knows a leader, for clients that send `hasleader`: they prefer an error to a response from
+//! a node without one.
 //!
-//! A new request fails at once while there is no leader. A stream that is already open stays open for a while: the next
-//! leader is usually elected within moments, and opening the stream again costs the client more than waiting. A node
-//! that has just started has not lost a leader; there, a new stream waits for the first one.
+//! A new request fails immediately while there is no leader. An open stream gets a grace period, because the next
+//! leader is usually elected quickly and reopening the stream costs the client more than waiting. On a node that has
+//! just started, a new stream waits for the first leader.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// After this many election timeouts without a leader a stream ends; as in etcd.
-const PATIENCE: u32 = 3;
+/// A stream is closed after this many election timeouts without a leader, as in etcd.
+const ELECTION_TIMEOUTS_MAX: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Leader {
@@ -45,7 +45,7 @@ impl Leadership {
     pub(crate) async fn begins(&self, election_timeout: Duration) -> bool {
         let mut leader = self.0.subscribe();
         let begun = leader.wait_for(|leader| *leader != Leader::Awaited);
-        timeout(election_timeout * PATIENCE, begun).await.is_ok() && self.is_known()
+        timeout(election_timeout * ELECTION_TIMEOUTS_MAX, begun).await.is_ok() && self.is_known()
     }
 
     /// Returns when there was no leader for so long that an open stream must end.
@@ -55,7 +55,7 @@ impl Leadership {
             // An error means that the node is gone: there will be no leader any more.
             while leader.wait_for(|leader| *leader != Leader::Known).await.is_ok() {
                 let next = leader.wait_for(|leader| *leader == Leader::Known);
-                if !matches!(timeout(election_timeout * PATIENCE, next).await, Ok(Ok(_))) {
+                if !matches!(timeout(election_timeout * ELECTION_TIMEOUTS_MAX, next).await, Ok(Ok(_))) {
                     return;
                 }
             }
@@ -81,7 +81,7 @@ mod tests {
     async fn only_the_first_leader_is_waited_for() {
         let leadership = Leadership::new(false);
         assert!(!leadership.is_known());
-        assert!(!leadership.begins(SHORT).await, "nobody came");
+        assert!(!leadership.begins(SHORT).await, "no leader was elected");
         let mut begins = pin!(leadership.begins(LONG));
         assert!(!is_ready(&mut begins).await);
         leadership.set_known(true);
@@ -93,14 +93,14 @@ mod tests {
     #[tokio::test]
     async fn a_leader_is_missed_when_the_next_one_does_not_come() {
         let leadership = Leadership::new(true);
-        let (mut patient, mut hasty) = (pin!(leadership.is_missed(LONG)), pin!(leadership.is_missed(SHORT)));
-        assert!(!is_ready(&mut patient).await && !is_ready(&mut hasty).await);
+        let (mut long, mut short) = (pin!(leadership.is_missed(LONG)), pin!(leadership.is_missed(SHORT)));
+        assert!(!is_ready(&mut long).await && !is_ready(&mut short).await);
         leadership.set_known(false);
-        assert!(!is_ready(&mut patient).await);
-        hasty.await;
+        assert!(!is_ready(&mut long).await);
+        short.await;
         leadership.set_known(true);
-        assert!(!is_ready(&mut patient).await);
+        assert!(!is_ready(&mut long).await);
         drop(leadership);
-        patient.await;
+        long.await;
     }
 }

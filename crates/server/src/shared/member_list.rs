@@ -1,8 +1,8 @@
 //! The members of the cluster and their addresses.
 //!
-//! The ids of the first members are derived from the initial cluster, as in etcd: every node computes the same ids from
-//! the same flags, so a cluster needs no coordinator to start. A member that is added later gets its id from the
-//! cluster. What the log says about members takes precedence over the flags.
+//! As in etcd, the IDs of the founding members are derived from the initial cluster: every node computes the same IDs
+//! from the same flags, so bootstrapping needs no coordinator. The cluster assigns the ID of a member that is added
+//! later. Membership recorded in the log takes precedence over the flags.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -18,7 +18,7 @@ use crate::mutex::Locked;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) id: NodeId,
-    /// Empty until a new member has connected and told its name.
+    /// Empty until a new member has connected and sent its name.
     pub(crate) name: String,
     pub(crate) peer_urls: Vec<String>,
     /// This learner becomes a voter as soon as it has caught up.
@@ -37,18 +37,18 @@ impl From<Member> for MemberRecord {
     }
 }
 
-/// What a member says about itself when it connects.
+/// What a member sends about itself in the handshake.
 #[derive(Debug, Clone, Default)]
-struct Met {
+struct Advertised {
     name: String,
     client_urls: Vec<String>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct Members {
     members: BTreeMap<NodeId, Arc<Member>>,
     removed: BTreeSet<NodeId>,
-    met: BTreeMap<NodeId, Met>,
+    advertised: BTreeMap<NodeId, Advertised>,
 }
 
 /// The members of the cluster, and what was learned of their client URLs.
@@ -58,10 +58,10 @@ pub(crate) struct MemberList {
     me: Arc<Member>,
     /// This node took part in founding the cluster.
     is_founder: bool,
-    known: Mutex<Known>,
+    known: Mutex<Members>,
     /// Incremented whenever members change.
     version: AtomicU64,
-    /// The cluster level in force.
+    /// The current cluster version.
     level: AtomicU32,
 }
 
@@ -85,8 +85,8 @@ impl MemberList {
     ) -> Self {
         let mut members: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, Arc::new(member))).collect();
         let (name, peer_urls) = (config.name.clone(), config.initial_advertise_peer_urls.clone());
-        let as_told = || Arc::new(Member { id, name: name.clone(), peer_urls, promotes: false });
-        let listed = members.entry(id).or_insert_with(as_told);
+        let from_config = || Arc::new(Member { id, name: name.clone(), peer_urls, promotes: false });
+        let listed = members.entry(id).or_insert_with(from_config);
         let me = Arc::new(Member { name, ..Member::clone(listed) });
         Self::new(cluster, me, members, is_founder, config)
     }
@@ -98,8 +98,8 @@ impl MemberList {
         is_founder: bool,
         config: &Config,
     ) -> Self {
-        let mine = Met { name: me.name.clone(), client_urls: config.advertise_client_urls.clone() };
-        let known = Known { members, removed: BTreeSet::new(), met: BTreeMap::from([(me.id, mine)]) };
+        let mine = Advertised { name: me.name.clone(), client_urls: config.advertise_client_urls.clone() };
+        let known = Members { members, removed: BTreeSet::new(), advertised: BTreeMap::from([(me.id, mine)]) };
         Self {
             cluster,
             me,
@@ -128,7 +128,7 @@ impl MemberList {
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// Adds members that other members told us about, before the log does.
+    /// Adds members that peers reported, before they appear in the log.
     pub(crate) fn meet(&self, members: Vec<Member>) {
         let mut known = self.known.locked();
         let others =
@@ -139,12 +139,12 @@ impl MemberList {
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// The log has raised the cluster to this level.
+    /// Records that the log has raised the cluster version.
     pub(crate) fn reached(&self, level: ClusterVersion) {
         self.level.fetch_max(level.0, Ordering::AcqRel);
     }
 
-    /// The cluster level in force.
+    /// The current cluster version.
     pub(crate) fn level(&self) -> ClusterVersion {
         ClusterVersion(self.level.load(Ordering::Acquire))
     }
@@ -191,14 +191,14 @@ impl MemberList {
         self.known.locked().removed.contains(&id)
     }
 
-    /// A member told us its name, and where clients may reach it.
+    /// Records the name and client URLs from a member's handshake.
     pub(crate) fn heard_from(&self, id: NodeId, name: String, client_urls: Vec<String>) {
-        self.known.locked().met.insert(id, Met { name, client_urls });
+        self.known.locked().advertised.insert(id, Advertised { name, client_urls });
     }
 
-    /// Where clients reach the member; empty until the member has told us.
+    /// The member's client URLs; empty until its first handshake.
     pub(crate) fn client_urls(&self, id: NodeId) -> Vec<String> {
-        self.known.locked().met.get(&id).map(|met| met.client_urls.clone()).unwrap_or_default()
+        self.known.locked().advertised.get(&id).map(|advertised| advertised.client_urls.clone()).unwrap_or_default()
     }
 
     /// An id for a new member. `salt` is random, so that in practice no id is given twice.
@@ -208,11 +208,11 @@ impl MemberList {
     }
 }
 
-impl Known {
+impl Members {
     fn named(&self, member: &Member) -> Member {
         let mut member = member.clone();
-        if let Some(met) = self.met.get(&member.id).filter(|_| member.name.is_empty()) {
-            member.name.clone_from(&met.name);
+        if let Some(advertised) = self.advertised.get(&member.id).filter(|_| member.name.is_empty()) {
+            member.name.clone_from(&advertised.name);
         }
         member
     }
@@ -225,7 +225,7 @@ pub(crate) fn founders(list: &[InitialMember], token: &str) -> Result<(ClusterId
         let id = member_id(initial, token);
         let member = Member { id, name: initial.name.clone(), peer_urls: initial.peer_urls.clone(), promotes: false };
         if let Some(twin) = members.insert(id, member) {
-            return Err(format!("--initial-cluster: {} and {} have the same peer urls", twin.name, initial.name));
+            return Err(format!("--initial-cluster: {} and {} have the same peer URLs", twin.name, initial.name));
         }
     }
     let ids: Vec<u8> = members.keys().flat_map(|id| id.0.to_be_bytes()).collect();
@@ -236,7 +236,7 @@ fn member_id(member: &InitialMember, token: &str) -> NodeId {
     let mut urls = member.peer_urls.clone();
     urls.sort();
     let urls = urls.join(",");
-    // Zero would mean "nobody".
+    // Zero means "no member".
     NodeId(stable_hash(&[urls.as_bytes(), token.as_bytes()]).max(1))
 }
 

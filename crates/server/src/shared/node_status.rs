@@ -1,4 +1,4 @@
-//! The node's status: the node thread publishes it, all other threads read it.
+//! The node's status, published by the node thread and read by all other threads.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ use node::TxnCounts;
 use crate::mutex::Locked;
 use crate::shared::leadership::Leadership;
 
-/// The latest published status of group 0.
+/// The latest published status of the meta group.
 #[derive(Debug)]
 pub(crate) struct NodeStatus {
     me: NodeId,
@@ -21,9 +21,9 @@ pub(crate) struct NodeStatus {
     pub(crate) leadership: Leadership,
     /// Who leads each group, where there are several.
     leaders: Mutex<Vec<(GroupId, Option<NodeId>)>>,
-    /// Replicas that are silent or far behind, where there are several groups and this node leads.
+    /// Unresponsive or lagging replicas of the groups that this node leads, if there are several groups.
     missing: Mutex<Vec<(GroupId, NodeId)>>,
-    /// Where there are several partitions.
+    /// Transaction counts, if there are several partitions.
     transactions: Mutex<Option<TxnCounts>>,
 }
 
@@ -52,12 +52,12 @@ impl NodeStatus {
         }
     }
 
-    /// Takes over who leads each group.
+    /// Publishes the leader of each group.
     pub(crate) fn publish_leaders(&self, leaders: impl Iterator<Item = (GroupId, Option<NodeId>)>) {
         *self.leaders.locked() = leaders.collect();
     }
 
-    /// Who leads each group; nothing where there is one.
+    /// The leader of each group; empty if there is only one group.
     pub(crate) fn leaders(&self) -> Vec<(GroupId, Option<NodeId>)> {
         self.leaders.locked().clone()
     }
@@ -86,7 +86,7 @@ impl NodeStatus {
         self.missing.locked().iter().map(|(group, _)| *group).filter(|group| *group != GroupId::META).collect()
     }
 
-    /// The same without those that lack only members which group 0 lacks, too.
+    /// Like [`Self::under_replicated`], but ignores members that are also missing from the meta group.
     pub(crate) fn under_replicated_alone(&self) -> BTreeSet<GroupId> {
         let missing = self.missing.locked();
         missing.iter().filter(|(_, node)| !missing.contains(&(GroupId::META, *node))).map(|(group, _)| *group).collect()
@@ -96,7 +96,7 @@ impl NodeStatus {
         *self.transactions.locked() = counts;
     }
 
-    /// What is counted about transactions over several partitions.
+    /// The counts of cross-partition transactions.
     pub(crate) fn transactions(&self) -> Option<TxnCounts> {
         *self.transactions.locked()
     }

@@ -1,6 +1,6 @@
-//! Peer URLs, compared by the address that they mean.
+//! Parses peer URLs and compares them by the address that they denote.
 //!
-//! Invariant: two URLs are never compared as texts. `HTTP://Four:2380/` is `http://four:2380`, and a host name equals
+//! Invariant: URLs are never compared as strings. `HTTP://Four:2380/` equals `http://four:2380`, and a host name equals
 //! an IP address that it resolves to.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ pub(crate) struct Place {
     /// Lower case; an IPv6 address in brackets.
     host: String,
     port: u16,
-    /// TLS is spoken there.
+    /// Whether the scheme is `https`.
     is_secure: bool,
 }
 
@@ -47,7 +47,7 @@ impl Place {
         self.host.trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the scheme is `https`.
     pub(crate) fn is_secure(&self) -> bool {
         self.is_secure
     }
@@ -74,7 +74,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// The places that the URLs name, without duplicates.
+/// Parses the URLs, and drops invalid ones and duplicates.
 pub(crate) fn places<'a>(urls: impl IntoIterator<Item = &'a String>) -> BTreeSet<Place> {
     urls.into_iter().filter_map(|url| Place::of(url)).collect()
 }
@@ -85,17 +85,17 @@ pub(crate) fn overlap(one: &[String], other: &[String]) -> bool {
     !addresses(one).is_disjoint(&addresses(other))
 }
 
-/// The same places as IP addresses. Asks the system's resolver for names, which may take seconds.
+/// The URLs with host names replaced by IP addresses. Calls the system's resolver, which may take seconds.
 pub(crate) fn by_number(urls: &[String]) -> Vec<String> {
     let urls = places(urls);
     let by_number = urls
         .iter()
-        .flat_map(|place| place.addresses().into_iter().map(|address| format!("{}://{address}", place.scheme())));
+        .flat_map(|parsed| parsed.addresses().into_iter().map(|address| format!("{}://{address}", parsed.scheme())));
     by_number.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Whether both lists name the same places, by host name or by IP address, and with TLS alike. May ask the system's
-/// resolver, which may take seconds.
+/// Whether both lists denote the same addresses with the same schemes, by host name or by IP address. May call the
+/// system's resolver, which may take seconds.
 #[must_use]
 pub fn mean_the_same(one: &[String], other: &[String]) -> bool {
     if places(one) == places(other) {
@@ -103,13 +103,13 @@ pub fn mean_the_same(one: &[String], other: &[String]) -> bool {
     }
     let resolved = |urls: &[String]| -> Vec<BTreeSet<(bool, SocketAddr)>> {
         let addresses =
-            |place: &Place| place.addresses().into_iter().map(|address| (place.is_secure, address)).collect();
+            |parsed: &Place| parsed.addresses().into_iter().map(|address| (parsed.is_secure, address)).collect();
         places(urls).iter().map(addresses).collect()
     };
     let (one, other) = (resolved(one), resolved(other));
     // A name may resolve to more addresses than the one that the other list has.
     let covers = |one: &[BTreeSet<_>], other: &[BTreeSet<_>]| {
-        one.iter().all(|place| other.iter().any(|twin| !place.is_disjoint(twin)))
+        one.iter().all(|parsed| other.iter().any(|twin| !parsed.is_disjoint(twin)))
     };
     !one.is_empty() && !other.is_empty() && covers(&one, &other) && covers(&other, &one)
 }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings_of_one_place_are_equal() {
+    fn spellings_of_one_url_are_equal() {
         for (url, same) in [
             ("http://Four:2380", "http://four:2380"),
             ("HTTP://four:2380/", "http://four:2380"),
@@ -131,7 +131,7 @@ mod tests {
             ("http://[0:0::1]:1", "http://[::1]:1"),
             ("HTTPS://Four:2380", "https://four:2380"),
         ] {
-            assert_eq!(Place::of(url).map(|place| place.to_string()).as_deref(), Some(same), "{url}");
+            assert_eq!(Place::of(url).map(|parsed| parsed.to_string()).as_deref(), Some(same), "{url}");
         }
         for url in ["http://h", "ftp://h:1", "h:1", "nowhere", "", "unix:///x"] {
             assert_eq!(Place::of(url), None, "{url}");
@@ -142,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_the_place_it_stands_for() {
+    fn a_host_name_equals_its_address() {
         let mean = |one: &[&str], other: &[&str]| mean_the_same(&texts(one), &texts(other));
-        assert!(mean(&["http://nobody.invalid:1"], &["http://NOBODY.invalid:1"]), "without asking anybody");
+        assert!(mean(&["http://nobody.invalid:1"], &["http://NOBODY.invalid:1"]), "without resolving the name");
         assert!(!mean(&["http://127.0.0.1:1"], &["http://127.0.0.1:2"]));
         let localhost = by_number(&texts(&["http://localhost:1"]));
         assert!(localhost.contains(&"http://127.0.0.1:1".to_owned()), "{localhost:?}");
@@ -157,8 +157,8 @@ mod tests {
     }
 
     #[test]
-    fn nobody_connects_to_everywhere() {
-        let is_reachable = |url: &str| Place::of(url).is_some_and(|place| place.is_reachable());
+    fn unspecified_addresses_are_unreachable() {
+        let is_reachable = |url: &str| Place::of(url).is_some_and(|parsed| parsed.is_reachable());
         assert!(is_reachable("http://a:1") && is_reachable("http://[::1]:1"));
         assert!(!is_reachable("http://0.0.0.0:1") && !is_reachable("http://[::]:1") && !is_reachable("http://a:0"));
     }

@@ -1,7 +1,7 @@
 //! Protocol detection and TLS handshakes for every listener. An address serves plaintext, TLS, or both.
 //!
-//! Invariant: only connections that the settings allow are handed on. A refused client gets the reason in a form that
-//! it can display. Each reason is logged once a minute per client address.
+//! Invariant: only connections that the settings allow are passed on. A refused client receives the reason in a form
+//! that it can display. Each reason is logged once a minute per client address.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -17,28 +17,28 @@ use tracing::{debug, warn};
 use crate::config::Speaks;
 use crate::mutex::Locked;
 
-/// Handshakes under way at an address; more wait for their turn.
+/// The maximum number of concurrent handshakes per listening address; further ones wait.
 const HANDSHAKES_MAX: usize = 128;
-/// Handshakes under way per client address, so that a client that stalls them delays only itself.
+/// The maximum per client address, so that a client that stalls its handshakes delays only itself.
 const HANDSHAKES_PER_MACHINE_MAX: usize = 32;
 /// How long a handshake may take once it has its permits.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a refused client may take to read why.
-const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(1);
-/// A reason is logged again for the same machine after this time.
-const TOLD_AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// Reasons that are remembered.
-const TOLD_MAX: usize = 1024;
-/// Bytes that tell what a client speaks.
+/// How long a refused client may take to read the reason.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The minimum interval between warnings with the same reason and client address.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum number of recent warnings that are remembered.
+const WARNINGS_MAX: usize = 1024;
+/// The number of bytes needed to detect the protocol.
 const FIRST_BYTES: usize = 4;
 
 /// The protocol-specific parts of accepting a connection.
 pub(crate) struct Dialect {
     /// The port's name in log messages.
     pub(crate) who: &'static str,
-    /// What may be spoken inside TLS (ALPN).
+    /// The protocols offered through ALPN.
     pub(crate) protocols: &'static [&'static [u8]],
-    /// Whether a client that begins like this speaks TLS.
+    /// Whether these first bytes start a TLS handshake.
     pub(crate) is_tls: fn(&[u8]) -> bool,
     /// The reply to a plaintext client on a TLS port, given its first bytes.
     pub(crate) wants_tls: fn(&[u8]) -> Vec<u8>,
@@ -51,11 +51,11 @@ pub(crate) struct Port {
     handshakes: Semaphore,
     /// A semaphore for each client address with handshakes under way or waiting.
     machines: Mutex<HashMap<IpAddr, Arc<Semaphore>>>,
-    told: Mutex<BTreeMap<(IpAddr, String), Instant>>,
+    warned: Mutex<BTreeMap<(IpAddr, String), Instant>>,
 }
 
-/// Go's answer to a client that speaks TLS where it is not spoken. Go's clients say then "server gave HTTP response to
-/// HTTPS client".
+/// Go's response to a TLS client on a plaintext port. Go clients report it as "server gave HTTP response to HTTPS
+/// client".
 const NO_TLS_HERE: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTPS request to an HTTP server.\n";
 
 impl Port {
@@ -65,65 +65,65 @@ impl Port {
             tls,
             handshakes: Semaphore::new(HANDSHAKES_MAX),
             machines: Mutex::default(),
-            told: Mutex::default(),
+            warned: Mutex::default(),
         }
     }
 
     /// Detects the protocol of a new connection and does the TLS handshake if needed; `None` if it is refused. The
-    /// first bytes must arrive within `patience`.
+    /// first bytes must arrive within `timeout`.
     pub(crate) async fn greet(
         &self,
         stream: TcpStream,
         address: SocketAddr,
-        patience: Duration,
+        timeout: Duration,
         dialect: &Dialect,
     ) -> Option<Socket> {
         let mut first = [0; FIRST_BYTES];
-        let first = match tokio::time::timeout(patience, stream.peek(&mut first)).await {
+        let first = match tokio::time::timeout(timeout, stream.peek(&mut first)).await {
             Ok(Ok(count @ 1..)) => &first[..count],
             _ => {
-                debug!(%address, who = dialect.who, "somebody connected and said nothing");
+                debug!(%address, who = dialect.who, "client connected but sent no data");
                 return None;
             }
         };
         let (reason, stream) = match ((dialect.is_tls)(first), &self.tls) {
             (false, _) if self.speaks != Speaks::Tls => return Some(Socket::Plain(stream)),
             (true, Some(tls)) if self.speaks != Speaks::Plain => {
-                match self.shake_hands(tls, stream, address.ip(), dialect.protocols).await {
+                match self.handshake(tls, stream, address.ip(), dialect.protocols).await {
                     Ok(socket) => return Some(socket),
                     Err(refused) => refused,
                 }
             }
             (false, _) => {
-                let answer = (dialect.wants_tls)(first);
-                let reason = String::from("it speaks plain text, and this port speaks TLS: use https:// there");
-                (reason, Some((stream, answer)))
+                let response = (dialect.wants_tls)(first);
+                let reason = String::from("the client sent plaintext to a TLS port: use https://");
+                (reason, Some((stream, response)))
             }
             (true, _) => {
-                let reason = String::from("it speaks TLS, and this port speaks plain text: use http:// there");
+                let reason = String::from("the client sent TLS to a plaintext port: use http://");
                 (reason, Some((stream, NO_TLS_HERE.to_vec())))
             }
         };
-        if self.is_news(address.ip(), &reason, Instant::now()) {
-            warn!(%address, who = dialect.who, %reason, "a connection is refused");
+        if self.should_warn(address.ip(), &reason, Instant::now()) {
+            warn!(%address, who = dialect.who, %reason, "refused a connection");
         } else {
-            debug!(%address, who = dialect.who, %reason, "a connection is refused");
+            debug!(%address, who = dialect.who, %reason, "refused a connection");
         }
-        if let Some((stream, answer)) = stream {
-            last_words(stream, &answer).await;
+        if let Some((stream, response)) = stream {
+            send_refusal(stream, &response).await;
         }
         None
     }
 
-    async fn shake_hands(
+    async fn handshake(
         &self,
         tls: &Tls,
         stream: TcpStream,
         machine: IpAddr,
         protocols: &[&[u8]],
     ) -> Result<Socket, (String, Option<(TcpStream, Vec<u8>)>)> {
-        let _turn_of_machine = self.turn_of(machine).await;
-        let _turn = self.handshakes.acquire().await.expect("nobody closes it");
+        let _machine_permit = self.machine_permit(machine).await;
+        let _permit = self.handshakes.acquire().await.expect("the semaphore is never closed");
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream, protocols)).await {
             Ok(Ok(socket)) => Ok(socket),
             Ok(Err(refused)) => Err((refused.reason, Some((refused.stream, Vec::new())))),
@@ -132,45 +132,46 @@ impl Port {
     }
 
     /// Acquires one of this machine's handshake permits.
-    async fn turn_of(&self, machine: IpAddr) -> OwnedSemaphorePermit {
-        let turns = {
+    async fn machine_permit(&self, machine: IpAddr) -> OwnedSemaphorePermit {
+        let permits = {
             let mut machines = self.machines.locked();
             // Each waiter and permit holds a reference, so this drops only unused semaphores.
-            machines.retain(|_, turns| Arc::strong_count(turns) > 1);
-            let turns = machines.entry(machine).or_insert_with(|| Arc::new(Semaphore::new(HANDSHAKES_PER_MACHINE_MAX)));
-            Arc::clone(turns)
+            machines.retain(|_, permits| Arc::strong_count(permits) > 1);
+            let permits =
+                machines.entry(machine).or_insert_with(|| Arc::new(Semaphore::new(HANDSHAKES_PER_MACHINE_MAX)));
+            Arc::clone(permits)
         };
-        turns.acquire_owned().await.expect("nobody closes it")
+        permits.acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Whether this refusal is due to be logged as a warning.
-    fn is_news(&self, from: IpAddr, reason: &str, now: Instant) -> bool {
-        let mut told = self.told.locked();
-        if told.len() >= TOLD_MAX {
-            told.retain(|_, at| now.duration_since(*at) < TOLD_AGAIN_AFTER);
+    fn should_warn(&self, from: IpAddr, reason: &str, now: Instant) -> bool {
+        let mut warned = self.warned.locked();
+        if warned.len() >= WARNINGS_MAX {
+            warned.retain(|_, at| now.duration_since(*at) < WARNING_INTERVAL);
         }
         let key = (from, reason.to_owned());
-        let is_known = told.get(&key).is_some_and(|at| now.duration_since(*at) < TOLD_AGAIN_AFTER);
-        let is_news = !is_known && told.len() < TOLD_MAX;
-        if is_news {
-            told.insert(key, now);
+        let is_known = warned.get(&key).is_some_and(|at| now.duration_since(*at) < WARNING_INTERVAL);
+        let should_warn = !is_known && warned.len() < WARNINGS_MAX;
+        if should_warn {
+            warned.insert(key, now);
         }
-        is_news
+        should_warn
     }
 }
 
 /// Sends a refusal and waits until the client has closed: closing a connection with unread input resets it, which may
 /// discard the refusal.
-async fn last_words(mut stream: TcpStream, words: &[u8]) {
-    let said = async {
-        stream.write_all(words).await?;
+async fn send_refusal(mut stream: TcpStream, refusal: &[u8]) {
+    let sent = async {
+        stream.write_all(refusal).await?;
         stream.shutdown().await?;
         let mut ignored = [0; 1024];
         while stream.read(&mut ignored).await? > 0 {}
         Ok::<_, std::io::Error>(())
     };
-    // A client that is gone, or does not close, has had its chance.
-    drop(tokio::time::timeout(LAST_WORDS_TIMEOUT, said).await);
+    // The refusal is best effort: the client may be gone, or may never close.
+    drop(tokio::time::timeout(REFUSAL_TIMEOUT, sent).await);
 }
 
 #[cfg(test)]
@@ -191,30 +192,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_machine_that_never_ends_its_handshakes_holds_up_itself_alone() {
+    async fn stalled_handshakes_delay_only_their_own_machine() {
         let port = Port::new(Speaks::Tls, None);
         let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let mut begun = Vec::new();
         for _ in 0..HANDSHAKES_PER_MACHINE_MAX {
-            begun.push(port.turn_of(one).await);
+            begun.push(port.machine_permit(one).await);
         }
-        let mut waiting = std::pin::pin!(port.turn_of(one));
+        let mut waiting = std::pin::pin!(port.machine_permit(one));
         assert!(by_now(waiting.as_mut()).await.is_none(), "it has begun enough");
-        drop(port.turn_of(other).await);
+        drop(port.machine_permit(other).await);
         begun.pop();
         assert!(by_now(waiting.as_mut()).await.is_some(), "one has ended");
         begun.clear();
-        drop(port.turn_of(other).await);
+        drop(port.machine_permit(other).await);
         assert!(port.machines.lock().expect("no panic").len() <= 2, "machines are forgotten");
     }
 
     #[test]
-    fn a_reason_is_told_once_a_minute() {
+    fn a_reason_is_logged_once_a_minute() {
         let port = Port::new(Speaks::Tls, None);
         let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        for (from, reason, seconds, is_news) in [
+        for (from, reason, seconds, should_warn) in [
             (one, "a", 0, true),
             (one, "a", 59, false),
             (one, "b", 59, true),
@@ -222,10 +223,10 @@ mod tests {
             (one, "a", 60, true),
             (one, "a", 61, false),
         ] {
-            assert_eq!(port.is_news(from, reason, at(seconds)), is_news, "{from} {reason} after {seconds} s");
+            assert_eq!(port.should_warn(from, reason, at(seconds)), should_warn, "{from} {reason} after {seconds} s");
         }
-        let flood = (0..2 * TOLD_MAX).filter(|number| port.is_news(one, &number.to_string(), at(61))).count();
-        assert!(flood < TOLD_MAX, "what is remembered is bounded");
-        assert!(port.is_news(one, "new", at(122)), "and old reasons make room");
+        let flood = (0..2 * WARNINGS_MAX).filter(|number| port.should_warn(one, &number.to_string(), at(61))).count();
+        assert!(flood < WARNINGS_MAX, "what is remembered is bounded");
+        assert!(port.should_warn(one, "new", at(122)), "old reasons are evicted");
     }
 }

@@ -124,7 +124,7 @@ impl StorageQuota {
         used.is_none_or(|used| used.fetch_add(bytes, Ordering::Relaxed) + bytes <= limits::RESERVED_BYTES)
     }
 
-    /// Takes over the alarms from the replicated state.
+    /// Updates the alarms from the replicated state.
     pub(crate) fn alarmed(&self, alarms: &[Alarm]) {
         let mut known = self.alarms.locked();
         if *known != alarms {
@@ -138,7 +138,7 @@ impl StorageQuota {
         }
     }
 
-    /// Whether any member is known to hold other data than the others.
+    /// Whether a corruption alarm is active for any member.
     pub(crate) fn is_corrupt(&self) -> bool {
         self.corrupt.load(Ordering::Relaxed)
     }
@@ -148,7 +148,7 @@ impl StorageQuota {
         self.no_space.load(Ordering::Relaxed)
     }
 
-    /// The alarms that are up.
+    /// The active alarms.
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         self.alarms.locked().clone()
     }
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_wants_no_space_is_taken_whatever_is_up() {
+    fn commands_that_need_no_space_are_always_admitted() {
         let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default(), false);
         let put = |bytes: usize| {
             Command::Put(mvcc::Put { key: "k".into(), value: vec![0; bytes].into(), ..mvcc::Put::default() })

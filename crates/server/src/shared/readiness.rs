@@ -10,12 +10,13 @@ pub enum Readiness {
     CatchingUp,
     /// Requests succeed.
     Ready,
-    /// The member has caught up and stays a learner until an operator promotes it. It serves what a learner may.
+    /// The member has caught up and stays a learner until an operator promotes it. It serves the requests allowed on a
+    /// learner.
     ReadyToLearn,
 }
 
 impl Readiness {
-    /// Whether the start is over.
+    /// Whether startup is complete.
     #[must_use]
     pub fn is_reached(self) -> bool {
         matches!(self, Self::Ready | Self::ReadyToLearn)

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_steady_rate_is_told_at_any_time_and_fades_when_it_ends() {
+    fn a_steady_rate_is_reported_and_decays_when_it_ends() {
         let start = Instant::now();
         let mut count = Sliding::<u64>::new(start);
         let rate = |count: &mut Sliding<u64>, at: Duration| -> f64 {
