@@ -2,7 +2,7 @@
 
 use kernel::Protocol;
 
-use crate::sight::Sight;
+use crate::coverage::Sight;
 
 /// How often each thing may happen on a path. Zero: never. Losing messages is not counted, it costs nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -16,8 +16,8 @@ use kernel::{
 use crate::config::{Config, Target};
 use crate::disk::Disk;
 use crate::fingerprint::{Fingerprint, Interner, fingerprint};
-use crate::ledger;
-use crate::sight::{Sight, Sights};
+use crate::promises;
+use crate::coverage::{Sight, Sights};
 
 /// The constant time.
 const NOW: Instant = Instant(60_000_000);
@@ -419,7 +419,7 @@ impl Turn<'_> {
         }
         for message in ready.messages {
             let host = &self.transition.host;
-            if let Some(what) = ledger::broken_promise(&host.disk, host.replica.commit_index(), &message) {
+            if let Some(what) = promises::broken_promise(&host.disk, host.replica.commit_index(), &message) {
                 self.transition.breach.get_or_insert(what);
             }
             notice_message(&mut self.transition.sights, &message);

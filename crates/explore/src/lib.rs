@@ -36,23 +36,23 @@
 //! - *Equality* of states is that of 128 bits of fingerprint.
 
 mod breadth;
-pub mod clock;
+pub mod revision_oracle;
 mod config;
 mod disk;
 mod fingerprint;
 mod groups;
 mod host;
-mod lab;
-mod ledger;
-mod past;
+mod transitions;
+mod promises;
+mod history;
 mod search;
 pub mod sets;
 mod shared;
-mod sight;
+mod coverage;
 mod trace;
 pub mod txn;
 mod world;
 
 pub use config::{Bounds, Config, Limits, Target};
 pub use search::{Counterexample, End, Progress, Report, run, run_while};
-pub use sight::Sight;
+pub use coverage::Sight;

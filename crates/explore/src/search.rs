@@ -6,7 +6,7 @@
 
 use crate::config::Config;
 use crate::fingerprint::{Fingerprint, FixedMap, fingerprint};
-use crate::sight::Sight;
+use crate::coverage::Sight;
 use crate::world::{Words, World};
 
 /// How many states are expanded between two reports of progress.

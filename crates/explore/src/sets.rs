@@ -9,7 +9,7 @@ use kernel::{Protocol, UnknownProtocol};
 
 use crate::config::{Bounds, Config, Limits, Target};
 use crate::host::needs_atomic_batches;
-use crate::sight::Sight;
+use crate::coverage::Sight;
 
 /// What every search with an election must see.
 const ELECTION: [Sight; 2] = [Sight::Elected, Sight::Dropped];

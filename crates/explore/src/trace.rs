@@ -3,7 +3,7 @@
 use kernel::{Body, Entry, EntryKind, Lapse, Message, Position};
 
 use crate::host::{Event, Input, Packet, needs_atomic_batches};
-use crate::lab::{Lab, Outcome};
+use crate::transitions::{Lab, Outcome};
 
 /// The step of host `number` that `input` led to: what happened, and one line for each thing that came of it.
 pub(crate) fn describe(lab: &Lab, number: u64, host: u32, input: Input, stays: bool, outcome: &Outcome) -> Vec<String> {

@@ -12,9 +12,9 @@ use kernel::{Body, Lapse, Message};
 use crate::config::{Bounds, Config};
 use crate::fingerprint::{FixedMap, Interner};
 use crate::host::{Event, Host, Input, Packet, needs_atomic_batches};
-use crate::lab::{Lab, Outcome};
-use crate::past::{Breach, Past, compare};
-use crate::sight::{Sight, Sights};
+use crate::transitions::{Lab, Outcome};
+use crate::history::{Breach, Past, compare};
+use crate::coverage::{Sight, Sights};
 
 /// How often each bounded thing has happened.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -9,16 +9,16 @@
 //! flow again, until everything has come to its end ([`walk`]).
 //!
 //! Left out: time (anybody may end a transaction at any moment), changes of members, snapshots. The clock answers at
-//! once, and its answer may take as long as it likes: its own rules are checked by [`clock`](crate::clock).
+//! once, and its answer may take as long as it likes: its own rules are checked by [`clock`](crate::revision_oracle).
 
 mod heal;
-mod ledger;
+mod invariants;
 mod logs;
 mod nodes;
 mod sets;
 mod store;
 mod walk;
-mod words;
+mod trace;
 mod world;
 
 pub use ::txn::CommitProtocol;

@@ -14,9 +14,9 @@ use ::txn::{
 use base::{Ballot, GroupId, NodeId, Revision};
 
 use super::Config;
-use super::ledger::Ledger;
+use super::invariants::Ledger;
 use super::store::{Keys, Part, Shelf};
-use super::words::{self, words};
+use super::trace::{self, words};
 use crate::breadth::{Model, sights};
 use crate::fingerprint::fingerprint;
 use crate::groups::{Entry, Group};
@@ -253,7 +253,7 @@ impl Model for State {
     }
 
     fn describe(&self, step: &Step) -> String {
-        words::describe(self, step)
+        trace::describe(self, step)
     }
 
     fn take_sights(&mut self) -> u32 {

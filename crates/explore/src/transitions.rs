@@ -11,7 +11,7 @@ use kernel::Body;
 use crate::config::Config;
 use crate::fingerprint::{FixedMap, Interner};
 use crate::host::{Event, Host, Input, Packet};
-use crate::sight::Sights;
+use crate::coverage::Sights;
 
 /// A step by numbers.
 #[derive(Debug)]

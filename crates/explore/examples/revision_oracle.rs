@@ -6,7 +6,7 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use explore::clock::{Config, run};
+use explore::revision_oracle::{Config, run};
 
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for developers")]
 fn main() -> ExitCode {

@@ -7,7 +7,7 @@
 //!
 //! Left out: time (a question may be given up at any moment), changes of members, snapshots, and the state machine.
 
-mod ledger;
+mod invariants;
 mod sets;
 mod world;
 

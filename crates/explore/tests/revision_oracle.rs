@@ -1,7 +1,7 @@
 //! The clock of several partitions: the small searches end without a violation, and each planted defect is found.
 
 use base::planted::{Defect, plant};
-use explore::clock::{follow, hunt, run, small, story};
+use explore::revision_oracle::{follow, hunt, run, small, story};
 
 /// Fewer distinct states than this and the set has lost something.
 const STATES_MIN: usize = 100_000;

@@ -8,7 +8,7 @@ use kernel::ReadId;
 use node::revision_oracle::{Action, Allocator, Clock, End, Extension, Leadership, Message, To};
 
 use super::Config;
-use super::ledger::Ledger;
+use super::invariants::Ledger;
 use crate::breadth::{Model, sights};
 use crate::groups::{Entry, Group, What, has_effect};
 
