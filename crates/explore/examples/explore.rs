@@ -1,7 +1,7 @@
-//! Runs searches and prints a table: `explore [--protocol NAME] [--config small|large|NAME] [--defect ID] [--states N]
-//! [--seconds N]`. Ends with an error if anything is wrong, or unseen, or not finished.
+//! Model-checks the kernel and prints a table; see [`USAGE`]. Exits with an error if a search finds a violation, misses
+//! a coverage goal, or does not finish.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for people")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ struct Arguments {
     seconds: u64,
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
+fn parse(mut command_line: impl Iterator<Item = String>) -> Option<Arguments> {
     let mut arguments = Arguments {
         protocols: vec![Protocol::Raft],
         config: "small".to_owned(),
@@ -31,9 +31,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
         depth: usize::MAX,
         seconds: u64::MAX,
     };
-    while let Some(word) = words.next() {
-        let value = words.next()?;
-        match word.as_str() {
+    while let Some(flag) = command_line.next() {
+        let value = command_line.next()?;
+        match flag.as_str() {
             "--protocol" => arguments.protocols = sets::protocols(&value).ok()?,
             "--config" => arguments.config = value,
             "--defect" => arguments.defect = Some(Defect::from_id(&value)?),
@@ -48,7 +48,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
 
 fn configs(arguments: &Arguments, protocol: Protocol) -> Vec<Config> {
     if let Some(defect) = arguments.defect {
-        return sets::hunt(defect, protocol).into_iter().collect();
+        return sets::for_defect(defect, protocol).into_iter().collect();
     }
     match arguments.config.as_str() {
         "small" => sets::small(protocol),
@@ -81,7 +81,7 @@ fn search(config: &Config, seconds: u64) -> Report {
         println!("{counterexample}");
     }
     if !report.missed.is_empty() {
-        println!("never seen: {:?}", report.missed);
+        println!("not covered: {:?}", report.missed);
     }
     report
 }
@@ -104,13 +104,13 @@ fn main() -> ExitCode {
         reports.extend(of_protocol.iter().map(|config| search(config, arguments.seconds)));
         let states: usize = reports[first..].iter().map(|report| report.states).sum();
         println!("{:11} {:16} {states:>10}", protocol.name(), "all");
-        for sight in explore::Sight::ALL {
-            let count: u64 = reports[first..].iter().map(|report| report.seen(*sight)).sum();
-            println!("  {count:>10}  {}", sight.text());
+        for situation in explore::Situation::ALL {
+            let count: u64 = reports[first..].iter().map(|report| report.seen(*situation)).sum();
+            println!("  {count:>10}  {}", situation.text());
         }
     }
     let is_good = |report: &Report| match arguments.config.as_str() {
-        "everything" => report.end != End::Breach,
+        "everything" => report.end != End::Violation,
         _ => report.is_proof(),
     };
     if reports.is_empty() || !reports.iter().all(is_good) { ExitCode::FAILURE } else { ExitCode::SUCCESS }

@@ -1,14 +1,14 @@
-//! Searches the model of the clock of several partitions within the bounds on the command line.
+//! Model-checks the revision oracle within the bounds given on the command line.
 //!
-//! `cargo run -p explore --profile planted --example clock -- writes=2,reads=1,clock_elections=1`; several searches run
-//! one after the other.
+//! `cargo run -p explore --profile planted --example revision_oracle -- writes=2,reads=1,clock_elections=1`. Each
+//! argument is one search.
 
 use std::process::ExitCode;
 use std::time::Instant;
 
 use explore::revision_oracle::{Config, run};
 
-#[expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for developers")]
+#[expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 fn main() -> ExitCode {
     for bounds in std::env::args().skip(1) {
         let config: Config = match bounds.parse() {

@@ -1,22 +1,21 @@
-//! Searches and random walks through the model of transactions, see [`USAGE`]. Ends with an error if
-//! something is wrong.
+//! Runs searches and random walks over the transaction model; see [`USAGE`]. Exits with an error on a violation.
 //!
 //! `cargo run -p explore --profile planted --example txn -- --protocol parallel --walks 10000 --defect X4`
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for developers")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 use std::process::ExitCode;
 use std::time::Instant;
 
 use base::planted::{Defect, plant};
-use explore::txn::{CommitProtocol, Sight, Walked, follow, large, run, small, stage, walk};
+use explore::txn::{CommitProtocol, Situation, WalkCoverage, follow, large, run, small, stage, walk};
 
 const USAGE: &str = "txn [--protocol parallel|two-phase|three-phase] [--defect ID] and one of
     --walks N           random walks; also [--first SEED] [--steps N]
-                        [--down yes: a partition loses its quorum for good]
-                        [--trace yes: tell every step of the one that fails]
-    --search small      every state within small bounds, or large ones
-    --follow FILE       the steps in this file, a line for the beginning of each";
+                        [--down yes: a partition loses its quorum permanently]
+                        [--trace yes: print every step of a failing walk]
+    --search small      exhaustive search within small bounds; also: large
+    --follow FILE       replay a scenario: each line is a prefix of a step's description";
 
 struct Arguments {
     protocols: Vec<CommitProtocol>,
@@ -29,7 +28,7 @@ struct Arguments {
     follow: Option<String>,
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
+fn parse(mut command_line: impl Iterator<Item = String>) -> Option<Arguments> {
     let mut arguments = Arguments {
         protocols: CommitProtocol::ALL.to_vec(),
         first: 0,
@@ -40,9 +39,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
         search: None,
         follow: None,
     };
-    while let Some(word) = words.next() {
-        let value = words.next()?;
-        match word.as_str() {
+    while let Some(flag) = command_line.next() {
+        let value = command_line.next()?;
+        match flag.as_str() {
             "--protocol" => arguments.protocols = vec![value.parse().ok()?],
             "--defect" => plant(Some(Defect::from_id(&value)?)),
             "--first" => arguments.first = value.parse().ok()?,
@@ -58,19 +57,19 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
     Some(arguments)
 }
 
-/// What is wrong, if anything is.
+/// Runs the walks, and returns the first violation.
 fn walks(arguments: &Arguments, protocol: CommitProtocol) -> Option<String> {
     let start = Instant::now();
-    let mut walked = Walked::default();
+    let mut walked = WalkCoverage::default();
     for seed in arguments.first..arguments.first + arguments.walks {
         match walk(protocol, seed, arguments.steps, arguments.down) {
             Ok(more) => walked = walked.and(more),
             Err(found) if arguments.trace => return Some(found.to_string()),
-            Err(found) => return Some(format!("after {:.1?}: {}", start.elapsed(), found.breach)),
+            Err(found) => return Some(format!("after {:.1?}: {}", start.elapsed(), found.violation)),
         }
     }
-    let unseen: Vec<&Sight> = Sight::ALL.iter().filter(|sight| !walked.has(**sight)).collect();
-    println!("{protocol}: {} walks in {:.1?}; never met: {unseen:?}", arguments.walks, start.elapsed());
+    let unseen: Vec<&Situation> = Situation::ALL.iter().filter(|situation| !walked.has(**situation)).collect();
+    println!("{protocol}: {} walks in {:.1?}; not covered: {unseen:?}", arguments.walks, start.elapsed());
     None
 }
 
@@ -86,12 +85,12 @@ fn searches(size: &str, protocol: CommitProtocol) -> Option<String> {
     None
 }
 
-fn story(file: &str, protocol: CommitProtocol) -> Option<String> {
-    let story = match std::fs::read_to_string(file) {
-        Ok(story) => story,
+fn scenario(file: &str, protocol: CommitProtocol) -> Option<String> {
+    let scenario = match std::fs::read_to_string(file) {
+        Ok(scenario) => scenario,
         Err(error) => return Some(format!("{file}: {error}")),
     };
-    follow(&stage(protocol), &story.lines().collect::<Vec<_>>())
+    follow(&stage(protocol), &scenario.lines().collect::<Vec<_>>())
 }
 
 fn main() -> ExitCode {
@@ -100,13 +99,13 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     for protocol in &arguments.protocols {
-        let wrong = match (&arguments.search, &arguments.follow) {
+        let failure = match (&arguments.search, &arguments.follow) {
             (Some(size), _) => searches(size, *protocol),
-            (None, Some(file)) => story(file, *protocol),
+            (None, Some(file)) => scenario(file, *protocol),
             (None, None) => walks(&arguments, *protocol),
         };
-        if let Some(wrong) = wrong {
-            println!("{wrong}");
+        if let Some(failure) = failure {
+            println!("{failure}");
             return ExitCode::FAILURE;
         }
     }

@@ -1,42 +1,42 @@
-//! Breadth-first search over the states of a small model, and the ways to follow one path through them.
+//! Generic breadth-first search over the states of a small model, and replay of a scripted path.
 //!
-//! The search of the kernel's model keeps hosts and packets apart, because its states share most of them. The states
-//! here are few and small, and are kept whole until they are expanded.
+//! The kernel's search (`search`) interns hosts and packets, because its states share most of them. The states here are
+//! few and small, so they are stored whole until they are expanded.
 
 use std::fmt;
 use std::hash::Hash;
 
 use crate::fingerprint::{Fingerprint, FixedMap, fingerprint};
 
-/// States, and what can happen in them.
+/// A state of a model, with its transitions.
 pub(crate) trait Model: Clone + Hash {
-    /// What stays the same in a search.
+    /// The parameters of a search.
     type Config;
-    /// Something that can happen.
+    /// A transition.
     type Step;
 
     /// The first state.
     fn initial(config: &Self::Config) -> Self;
 
-    /// Everything that can happen now, always in the same order.
+    /// The enabled steps, always in the same order.
     fn steps(&self, config: &Self::Config) -> Vec<Self::Step>;
 
-    /// What becomes of the state, or what is wrong with that.
+    /// The successor state, or the violation that the step causes.
     fn after(&self, config: &Self::Config, step: &Self::Step) -> Result<Self, String>;
 
-    /// A step in words.
+    /// Describes a step for a trace.
     fn describe(&self, step: &Self::Step) -> String;
 
-    /// Takes what the last step showed: a bit for each sight.
-    fn take_sights(&mut self) -> u32;
+    /// Takes the situations that the last step covered, one bit each.
+    fn take_situations(&mut self) -> u32;
 }
 
-/// A shortest way to a state that cannot be right.
+/// A shortest path to a violation.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
-    /// The invariant and what breaks it.
-    pub breach: String,
-    /// What happened.
+    /// The violated invariant, with details.
+    pub violation: String,
+    /// The steps from the initial state.
     pub steps: Vec<String>,
 }
 
@@ -45,80 +45,80 @@ impl fmt::Display for Counterexample {
         for (number, step) in self.steps.iter().enumerate() {
             writeln!(f, "{:>3}. {step}", number + 1)?;
         }
-        writeln!(f, "{}", self.breach)
+        writeln!(f, "{}", self.violation)
     }
 }
 
-/// Defines the situations of a model, of which a set is a number.
-macro_rules! sights {
+/// Defines the coverage situations of a model. A set of them is a bit mask.
+macro_rules! situations {
     ($($(#[doc = $doc:literal])* $name:ident),+ $(,)?) => {
-        /// Situations that a search must have met for its verdict to count.
+        /// A situation that a search may be required to cover.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[repr(u8)]
-        pub enum Sight { $($(#[doc = $doc])* $name),+ }
+        pub enum Situation { $($(#[doc = $doc])* $name),+ }
 
-        impl Sight {
+        impl Situation {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
-            pub(super) const fn is_in(self, sights: u32) -> bool {
-                sights >> self as u8 & 1 == 1
+            pub(super) const fn is_in(self, situations: u32) -> bool {
+                situations >> self as u8 & 1 == 1
             }
         }
     };
 }
-pub(crate) use sights;
+pub(crate) use situations;
 
-/// What a search found out.
+/// The result of a search.
 #[derive(Clone, Debug)]
 pub struct Report<S> {
     /// Distinct states visited.
     pub states: usize,
-    /// Whether these are all within the bounds.
+    /// Whether every state within the bounds was visited.
     pub is_exhausted: bool,
-    /// Situations that were to be met and were not.
+    /// Coverage goals that were not reached.
     pub missed: Vec<S>,
-    /// A way to break an invariant.
+    /// A path to a violation, if one was found.
     pub counterexample: Option<Counterexample>,
 }
 
-/// What a search came to, with everything seen on the way.
-pub(crate) struct Found {
+/// The raw result of a search, with all situations that it covered.
+pub(crate) struct SearchResult {
     states: usize,
     is_exhausted: bool,
-    sights: u32,
+    situations: u32,
     counterexample: Option<Counterexample>,
 }
 
-impl Found {
-    /// The report to whoever wanted to meet these situations. A search that ended early has missed none.
+impl SearchResult {
+    /// Builds the report for these coverage goals. A search that found a violation reports no missed goals.
     pub(crate) fn report<S: Copy>(self, goals: &[S], is_in: impl Fn(S, u32) -> bool) -> Report<S> {
-        let Self { states, is_exhausted, sights, counterexample } = self;
-        let is_missed = |sight: &S| counterexample.is_none() && !is_in(*sight, sights);
+        let Self { states, is_exhausted, situations, counterexample } = self;
+        let is_missed = |situation: &S| counterexample.is_none() && !is_in(*situation, situations);
         let missed = goals.iter().copied().filter(is_missed).collect();
         Report { states, is_exhausted, missed, counterexample }
     }
 }
 
-/// Searches until everything within the bounds is seen, or something is wrong.
-pub(crate) fn run<M: Model>(config: &M::Config, states_max: usize) -> Found {
+/// Searches until the state space is exhausted, `states_max` is reached, or an invariant is violated.
+pub(crate) fn run<M: Model>(config: &M::Config, states_max: usize) -> SearchResult {
     let first = M::initial(config);
     let mut known: FixedMap<Fingerprint, ()> = FixedMap::from_iter([(fingerprint(&first), ())]);
     // Of each state: the one it was first reached from, and which of its successors it is.
     let mut origins: Vec<(u32, u32)> = vec![(0, 0)];
     let mut level = vec![(0u32, first)];
-    let mut sights = 0;
+    let mut situations = 0;
     while !level.is_empty() && origins.len() < states_max {
         let mut next = Vec::new();
         for (number, state) in level {
             for (nth, step) in (0u32..).zip(state.steps(config)) {
                 match state.after(config, &step) {
-                    Err(breach) => {
-                        let counterexample = Some(replay::<M>(config, &origins, (number, nth), breach));
-                        return Found { states: origins.len(), is_exhausted: false, sights, counterexample };
+                    Err(violation) => {
+                        let counterexample = Some(replay::<M>(config, &origins, (number, nth), violation));
+                        return SearchResult { states: origins.len(), is_exhausted: false, situations, counterexample };
                     }
                     Ok(mut successor) => {
-                        sights |= successor.take_sights();
+                        situations |= successor.take_situations();
                         if known.insert(fingerprint(&successor), ()).is_none() {
                             next.push((u32::try_from(origins.len()).expect("fewer than 2^32 states"), successor));
                             origins.push((number, nth));
@@ -129,11 +129,11 @@ pub(crate) fn run<M: Model>(config: &M::Config, states_max: usize) -> Found {
         }
         level = next;
     }
-    Found { states: origins.len(), is_exhausted: level.is_empty(), sights, counterexample: None }
+    SearchResult { states: origins.len(), is_exhausted: level.is_empty(), situations, counterexample: None }
 }
 
 /// The steps to successor `nth` of state `before`.
-fn replay<M: Model>(config: &M::Config, origins: &[(u32, u32)], last: (u32, u32), breach: String) -> Counterexample {
+fn replay<M: Model>(config: &M::Config, origins: &[(u32, u32)], last: (u32, u32), violation: String) -> Counterexample {
     let mut path = vec![last.1];
     let mut at = last.0;
     while at != 0 {
@@ -151,21 +151,22 @@ fn replay<M: Model>(config: &M::Config, origins: &[(u32, u32)], last: (u32, u32)
             state = next;
         }
     }
-    Counterexample { breach, steps }
+    Counterexample { violation, steps }
 }
 
-/// Lets these things happen, each named by the beginning of its words. The last state, or what is wrong with it.
+/// Replays a scenario, in which each step is a prefix of its description. Returns the last state or the violation.
 ///
 /// # Panics
-/// If one of them cannot happen then.
-pub(crate) fn follow<M: Model>(config: &M::Config, story: &[&str]) -> Result<M, String> {
+/// If a step is not enabled when its turn comes.
+pub(crate) fn follow<M: Model>(config: &M::Config, scenario: &[&str]) -> Result<M, String> {
     let mut state = M::initial(config);
-    for (nth, words) in story.iter().enumerate() {
+    for (nth, prefix) in scenario.iter().enumerate() {
         let steps = state.steps(config);
         let possible: Vec<String> = steps.iter().map(|step| state.describe(step)).collect();
-        let found = possible.iter().position(|step| step.starts_with(words));
-        let found =
-            found.unwrap_or_else(|| panic!("step {nth}, {words:?}, cannot happen here:\n{}", possible.join("\n")));
+        let found = possible.iter().position(|step| step.starts_with(prefix));
+        let found = found.unwrap_or_else(|| {
+            panic!("step {nth}, {prefix:?}, is not enabled; enabled steps:\n{}", possible.join("\n"))
+        });
         state = state.after(config, &steps[found])?;
     }
     Ok(state)

@@ -2,16 +2,16 @@
 
 use kernel::Protocol;
 
-use crate::coverage::Sight;
+use crate::coverage::Situation;
 
-/// How often each thing may happen on a path. Zero: never. Losing messages is not counted, it costs nothing.
+/// How often each event may occur on a path; zero means never. Message loss is unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Bounds {
     /// Highest round of a ballot.
     pub rounds: u64,
     /// Election timeouts.
     pub campaigns: u8,
-    /// Leaders that give up because they do not hear a quorum.
+    /// Leaders that step down because they have lost contact with a quorum.
     pub step_downs: u8,
     /// Heartbeats.
     pub heartbeats: u8,
@@ -31,7 +31,7 @@ pub struct Bounds {
     pub transfers: u8,
     /// Logs compacted, with the state machine made durable before.
     pub compactions: u8,
-    /// Messages in flight; one more loses any one of them.
+    /// Messages in flight. If one more is sent, any one of them is lost.
     pub in_flight: usize,
 }
 
@@ -44,7 +44,7 @@ pub struct Target {
     pub learners: Vec<u64>,
 }
 
-/// When to stop without having seen everything.
+/// Limits that stop a search before it is exhaustive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// Distinct states.
@@ -59,7 +59,7 @@ impl Default for Limits {
     }
 }
 
-/// Bounds make every path end. One that is longer than this never will: replicas that keep each other busy.
+/// The bounds make every path finite. A longer path than this indicates a livelock between replicas.
 const DEPTH_MAX: usize = 500;
 
 /// One search.
@@ -73,21 +73,22 @@ pub struct Config {
     pub voters: Vec<u64>,
     /// Learners at the start.
     pub learners: Vec<u64>,
-    /// Hosts that belong to nothing yet.
-    pub strangers: Vec<u64>,
-    /// This host was elected, and everyone heard of it, before the search starts. Zero: nothing has happened.
+    /// Hosts that are not members at the start.
+    pub non_members: Vec<u64>,
+    /// The host that is the established leader when the search starts; zero for none.
     pub leader: u64,
     /// The hosts that may campaign; all if empty.
     pub candidates: Vec<u64>,
-    /// Pre-votes are messages like all others. Otherwise a campaign starts as if a quorum had been willing.
+    /// Whether pre-votes are modelled as messages. Otherwise a campaign starts as if a quorum had granted them.
     pub pre_votes: bool,
-    /// Hosts that heard a leader may also insist on it. Otherwise everyone is always ready for an election.
+    /// Whether a host that recently heard from a leader may refuse to vote. Otherwise every host always accepts an
+    /// election.
     pub stickiness: bool,
     /// Records become durable some time after they were written. Otherwise before anything else happens.
     pub slow_disks: bool,
     /// The hosts that may crash, and have slow disks if `slow_disks` is set; all if empty. For a host that never
     /// crashes, a slow disk is the same as a slow network.
-    pub frail: Vec<u64>,
+    pub crash_prone: Vec<u64>,
     /// Commands are so large that each travels alone.
     pub large_commands: bool,
     /// Where a change of membership leads.
@@ -96,8 +97,8 @@ pub struct Config {
     pub bounds: Bounds,
     /// When to stop.
     pub limits: Limits,
-    /// What must have been seen.
-    pub goals: Vec<Sight>,
+    /// The situations that the search must cover.
+    pub goals: Vec<Situation>,
 }
 
 impl Config {
@@ -109,13 +110,13 @@ impl Config {
             protocol,
             voters: vec![1, 2, 3],
             learners: Vec::new(),
-            strangers: Vec::new(),
+            non_members: Vec::new(),
             leader: 0,
             candidates: Vec::new(),
             pre_votes: false,
             stickiness: false,
             slow_disks: false,
-            frail: Vec::new(),
+            crash_prone: Vec::new(),
             large_commands: false,
             target: Target::default(),
             bounds: Bounds { rounds: 2, in_flight: 3, ..Bounds::default() },
@@ -125,14 +126,14 @@ impl Config {
     }
 
     /// Whether host `number` may crash.
-    pub(crate) fn is_frail(&self, number: u64) -> bool {
-        self.frail.is_empty() || self.frail.contains(&number)
+    pub(crate) fn is_crash_prone(&self, number: u64) -> bool {
+        self.crash_prone.is_empty() || self.crash_prone.contains(&number)
     }
 
-    /// Everyone, in order.
+    /// All hosts, in ascending order.
     pub(crate) fn hosts(&self) -> Vec<u64> {
         let mut hosts: Vec<u64> =
-            [&self.voters, &self.learners, &self.strangers].into_iter().flatten().copied().collect();
+            [&self.voters, &self.learners, &self.non_members].into_iter().flatten().copied().collect();
         hosts.sort_unstable();
         hosts
     }

@@ -1,21 +1,21 @@
-//! Coverage: situations that a search must have met for its verdict to count. Each is counted over all transitions, and
-//! a configuration names those that it must reach: a search that never met two leaders proves nothing about two
-//! leaders.
+//! Coverage: the situations that a search must reach for its result to be meaningful. Each is counted over all
+//! transitions, and a configuration lists those that it requires: a search that never had two leaders proves nothing
+//! about two leaders.
 
-macro_rules! sights {
+macro_rules! situations {
     ($($(#[doc = $doc:literal])* $name:ident),+ $(,)?) => {
         /// Something that happened in a transition.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
-        pub enum Sight {
+        pub enum Situation {
             $($(#[doc = $doc])* $name),+
         }
 
-        impl Sight {
+        impl Situation {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
-            /// A line for people.
+            /// A one-line description.
             #[must_use]
             pub fn text(self) -> &'static str {
                 match self {
@@ -26,26 +26,26 @@ macro_rules! sights {
     };
 }
 
-sights! {
+situations! {
     /// a leader was elected
     Elected,
     /// a leader was elected while another one, of a lower ballot, still led
     TwoLeaders,
     /// a vote was refused
     VoteRefused,
-    /// a vote was refused because a leader had just been heard
+    /// a vote was refused because a leader was recently active
     Sticky,
     /// an entry was committed
     Committed,
     /// an entry of an older ballot was committed by a later leader
     OldCommitted,
-    /// a committed entry came to nothing: the origin check
+    /// a committed entry had no effect because of the origin check
     FailedOriginCheck,
-    /// an append did not connect
+    /// an append was rejected
     AppendRejected,
-    /// entries nobody had committed were cut off
+    /// uncommitted entries were truncated
     Truncated,
-    /// a slot was written again in its place
+    /// a slot was overwritten
     Overwritten,
     /// a message was delivered and stayed in the network
     Duplicated,
@@ -59,7 +59,7 @@ sights! {
     Torn,
     /// a replica came back with all it had written
     Restarted,
-    /// a leader gave up by itself
+    /// a leader stepped down
     SteppedDown,
     /// a heartbeat was sent
     Heartbeat,
@@ -79,7 +79,7 @@ sights! {
     ReadRefused,
     /// a leader told its successor to campaign
     HandedOver,
-    /// a leader gave up a handover
+    /// a handover timed out
     HandoverExpired,
     /// a log was compacted
     Compacted,
@@ -89,27 +89,27 @@ sights! {
     SnapshotRefused,
 }
 
-/// A set of sights.
+/// A set of situations.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Sights(u64);
+pub(crate) struct Situations(u64);
 
-impl Sights {
-    pub(crate) const fn add(&mut self, sight: Sight) {
-        self.0 |= 1 << sight as u8;
+impl Situations {
+    pub(crate) const fn add(&mut self, situation: Situation) {
+        self.0 |= 1 << situation as u8;
     }
 
-    pub(crate) fn add_if(&mut self, seen: bool, sight: Sight) {
+    pub(crate) fn add_if(&mut self, seen: bool, situation: Situation) {
         if seen {
-            self.add(sight);
+            self.add(situation);
         }
     }
 
-    pub(crate) fn iter(self) -> impl Iterator<Item = Sight> {
-        Sight::ALL.iter().copied().filter(move |sight| self.0 >> *sight as u8 & 1 == 1)
+    pub(crate) fn iter(self) -> impl Iterator<Item = Situation> {
+        Situation::ALL.iter().copied().filter(move |situation| self.0 >> *situation as u8 & 1 == 1)
     }
 }
 
-impl std::ops::BitOrAssign for Sights {
+impl std::ops::BitOrAssign for Situations {
     fn bitor_assign(&mut self, other: Self) {
         self.0 |= other.0;
     }

@@ -1,5 +1,5 @@
-//! The model of a replica's disk: records become durable in the order in which they were written, and a crash loses any
-//! suffix of those that are not durable.
+//! The model of a replica's disk: records become durable in write order, and a crash loses any suffix of the records
+//! that are not yet durable.
 //!
 //! Invariant: only this file attests durability in the model, and only for records it has moved to `durable`.
 

@@ -1,4 +1,4 @@
-//! Fingerprints of 128 bits, and an interner that gives equal values the same small number.
+//! 128-bit fingerprints, and an interner that maps equal values to the same small integer.
 //!
 //! Invariant: equal values have equal fingerprints. The converse holds except for collisions: with 10^8 distinct states
 //! the probability that any two share one is below 10^-22.
@@ -10,8 +10,8 @@ use std::rc::Rc;
 /// 128 bits of a value's hash.
 pub(crate) type Fingerprint = [u64; 2];
 
-/// Longer byte strings count with their length and their beginning only: they are the payloads of large entries, which
-/// the model makes and tells apart by the first byte.
+/// Longer byte strings are hashed by length and prefix only. They are the payloads of large entries, which the model
+/// distinguishes by their first byte.
 const LONG_BYTES: usize = 4096;
 
 /// Two lanes of multiply-and-fold, each over all input.

@@ -1,9 +1,9 @@
-//! What the clock and transactions may rely on in a group, and nothing more: the log of the consensus protocol that
-//! orders least.
+//! An abstract replicated log with only the guarantees that the revision oracle and transactions may rely on: those of
+//! the consensus protocol with the weakest ordering.
 //!
-//! Invariant: what is decided stays, and every later leader's log begins with it. Behind that, a new leader may find at
-//! each index what any earlier one has put there, also after it was replaced, or nothing. So it can be in Multi-Paxos;
-//! the other protocols allow less.
+//! Invariant: decided entries never change, and are a prefix of every later leader's log. At each index after them, a
+//! new leader may find nothing, or an entry that any earlier leader put there, even after that leader was replaced.
+//! Multi-Paxos allows this; the other protocols allow less.
 
 use std::fmt;
 
@@ -42,14 +42,14 @@ impl<C: fmt::Debug> fmt::Debug for Entry<C> {
 pub(crate) struct Leader<C> {
     pub(crate) ballot: Ballot,
     pub(crate) log: Vec<Entry<C>>,
-    /// It has not heard of a later one.
+    /// This leader has not yet learned of a later one.
     pub(crate) leads_on: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Group<C> {
     pub(crate) decided: Vec<Entry<C>>,
-    /// In ascending order of ballots. The last one leads in truth.
+    /// In ascending order of ballots. The last one is the actual leader.
     pub(crate) leaders: Vec<Leader<C>>,
 }
 
@@ -79,19 +79,19 @@ impl<C: Clone + PartialEq> Group<C> {
         Index(leader.log.len() as u64)
     }
 
-    /// A leader hears that it was replaced.
-    pub(crate) fn hear(&mut self, node: NodeId) {
+    /// A leader learns that it was replaced.
+    pub(crate) fn step_down(&mut self, node: NodeId) {
         self.leaders.iter_mut().filter(|leader| leader.ballot.node == node).for_each(|leader| leader.leads_on = false);
     }
 
     /// Every log that a new leader may begin with, its epoch start left out.
     pub(crate) fn logs_to_lead_with(&self) -> Vec<Vec<Entry<C>>> {
         let mut logs = Vec::new();
-        self.go_on_with(self.decided.clone(), &mut logs);
+        self.extend_logs(self.decided.clone(), &mut logs);
         logs
     }
 
-    fn go_on_with(&self, log: Vec<Entry<C>>, logs: &mut Vec<Vec<Entry<C>>>) {
+    fn extend_logs(&self, log: Vec<Entry<C>>, logs: &mut Vec<Vec<Entry<C>>>) {
         let mut found: Vec<Entry<C>> = Vec::new();
         for entry in self.leaders.iter().filter_map(|leader| leader.log.get(log.len())) {
             if !found.contains(entry) {
@@ -100,13 +100,13 @@ impl<C: Clone + PartialEq> Group<C> {
         }
         for entry in found {
             let longer = log.iter().cloned().chain([entry]).collect();
-            self.go_on_with(longer, logs);
+            self.extend_logs(longer, logs);
         }
         logs.push(log);
     }
 
-    /// One of them. `choose` is given a number of ways to go on, and names one; the first is that of the newest leader,
-    /// the last one ends the log.
+    /// One possible log of a new leader. `choose` receives the number of options for the next entry and picks one: the
+    /// first is the newest leader's entry, and the last ends the log.
     pub(crate) fn a_log_to_lead_with(&self, choose: &mut dyn FnMut(usize) -> usize) -> Vec<Entry<C>> {
         let mut log = self.decided.clone();
         loop {
@@ -120,7 +120,7 @@ impl<C: Clone + PartialEq> Group<C> {
 
     /// A quorum follows this node from now on.
     pub(crate) fn elect(&mut self, node: NodeId, mut log: Vec<Entry<C>>) -> Ballot {
-        self.hear(node);
+        self.step_down(node);
         let ballot = Ballot::new(self.ballot().round + 1, node);
         log.push(Entry { origin: ballot, what: What::EpochStart });
         self.leaders.push(Leader { ballot, log, leads_on: true });

@@ -1,7 +1,7 @@
-//! The history of a state that the invariants need, and the check of each transition against it.
+//! The history that the invariants need, and the check of each transition against it.
 //!
-//! The past is part of a state: two states with equal hosts and packets but different earlier decisions are different.
-//! The letters I1 to I11 are those of the invariants of the random walk in the kernel's tests.
+//! The history is part of the state: two states with equal hosts and packets but different earlier decisions are
+//! distinct. The invariants I1 to I11 are numbered as in the random walk of the kernel's tests.
 
 use std::collections::BTreeSet;
 
@@ -22,23 +22,23 @@ struct Chosen {
     by: Ballot,
 }
 
-/// See the module.
+/// The decided entries, the ballots that had a leader, and the pending reads.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Past {
+pub(crate) struct History {
     chosen: Vec<Chosen>,
     led: BTreeSet<Ballot>,
-    /// Reads under way: who asked, under what name, and how much was decided by then.
+    /// Pending reads: the host, the read's ID, and the decided index when it was requested.
     reads: Vec<(u64, ReadId, Index)>,
 }
 
-/// Why a state cannot be right.
-pub(crate) type Breach = Option<String>;
+/// The description of a violated invariant, if any.
+pub(crate) type Violation = Option<String>;
 
-fn breach_unless(holds: bool, what: impl FnOnce() -> String) -> Breach {
+fn violation_unless(holds: bool, what: impl FnOnce() -> String) -> Violation {
     (!holds).then(what)
 }
 
-impl Past {
+impl History {
     fn decided(&self) -> Index {
         Index(self.chosen.len() as u64)
     }
@@ -47,44 +47,46 @@ impl Past {
         self.chosen.get(usize::try_from(index.0.checked_sub(1)?).ok()?)
     }
 
-    /// A read is asked for.
+    /// Records the start of a read.
     pub(crate) fn ask(&mut self, host: u64, id: u8) {
         self.reads.push((host, ReadId(u64::from(id)), self.decided()));
     }
 
-    /// Nobody waits for the reads of a host that restarted.
+    /// Drops the pending reads of a host that restarted.
     pub(crate) fn restart(&mut self, host: u64) {
         self.reads.retain(|(asked, ..)| *asked != host);
     }
 
     /// I9: a read sees everything that was decided before it was asked for.
-    pub(crate) fn answer(&mut self, host: u64, done: &ReadDone) -> Breach {
+    pub(crate) fn answer(&mut self, host: u64, done: &ReadDone) -> Violation {
         let asked = self.reads.iter().position(|(asked, id, _)| (*asked, *id) == (host, done.id));
-        let Some(asked) = asked else { return Some(format!("I9: host {host} answers {:?} twice or unasked", done.id)) };
+        let Some(asked) = asked else {
+            return Some(format!("I9: host {host} completes {:?} twice or without a request", done.id));
+        };
         let (.., floor) = self.reads.remove(asked);
         let Ok(at) = done.at else { return None };
-        breach_unless(at >= floor, || {
-            format!("I9: stale read: host {host} reads at {at}, but {floor} was decided when the read was asked for")
+        violation_unless(at >= floor, || {
+            format!("I9: stale read: host {host} reads at {at}, but {floor} was decided when the read was requested")
         })
     }
 
     /// I1: a ballot is led once.
-    pub(crate) fn lead(&mut self, host: u64, ballot: Ballot) -> Breach {
-        breach_unless(self.led.insert(ballot), || format!("I1: host {host} leads {ballot}, which was led before"))
+    pub(crate) fn lead(&mut self, host: u64, ballot: Ballot) -> Violation {
+        violation_unless(self.led.insert(ballot), || format!("I1: host {host} leads {ballot}, which was led before"))
     }
 
     /// I3, I4, I8: everyone is handed the same entries with the same effect, in order. I7: what is handed out by a
     /// leader is durable at a quorum; `holders` says who has the entry. The quorum is counted here, not by the kernel.
-    pub(crate) fn hand_out(&mut self, host: u64, out: &HandedOut, holders: &BTreeSet<ReplicaId>) -> Breach {
+    pub(crate) fn hand_out(&mut self, host: u64, out: &HandedOut, holders: &BTreeSet<ReplicaId>) -> Violation {
         let &HandedOut { index, origin, kind, payload, effective, by, ref decided_under } = out;
         if let Some(old) = self.at(index) {
             let same = (old.origin, old.kind, old.payload, old.effective) == (origin, kind, payload, effective);
-            return breach_unless(same, || {
+            return violation_unless(same, || {
                 format!("I3: host {host} is handed {origin} {kind:?} at {index}, others {} {:?}", old.origin, old.kind)
             });
         }
         if index != self.decided().next() {
-            return Some(format!("I8: host {host} is handed {index}, decided is {}", self.decided()));
+            return Some(format!("I8: host {host} is handed {index}, but the decided index is {}", self.decided()));
         }
         let passed = self.chosen.iter().filter(|chosen| chosen.effective).map(|chosen| chosen.origin).max();
         if effective && passed.is_some_and(|passed| passed > origin) {
@@ -95,20 +97,23 @@ impl Past {
         let majority = |set: &BTreeSet<ReplicaId>| 2 * set.intersection(holders).count() > set.len();
         let is_held =
             majority(&membership.voters) && (membership.outgoing.is_empty() || majority(&membership.outgoing));
-        breach_unless(is_held, || {
+        violation_unless(is_held, || {
             let (voters, outgoing) = (&membership.voters, &membership.outgoing);
             format!("I7: leader {by} decided {index} held durably by {holders:?} of {voters:?} {outgoing:?}")
         })
     }
 
-    /// What one host says against the past. I4: committed entries stay. I5: a leader holds all that was decided below
-    /// its ballot. I11: a leader has one undecided membership at most.
-    pub(crate) fn check(&self, host: &Host) -> Breach {
+    /// Checks one host against the history. I4: committed entries are never lost. I5: a leader has everything that was
+    /// decided in lower ballots. I11: a leader has at most one undecided membership change.
+    pub(crate) fn check(&self, host: &Host) -> Violation {
         let written = host.disk.written();
         let number = host.number;
         let commit = host.replica.commit_index();
         if commit > self.decided() {
-            return Some(format!("I3: host {number} takes {commit} for committed, decided is {}", self.decided()));
+            return Some(format!(
+                "I3: host {number} considers {commit} committed, but the decided index is {}",
+                self.decided()
+            ));
         }
         for (index, chosen) in (1..).map(Index).zip(&self.chosen) {
             if index <= commit && !written.holds(index, chosen.origin) {
@@ -125,12 +130,12 @@ impl Past {
         host.leads()?;
         let undecided = written.log.range(self.decided().max(commit).next()..);
         let configs = undecided.filter(|(_, entry)| entry.kind == EntryKind::Config).count();
-        breach_unless(configs <= 1, || format!("I11: leader {number} has {configs} undecided memberships"))
+        violation_unless(configs <= 1, || format!("I11: leader {number} has {configs} undecided memberships"))
     }
 }
 
 /// I6: what two logs must agree on.
-pub(crate) fn compare(protocol: Protocol, a: &Host, b: &Host) -> Breach {
+pub(crate) fn compare(protocol: Protocol, a: &Host, b: &Host) -> Violation {
     let (left, right) = (a.disk.written(), b.disk.written());
     let same_stamp = |index: Index| match (left.log.get(&index), right.log.get(&index)) {
         (Some(ours), Some(theirs)) => ours.stamp == theirs.stamp,

@@ -1,7 +1,7 @@
-//! One host: a production replica with its disk, and what an input does to it.
+//! One host: a production replica with its model disk, and its transition for each input.
 //!
-//! Invariant: the transition depends only on the host and the input, so it is computed once and then looked up. After
-//! each input the host is normalized, so that it contains no time.
+//! Invariant: a transition depends only on the host and the input, so it can be cached. After each input the host is
+//! normalized so that its state contains no time.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use kernel::{
 };
 
 use crate::config::{Config, Target};
+use crate::coverage::{Situation, Situations};
 use crate::disk::Disk;
 use crate::fingerprint::{Fingerprint, Interner, fingerprint};
 use crate::promises;
-use crate::coverage::{Sight, Sights};
 
 /// The constant time.
 const NOW: Instant = Instant(60_000_000);
@@ -25,7 +25,7 @@ const HEARTBEAT: Duration = Duration::from_millis(100);
 const ELECTION: Duration = Duration::from_millis(1000);
 /// One byte more than an append carries beside another entry.
 const LARGE_BYTES: usize = base::limits::APPEND_BYTES_MAX + 1;
-/// No turn has more rounds unless the replica never comes to rest.
+/// A turn with more rounds than this indicates a livelock.
 const ROUNDS_MAX: usize = 1000;
 
 /// What travels between hosts.
@@ -53,11 +53,11 @@ impl Packet {
 /// Something that happens at a host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Input {
-    /// The packet with this number arrives. `Lapse::Silence`: long after the leader was heard.
+    /// The packet with this number arrives. `Lapse::Silence`: long after the last message from the leader.
     Deliver(u32, Lapse),
     /// The election timeout passes at one that does not lead.
     Campaign,
-    /// A leader has not heard a quorum for an election timeout.
+    /// A leader has had no contact with a quorum for an election timeout.
     StepDown,
     Heartbeat,
     /// An offer to quiesce arrives, or all answers to one. They may be late, so this can happen in any state.
@@ -81,7 +81,7 @@ pub(crate) enum Input {
     Transfer {
         to: u64,
     },
-    /// The state machine becomes durable and the log before it is given up.
+    /// The state machine becomes durable and the log before it is discarded.
     Compact,
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct HandedOut {
     pub(crate) decided_under: Option<Membership>,
 }
 
-/// What the world is to know.
+/// An observation for the invariant checks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
     Led(Ballot),
@@ -123,11 +123,11 @@ pub(crate) struct Transition {
     pub(crate) host: Host,
     pub(crate) sent: Vec<Packet>,
     pub(crate) events: Vec<Event>,
-    pub(crate) sights: Sights,
-    /// Highest round spoken of.
+    pub(crate) situations: Situations,
+    /// The highest round mentioned.
     pub(crate) round: u64,
-    /// What is wrong.
-    pub(crate) breach: Option<String>,
+    /// The violated invariant, if any.
+    pub(crate) violation: Option<String>,
 }
 
 fn member(number: &u64) -> Member {
@@ -142,14 +142,14 @@ impl Host {
     /// Host `number` before anything happened.
     pub(crate) fn new(config: &Config, number: u64) -> Self {
         let mut disk = Disk::default();
-        if !config.strangers.contains(&number) {
+        if !config.non_members.contains(&number) {
             let all: Vec<u64> = config.voters.iter().chain(&config.learners).copied().collect();
             let mut membership = Membership::initial(&members(&all));
             membership.learners = config.learners.iter().map(|learner| ReplicaId(*learner)).collect();
             membership.voters.retain(|voter| !membership.learners.contains(voter));
             disk.flushed.membership = membership.into();
         }
-        let mut replica = start(config, number, 0, &disk).expect("an empty disk is sound");
+        let mut replica = start(config, number, 0, &disk).expect("an empty disk is valid");
         while replica.has_ready() {
             drop(replica.ready(Lsn(1)));
         }
@@ -168,17 +168,17 @@ impl Host {
             host: self.clone(),
             sent: Vec::new(),
             events: Vec::new(),
-            sights: Sights::default(),
+            situations: Situations::default(),
             round: 0,
-            breach: None,
+            violation: None,
         };
         let mut turn = Turn { config, packets, lsn: Lsn(self.disk.batches()), led: self.leads(), transition };
         let result = catch_unwind(AssertUnwindSafe(|| turn.run(input)));
         let mut transition = turn.transition;
         if let Err(panic) = result {
-            let words = panic.downcast_ref::<String>().cloned();
-            let words = words.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default();
-            transition.breach.get_or_insert(format!("host {} panicked: {words}", self.number));
+            let message = panic.downcast_ref::<String>().cloned();
+            let message = message.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default();
+            transition.violation.get_or_insert(format!("host {} panicked: {message}", self.number));
         }
         transition
     }
@@ -202,7 +202,7 @@ fn start(config: &Config, number: u64, incarnation: u64, disk: &Disk) -> Result<
 }
 
 /// Whether a batch must be durable as a whole or not at all: Paxos-Raft moves its accepted ballot with its log. Of the
-/// others every record stands for itself.
+/// others each record is independent.
 pub(crate) const fn needs_atomic_batches(protocol: Protocol) -> bool {
     match protocol {
         Protocol::PaxosRaft => true,
@@ -217,7 +217,7 @@ fn payload(config: &Config, value: u8) -> Bytes {
     bytes.into()
 }
 
-/// An input being worked out.
+/// A transition being computed.
 struct Turn<'a> {
     config: &'a Config,
     packets: &'a Interner<Packet>,
@@ -238,13 +238,13 @@ impl Turn<'_> {
         let status = replica.status();
         self.transition.round = self.transition.round.max(status.ballot.round);
         if status.suspicious > 0 {
-            self.breach("met a message that no correct replica sends".to_owned());
+            self.violation("received a message that no correct replica sends".to_owned());
         }
     }
 
-    fn breach(&mut self, what: String) {
+    fn violation(&mut self, what: String) {
         let number = self.transition.host.number;
-        self.transition.breach.get_or_insert(format!("host {number} {what}"));
+        self.transition.violation.get_or_insert(format!("host {number} {what}"));
     }
 
     fn tick(&mut self, lapse: Lapse) {
@@ -262,7 +262,11 @@ impl Turn<'_> {
             }
             Packet::Snapshot { ballot, mark, .. } => {
                 let wanted = replica.wants_snapshot(mark);
-                self.transition.sights.add(if wanted { Sight::SnapshotInstalled } else { Sight::SnapshotRefused });
+                self.transition.situations.add(if wanted {
+                    Situation::SnapshotInstalled
+                } else {
+                    Situation::SnapshotRefused
+                });
                 if wanted {
                     disk.flushed = mark.clone();
                     replica.snapshot_installed(NOW, *ballot, mark.clone());
@@ -283,17 +287,17 @@ impl Turn<'_> {
             }
             Input::StepDown => {
                 self.tick(Lapse::Election);
-                self.transition.sights.add_if(!self.transition.host.replica.is_leader(), Sight::SteppedDown);
+                self.transition.situations.add_if(!self.transition.host.replica.is_leader(), Situation::SteppedDown);
             }
             Input::Heartbeat => {
                 self.tick(Lapse::Heartbeat);
-                self.transition.sights.add(Sight::Heartbeat);
+                self.transition.situations.add(Situation::Heartbeat);
             }
             Input::Quiesce => self.quiesce(),
             Input::Wake => replica.wake(NOW, |_| NOW),
             Input::HandoverExpires => {
                 self.tick(Lapse::Transfer);
-                self.transition.sights.add(Sight::HandoverExpired);
+                self.transition.situations.add(Situation::HandoverExpired);
             }
             Input::Persist => {
                 if let Some(proof) = disk.sync(Lsn(1)) {
@@ -307,7 +311,7 @@ impl Turn<'_> {
             Input::Read { id } => {
                 let id = ReadId(u64::from(id));
                 if let Err(refusal) = replica.read(NOW, id) {
-                    self.transition.sights.add(Sight::ReadRefused);
+                    self.transition.situations.add(Situation::ReadRefused);
                     self.transition.events.push(Event::Read(ReadDone { id, at: Err(refusal) }));
                 }
             }
@@ -323,7 +327,7 @@ impl Turn<'_> {
             Input::Compact => {
                 disk.flushed = replica.mark().clone();
                 if replica.compact(disk.flushed.position.index) && replica.has_ready() {
-                    self.transition.sights.add(Sight::Compacted);
+                    self.transition.situations.add(Situation::Compacted);
                 }
             }
         }
@@ -337,8 +341,8 @@ impl Turn<'_> {
             replica.follower_quiesced(NOW, NodeId(node), ballot, commit);
         }
         replica.maybe_quiesce_leader(|_| false);
-        let sight = if replica.is_leader() { Sight::LeaderQuiesced } else { Sight::FollowerQuiesced };
-        self.transition.sights.add_if(replica.is_quiesced(), sight);
+        let situation = if replica.is_leader() { Situation::LeaderQuiesced } else { Situation::FollowerQuiesced };
+        self.transition.situations.add_if(replica.is_quiesced(), situation);
     }
 
     /// Grants every pre-vote that was just asked for.
@@ -365,18 +369,18 @@ impl Turn<'_> {
         let lost = host.disk.crash(kept, atomic);
         let promised =
             |record: &Record| matches!(record, Record::HardState { promised, .. } if *promised > before.promised);
-        let sights = &mut self.transition.sights;
-        sights.add_if(lost.iter().any(promised), Sight::LostPromise);
-        sights.add_if(lost.iter().any(|record| matches!(record, Record::Append(_))), Sight::LostEntries);
-        sights.add_if(!atomic && kept > 0 && kept < unsynced, Sight::Torn);
-        sights.add_if(lost.is_empty(), Sight::Restarted);
+        let situations = &mut self.transition.situations;
+        situations.add_if(lost.iter().any(promised), Situation::LostPromise);
+        situations.add_if(lost.iter().any(|record| matches!(record, Record::Append(_))), Situation::LostEntries);
+        situations.add_if(!atomic && kept > 0 && kept < unsynced, Situation::Torn);
+        situations.add_if(lost.is_empty(), Situation::Restarted);
         host.incarnation += u64::from(self.config.bounds.reads > 0);
         self.lsn = Lsn(0);
         self.led = None;
         self.transition.events.push(Event::Restarted);
         match start(self.config, host.number, host.incarnation, &host.disk) {
             Ok(replica) => host.replica = replica,
-            Err(fault) => self.breach(format!("does not start: {fault}")),
+            Err(fault) => self.violation(format!("does not start: {fault}")),
         }
     }
 
@@ -390,18 +394,18 @@ impl Turn<'_> {
             }
             let ready = replica.ready(self.lsn.next());
             self.perform_ready(ready);
-            let is_slow = self.config.slow_disks && self.config.is_frail(self.transition.host.number);
+            let is_slow = self.config.slow_disks && self.config.is_crash_prone(self.transition.host.number);
             while !is_slow && let Some(proof) = self.transition.host.disk.sync(self.lsn) {
                 self.transition.host.replica.persisted(NOW, proof);
             }
         }
-        self.breach("never comes to rest".to_owned());
+        self.violation("never becomes idle".to_owned());
     }
 
     fn notice_leadership(&mut self) {
         let leads = self.transition.host.leads();
         if let Some(ballot) = leads.filter(|_| leads != self.led) {
-            self.transition.sights.add(Sight::Elected);
+            self.transition.situations.add(Situation::Elected);
             self.transition.events.push(Event::Led(ballot));
             self.led = leads;
         }
@@ -411,7 +415,7 @@ impl Turn<'_> {
         if !ready.records.is_empty() {
             let mut written = self.transition.host.disk.written();
             for record in &ready.records {
-                notice_record(&mut self.transition.sights, &written, record);
+                notice_record(&mut self.transition.situations, &written, record);
                 written.apply(record);
             }
             self.transition.host.disk.write(ready.records);
@@ -420,9 +424,9 @@ impl Turn<'_> {
         for message in ready.messages {
             let host = &self.transition.host;
             if let Some(what) = promises::broken_promise(&host.disk, host.replica.commit_index(), &message) {
-                self.transition.breach.get_or_insert(what);
+                self.transition.violation.get_or_insert(what);
             }
-            notice_message(&mut self.transition.sights, &message);
+            notice_message(&mut self.transition.situations, &message);
             self.transition.round = self.transition.round.max(message.ballot.round);
             self.transition.sent.push(Packet::Message(message));
         }
@@ -442,23 +446,27 @@ impl Turn<'_> {
             self.transition.sent.push(Packet::Snapshot { from: ReplicaId(*number), to, ballot, mark });
         }
         for done in ready.reads {
-            self.transition.sights.add(if done.at.is_ok() { Sight::ReadConfirmed } else { Sight::ReadRefused });
+            self.transition.situations.add(if done.at.is_ok() {
+                Situation::ReadConfirmed
+            } else {
+                Situation::ReadRefused
+            });
             self.transition.events.push(Event::Read(done));
         }
-        self.transition.sights.add_if(self.transition.host.replica.status().removed.is_some(), Sight::Removed);
+        self.transition.situations.add_if(self.transition.host.replica.status().removed.is_some(), Situation::Removed);
     }
 
     fn hand_out(&mut self, entry: &Entry, effective: bool) {
         let replica = &self.transition.host.replica;
         let by = replica.status().ballot;
         let decided_under = replica.is_leader().then(|| replica.membership().clone());
-        let sights = &mut self.transition.sights;
-        sights.add(Sight::Committed);
-        sights.add_if(decided_under.is_some() && entry.origin < by, Sight::OldCommitted);
-        sights.add_if(!effective, Sight::FailedOriginCheck);
+        let situations = &mut self.transition.situations;
+        situations.add(Situation::Committed);
+        situations.add_if(decided_under.is_some() && entry.origin < by, Situation::OldCommitted);
+        situations.add_if(!effective, Situation::FailedOriginCheck);
         if entry.kind == EntryKind::Config && effective {
             let joint = replica.membership().is_joint() && replica.membership().index == entry.index;
-            sights.add(if joint { Sight::JointEntered } else { Sight::JointLeft });
+            situations.add(if joint { Situation::JointEntered } else { Situation::JointLeft });
         }
         self.transition.events.push(Event::HandedOut(HandedOut {
             index: entry.index,
@@ -472,24 +480,24 @@ impl Turn<'_> {
     }
 }
 
-fn notice_record(sights: &mut Sights, written: &LogImage, record: &Record) {
+fn notice_record(situations: &mut Situations, written: &LogImage, record: &Record) {
     match record {
-        Record::Truncate { .. } => sights.add(Sight::Truncated),
+        Record::Truncate { .. } => situations.add(Situation::Truncated),
         Record::Append(entries) => {
             let overwrites = entries.iter().any(|entry| written.log.contains_key(&entry.index));
-            sights.add_if(overwrites, Sight::Overwritten);
+            situations.add_if(overwrites, Situation::Overwritten);
         }
         Record::HardState { .. } | Record::Compact { .. } => {}
     }
 }
 
-fn notice_message(sights: &mut Sights, message: &Message) {
+fn notice_message(situations: &mut Situations, message: &Message) {
     match &message.body {
         Body::ElectReply { granted: false, .. } | Body::PreVoteReply { granted: false, .. } => {
-            sights.add(Sight::VoteRefused);
+            situations.add(Situation::VoteRefused);
         }
-        Body::AppendReply { ok: false, .. } => sights.add(Sight::AppendRejected),
-        Body::TimeoutNow { .. } => sights.add(Sight::HandedOver),
+        Body::AppendReply { ok: false, .. } => situations.add(Situation::AppendRejected),
+        Body::TimeoutNow { .. } => situations.add(Situation::HandedOver),
         Body::ElectReply { granted: true, .. }
         | Body::PreVoteReply { granted: true, .. }
         | Body::AppendReply { ok: true, .. }

@@ -1,58 +1,60 @@
-//! An exhaustive model checker: every order of events around a few replicas, up to a bound. It checks the crate
-//! `kernel`, as described here, the revisions that partitions share ([`clock`]), and transactions over partitions
-//! ([`txn`]).
+//! An exhaustive model checker: it explores every order of events around a few replicas, up to a bound. It checks the
+//! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]), and
+//! cross-partition transactions ([`txn`]).
 //!
-//! Invariant: the checked code is that of production. Only disk and network are models, and their simplifications are
-//! listed here.
+//! Invariant: the checked code is the production code. Only the disk and the network are models, and their
+//! simplifications are listed here.
 //!
-//! Where to look: `config` (parameters of a search), `sets` (the searches that are run), `host` (one replica with its
-//! disk, and its transitions), `lab` (the cache of transitions), `world` (states and their successors), `past` and
-//! `ledger` (the invariants), `search` (breadth first), `sight` (what a search must have met), `trace` (readable
-//! output).
+//! Modules: `config` (parameters of a search), `sets` (the searches that are run), `host` (one replica with its disk,
+//! and its transitions), `transitions` (their cache), `world` (states and their successors), `history` and `promises`
+//! (the invariants), `search` (breadth-first search), `coverage` (situations that a search must reach), `trace`
+//! (readable output).
 //!
 //! # The model
-//! Replicas with disks, and packets in flight. A packet arrives at any time, in any order, or never. Records become
-//! durable batch by batch in the order written; a crash keeps any prefix of those that are not durable, cutting a batch
-//! if need be, and the replica starts again at once (one that stays down is one to which nothing is delivered).
+//! The model consists of replicas with disks, and packets in flight. A packet arrives at any time, in any order, or
+//! never. Records become durable batch by batch in write order. A crash keeps any prefix of the records that are not
+//! yet durable, possibly tearing a batch, and the replica restarts immediately; a replica that stays down is equivalent
+//! to one that receives nothing.
 //!
-//! # What is simplified, and why no violation can hide behind it
-//! - *Time.* A replica asks its clock only whether something is due and whether someone was heard lately. The model
-//!   gives every answer at every moment (`kernel::Lapse`), so it does all that a cluster could do under any clocks, and
-//!   more. No lease rests on a clock. Left out: a disk that stalls, which makes a replica do what it does when it
-//!   hears no quorum, or nothing.
+//! # Simplifications, and why they cannot hide a violation
+//! - *Time.* A replica uses its clock only to decide whether a timeout is due and whether a peer was recently active.
+//!   The model tries every outcome at every moment (`kernel::Lapse`), so it covers all behaviours under any clocks, and
+//!   more. No lease depends on a clock. A stalled disk is not modelled: it makes a replica act as if it had lost its
+//!   quorum, or not at all.
 //! - *Randomness.* Only the jitter of elections is random, and any replica may time out at any moment.
-//! - *Numbers of batches* are counted from the oldest that is not durable: they are compared with each other only.
+//! - *Batch numbers* are relative to the oldest batch that is not durable, since they are only compared with each
+//!   other.
 //! - *Addresses* of replicas outside the membership are not kept: packets always find their receiver.
-//! - *Loss.* A lost packet is one that never arrives. When one more is sent than fits, any one of those in flight is
-//!   lost, at no cost. So a search with `in_flight` K covers exactly those behaviours in which at no time more than K
-//!   packets are under way that will still arrive.
-//! - *Dead packets.* An answer in a ballot below the promise on its receiver's disk, which tells of no higher promise,
-//!   changes nothing when it arrives; it is lost at once.
-//! - *Pre-votes*, unless `pre_votes` is set: a campaign starts as if a quorum had been willing. Pre-votes change
-//!   nothing at those that give them, so this allows more than the kernel does.
-//! - *Applying* follows at once. A state machine that lags delays answers and allows nothing new; one that is durable
-//!   ahead of the log is part of `compactions`.
+//! - *Loss.* A lost packet is one that never arrives. When the network is full, sending drops any one packet in flight,
+//!   without limit. A search with `in_flight` K therefore covers exactly the behaviours in which at most K packets that
+//!   will still arrive are in flight at any time.
+//! - *Dead packets.* A response in a ballot below its receiver's durable promise that reports no higher promise has no
+//!   effect, so it is dropped immediately.
+//! - *Pre-votes*, unless `pre_votes` is set: a campaign starts as if a quorum had granted them. Granting a pre-vote
+//!   changes no state, so this allows more behaviours than the kernel does.
+//! - *Applying* is immediate. A lagging state machine only delays responses; one that is durable ahead of the log is
+//!   covered by `compactions`.
 //! - *Loads* from the log and the streaming of a snapshot take one step; a snapshot that is lost is not reported.
-//! - *Equality* of states is that of 128 bits of fingerprint.
+//! - *Equality* of states is equality of their 128-bit fingerprints.
 
 mod breadth;
-pub mod revision_oracle;
 mod config;
+mod coverage;
 mod disk;
 mod fingerprint;
 mod groups;
-mod host;
-mod transitions;
-mod promises;
 mod history;
+mod host;
+mod promises;
+pub mod revision_oracle;
 mod search;
 pub mod sets;
 mod shared;
-mod coverage;
 mod trace;
+mod transitions;
 pub mod txn;
 mod world;
 
 pub use config::{Bounds, Config, Limits, Target};
+pub use coverage::Situation;
 pub use search::{Counterexample, End, Progress, Report, run, run_while};
-pub use coverage::Sight;

@@ -1,13 +1,12 @@
-//! The ledger of promises: everything that a message promises must be durable at its sender at the moment it is sent,
-//! whether or not a crash follows.
+//! Invariant I10: everything that a message promises must be durable at its sender when it is sent, whether or not a
+//! crash follows.
 
 use base::{Ballot, Index};
 use kernel::{Body, Entry, LogImage, Message, Protocol};
 
 use crate::disk::Disk;
 
-/// What `message` promises without being able to keep it after a power failure. `commit` is how far its sender knows
-/// the log to be decided.
+/// Describes a promise in `message` that would not survive a power failure. `commit` is the sender's commit index.
 ///
 /// A promise that a higher one has overtaken is no longer visible on the disk and need not be.
 pub(crate) fn broken_promise(disk: &Disk, commit: Index, message: &Message) -> Option<String> {
@@ -45,12 +44,12 @@ pub(crate) fn broken_promise(disk: &Disk, commit: Index, message: &Message) -> O
     })
 }
 
-/// Whether the log on the disk holds what a vote tells.
+/// Whether the durable log contains the entries that a vote reports.
 fn shows(durable: &LogImage, entries: &[Entry]) -> bool {
     entries.iter().all(|entry| entry.index <= durable.base.index || durable.log.get(&entry.index) == Some(entry))
 }
 
-/// Where it is written in which ballot something was accepted: whether that is `ballot`.
+/// Whether the entry was durably accepted in `ballot`, for the protocols that record this.
 fn is_accepted(protocol: Protocol, durable: &LogImage, matched: Index, ballot: Ballot) -> bool {
     match protocol {
         Protocol::Raft | Protocol::Zab => true,

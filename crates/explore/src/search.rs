@@ -1,22 +1,22 @@
-//! Breadth-first search over all states: the first breach found is one of the nearest.
+//! Breadth-first search over the states of the kernel's model, so the first violation found has a shortest path.
 //!
-//! For a visited state only its fingerprint is kept, with the number of its first predecessor and its place among that
-//! one's successors; the state itself is dropped once it has been expanded. A counterexample is walked back along those
-//! numbers and then replayed from the start, which is possible because successors always come in the same order.
+//! For a visited state, only its fingerprint, its first predecessor and its index among that predecessor's successors
+//! are kept; the state itself is dropped once it is expanded. A counterexample is traced back along these links and
+//! replayed from the start, which works because successors are always generated in the same order.
 
 use crate::config::Config;
+use crate::coverage::Situation;
 use crate::fingerprint::{Fingerprint, FixedMap, fingerprint};
-use crate::coverage::Sight;
-use crate::world::{Words, World};
+use crate::world::{PackedState, World};
 
 /// How many states are expanded between two reports of progress.
 const PROGRESS_EVERY: usize = 65_536;
 
-/// A path to a state that cannot be right.
+/// A path to a violation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Counterexample {
-    /// The invariant and what breaks it.
-    pub breach: String,
+    /// The violated invariant, with details.
+    pub violation: String,
     /// What happened, one step per item; each step is several lines.
     pub steps: Vec<Vec<String>>,
 }
@@ -26,17 +26,17 @@ pub struct Counterexample {
 pub enum End {
     /// Every state within the bounds was visited.
     Exhausted,
-    /// As many states as allowed.
+    /// The limit on states was reached.
     States,
-    /// As deep as allowed.
+    /// The limit on depth was reached.
     Depth,
-    /// The caller had enough.
+    /// The caller stopped the search.
     Stopped,
-    /// Something is wrong.
-    Breach,
+    /// An invariant was violated.
+    Violation,
 }
 
-/// What a search found out.
+/// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// Name of the configuration.
@@ -53,25 +53,25 @@ pub struct Report {
     pub hosts: usize,
     /// Distinct packets met.
     pub packets: usize,
-    /// In how many transitions each sight was seen.
-    pub sights: Vec<(Sight, u64)>,
+    /// The number of transitions that covered each situation.
+    pub situations: Vec<(Situation, u64)>,
     /// Goals of the configuration that were never seen.
-    pub missed: Vec<Sight>,
+    pub missed: Vec<Situation>,
     /// A way to break an invariant.
     pub counterexample: Option<Counterexample>,
 }
 
 impl Report {
-    /// Nothing is wrong, everything within the bounds was seen, and it was worth seeing.
+    /// Whether the search was exhaustive, found no violation, and reached all its coverage goals.
     #[must_use]
     pub fn is_proof(&self) -> bool {
         self.end == End::Exhausted && self.missed.is_empty()
     }
 
-    /// In how many transitions `sight` was seen.
+    /// The number of transitions that covered `situation`.
     #[must_use]
-    pub fn seen(&self, sight: Sight) -> u64 {
-        self.sights.iter().find(|(seen, _)| *seen == sight).map_or(0, |(_, count)| *count)
+    pub fn seen(&self, situation: Situation) -> u64 {
+        self.situations.iter().find(|(seen, _)| *seen == situation).map_or(0, |(_, count)| *count)
     }
 }
 
@@ -88,20 +88,20 @@ pub struct Progress {
     pub depth: usize,
     /// Distinct hosts met.
     pub hosts: usize,
-    /// Steps of a host worked out; all other transitions were look-ups.
-    pub worked_out: usize,
+    /// Host transitions computed; all other transitions were cache hits.
+    pub computed: usize,
 }
 
-/// Searches until everything is seen, a limit is reached, or something is wrong.
+/// Searches until the state space is exhausted, a limit is reached, or an invariant is violated.
 #[must_use]
 pub fn run(config: &Config) -> Report {
     run_while(config, |_| true)
 }
 
-/// The same, as long as `go_on` says so; it is asked every few ten thousand states.
-pub fn run_while(config: &Config, mut go_on: impl FnMut(&Progress) -> bool) -> Report {
+/// Like [`run`], but also stops when `should_continue` returns false. It is called every 65,536 states.
+pub fn run_while(config: &Config, mut should_continue: impl FnMut(&Progress) -> bool) -> Report {
     let mut search = Search::new(config);
-    let end = search.run(&mut go_on);
+    let end = search.run(&mut should_continue);
     search.report(end)
 }
 
@@ -111,12 +111,12 @@ struct Search<'a> {
     known: FixedMap<Fingerprint, ()>,
     /// Of each state: the state it was first reached from, and which of its successors it is.
     origins: Vec<(u32, u32)>,
-    first: Words,
+    first: PackedState,
     transitions: u64,
     depth: usize,
-    sights: [u64; Sight::ALL.len()],
+    situations: [u64; Situation::ALL.len()],
     /// The state before, which successor, and what is wrong with it.
-    breach: Option<(u32, u32, String)>,
+    violation: Option<(u32, u32, String)>,
 }
 
 impl<'a> Search<'a> {
@@ -124,33 +124,43 @@ impl<'a> Search<'a> {
         let mut world = World::new(config);
         let first = world.initial();
         let known = FixedMap::from_iter([(fingerprint(&first), ())]);
-        let sights = [0; Sight::ALL.len()];
-        Self { config, world, known, origins: vec![(0, 0)], first, transitions: 0, depth: 0, sights, breach: None }
+        let situations = [0; Situation::ALL.len()];
+        Self {
+            config,
+            world,
+            known,
+            origins: vec![(0, 0)],
+            first,
+            transitions: 0,
+            depth: 0,
+            situations,
+            violation: None,
+        }
     }
 
-    fn run(&mut self, go_on: &mut impl FnMut(&Progress) -> bool) -> End {
+    fn run(&mut self, should_continue: &mut impl FnMut(&Progress) -> bool) -> End {
         let limits = self.config.limits;
-        let mut level: Vec<(u32, Words)> = vec![(0, self.first.clone())];
+        let mut level: Vec<(u32, PackedState)> = vec![(0, self.first.clone())];
         let mut expanded = 0;
         while !level.is_empty() {
             if self.depth >= limits.depth {
-                // How it goes on, for whoever expected an end.
+                // Report an unfinished path, to show the livelock.
                 let (from, nth) = self.origins[level[0].0 as usize];
-                self.breach = Some((from, nth, format!("still not at rest after {} steps", self.depth)));
+                self.violation = Some((from, nth, format!("still not idle after {} steps", self.depth)));
                 return End::Depth;
             }
             let mut next = Vec::new();
             for (number, words) in level {
                 self.expand(number, &words, &mut next);
                 expanded += 1;
-                if self.breach.is_some() {
+                if self.violation.is_some() {
                     self.depth += 1;
-                    return End::Breach;
+                    return End::Violation;
                 }
                 if self.origins.len() >= limits.states {
                     return End::States;
                 }
-                if expanded % PROGRESS_EVERY == 0 && !go_on(&self.progress(expanded)) {
+                if expanded % PROGRESS_EVERY == 0 && !should_continue(&self.progress(expanded)) {
                     return End::Stopped;
                 }
             }
@@ -160,14 +170,14 @@ impl<'a> Search<'a> {
         End::Exhausted
     }
 
-    fn expand(&mut self, number: u32, words: &[u32], next: &mut Vec<(u32, Words)>) {
+    fn expand(&mut self, number: u32, words: &[u32], next: &mut Vec<(u32, PackedState)>) {
         let mut nth = 0;
-        let Self { world, known, origins, transitions, sights, breach, .. } = self;
+        let Self { world, known, origins, transitions, situations, violation, .. } = self;
         world.successors(words, |_, successor| {
             *transitions += 1;
-            successor.sights.iter().for_each(|sight| sights[sight as usize] += 1);
-            if let Some(what) = successor.breach {
-                breach.get_or_insert((number, nth, what));
+            successor.situations.iter().for_each(|situation| situations[situation as usize] += 1);
+            if let Some(what) = successor.violation {
+                violation.get_or_insert((number, nth, what));
             } else if known.insert(fingerprint(&successor.words), ()).is_none() {
                 let new = u32::try_from(origins.len()).expect("fewer than 2^32 states fit in memory");
                 origins.push((number, nth));
@@ -184,14 +194,15 @@ impl<'a> Search<'a> {
             transitions: self.transitions,
             depth: self.depth,
             hosts: self.world.sizes().0,
-            worked_out: self.world.lab.worked_out(),
+            computed: self.world.cache.computed(),
         }
     }
 
     fn report(mut self, end: End) -> Report {
-        let counterexample = self.breach.take().map(|(before, nth, breach)| self.counterexample(before, nth, breach));
-        let seen = Sight::ALL.iter().map(|sight| (*sight, self.sights[*sight as usize]));
-        let missed = self.config.goals.iter().copied().filter(|goal| self.sights[*goal as usize] == 0);
+        let counterexample =
+            self.violation.take().map(|(before, nth, violation)| self.counterexample(before, nth, violation));
+        let seen = Situation::ALL.iter().map(|situation| (*situation, self.situations[*situation as usize]));
+        let missed = self.config.goals.iter().copied().filter(|goal| self.situations[*goal as usize] == 0);
         let (hosts, packets, _) = self.world.sizes();
         Report {
             name: self.config.name,
@@ -201,14 +212,14 @@ impl<'a> Search<'a> {
             depth: self.depth,
             hosts,
             packets,
-            sights: seen.filter(|(_, count)| *count > 0).collect(),
+            situations: seen.filter(|(_, count)| *count > 0).collect(),
             missed: missed.collect(),
             counterexample,
         }
     }
 
     /// Replays the path to successor `nth` of state `before`.
-    fn counterexample(&mut self, before: u32, nth: u32, breach: String) -> Counterexample {
+    fn counterexample(&mut self, before: u32, nth: u32, violation: String) -> Counterexample {
         let mut path = vec![nth];
         let mut at = before;
         while at != 0 {
@@ -223,7 +234,7 @@ impl<'a> Search<'a> {
             let mut found = None;
             self.world.successors(&words, |action, successor| {
                 if nth == wanted {
-                    found = Some((action.clone(), Words::from(successor.words)));
+                    found = Some((action.clone(), PackedState::from(successor.words)));
                 }
                 nth += 1;
             });
@@ -231,7 +242,7 @@ impl<'a> Search<'a> {
             steps.push(self.world.describe(&words, &action));
             words = next;
         }
-        Counterexample { breach, steps }
+        Counterexample { violation, steps }
     }
 }
 
@@ -240,6 +251,6 @@ impl std::fmt::Display for Counterexample {
         for (number, step) in self.steps.iter().enumerate() {
             writeln!(f, "{:>3}. {}", number + 1, step.join("\n     "))?;
         }
-        writeln!(f, "{}", self.breach)
+        writeln!(f, "{}", self.violation)
     }
 }

@@ -1,38 +1,38 @@
-//! The searches that are run: a small set for every test run, a large one for long runs, and for each planted defect
-//! the one that finds it.
+//! The searches of the kernel: a small set for every test run, a large set for long runs, and for each planted defect
+//! the search that finds it.
 //!
-//! All dimensions at once are too many to exhaust, so each search turns on some; the README of the crate has the table
-//! of the combinations that are covered.
+//! Enabling all dimensions at once cannot be exhausted, so each search enables only some. The crate's README lists the
+//! combinations that are covered.
 
 use base::planted::Defect;
 use kernel::{Protocol, UnknownProtocol};
 
 use crate::config::{Bounds, Config, Limits, Target};
+use crate::coverage::Situation;
 use crate::host::needs_atomic_batches;
-use crate::coverage::Sight;
 
 /// What every search with an election must see.
-const ELECTION: [Sight; 2] = [Sight::Elected, Sight::Dropped];
+const ELECTION: [Situation; 2] = [Situation::Elected, Situation::Dropped];
 
-/// The protocols called so: one by name, or `all`.
+/// The protocol with this name, or all protocols for `all`.
 ///
 /// # Errors
-/// The name is that of no protocol.
+/// The name is unknown.
 pub fn protocols(name: &str) -> Result<Vec<Protocol>, UnknownProtocol> {
     if name == "all" { Ok(Protocol::ALL.to_vec()) } else { Ok(vec![name.parse()?]) }
 }
 
-/// What becomes of the entries of an older ballot that stand in the way of a newer one.
-const fn replaced(protocol: Protocol) -> Sight {
+/// What happens to entries of an older ballot that conflict with a newer one.
+const fn replaced(protocol: Protocol) -> Situation {
     match protocol {
-        Protocol::Raft | Protocol::Zab | Protocol::PaxosRaft => Sight::Truncated,
-        Protocol::MultiPaxos => Sight::Overwritten,
+        Protocol::Raft | Protocol::Zab | Protocol::PaxosRaft => Situation::Truncated,
+        Protocol::MultiPaxos => Situation::Overwritten,
     }
 }
 
 /// How a crash may leave a batch.
-const fn torn(protocol: Protocol) -> Sight {
-    if needs_atomic_batches(protocol) { Sight::Restarted } else { Sight::Torn }
+const fn torn(protocol: Protocol) -> Situation {
+    if needs_atomic_batches(protocol) { Situation::Restarted } else { Situation::Torn }
 }
 
 fn bounds(in_flight: usize) -> Bounds {
@@ -42,14 +42,14 @@ fn bounds(in_flight: usize) -> Bounds {
 /// Searches that are exhausted within seconds.
 #[must_use]
 pub fn small(protocol: Protocol) -> Vec<Config> {
-    let named = |name, goals: &[Sight]| Config {
+    let named = |name, goals: &[Situation]| Config {
         goals: ELECTION.iter().chain(goals).copied().collect(),
         ..Config::new(name, protocol)
     };
-    let led = |name, goals: &[Sight]| Config { leader: 1, ..named(name, goals) };
+    let led = |name, goals: &[Situation]| Config { leader: 1, ..named(name, goals) };
     // Hosts 2 and 3 are alike: where host 1 cannot campaign either, it does not matter which of them does.
-    let challenged = |name, goals: &[Sight]| Config { candidates: vec![2], ..led(name, goals) };
-    use Sight as S;
+    let challenged = |name, goals: &[Situation]| Config { candidates: vec![2], ..led(name, goals) };
+    use Situation as S;
     vec![
         Config {
             pre_votes: true,
@@ -93,7 +93,7 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
         },
         Config {
             voters: vec![1, 2],
-            strangers: vec![3],
+            non_members: vec![3],
             target: Target { voters: vec![2, 3], learners: vec![] },
             bounds: Bounds { campaigns: 1, changes: 1, ..bounds(2) },
             ..led("replace", &[S::JointEntered, S::JointLeft, S::Removed])
@@ -117,14 +117,14 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
 /// duplicate and a change of membership is in one of them, or in one of the small ones.
 #[must_use]
 pub fn large(protocol: Protocol) -> Vec<Config> {
-    let named = |name, goals: &[Sight]| Config {
+    let named = |name, goals: &[Situation]| Config {
         goals: ELECTION.iter().chain(goals).copied().collect(),
         ..Config::new(name, protocol)
     };
-    let challenged = |name, goals: &[Sight]| Config { leader: 1, candidates: vec![2], ..named(name, goals) };
+    let challenged = |name, goals: &[Situation]| Config { leader: 1, candidates: vec![2], ..named(name, goals) };
     let to = |voters: &[u64], learners: &[u64]| Target { voters: voters.to_vec(), learners: learners.to_vec() };
     let one = Bounds { campaigns: 1, ..bounds(2) };
-    use Sight as S;
+    use Situation as S;
     // With two packets under way, or more commands, this is beyond exhausting.
     let all_one_by_one = |name| Config {
         slow_disks: true,
@@ -148,9 +148,9 @@ pub fn large(protocol: Protocol) -> Vec<Config> {
             bounds: Bounds { campaigns: 2, crashes: 1, ..bounds(2) },
             ..named("ballots+power", &[S::LostPromise, S::LostEntries, torn(protocol), S::Restarted])
         },
-        Config { frail: vec![1], ..entries_and_power("entries+power-1") },
-        Config { frail: vec![2], ..entries_and_power("entries+power-2") },
-        Config { frail: vec![3], ..entries_and_power("entries+power-3") },
+        Config { crash_prone: vec![1], ..entries_and_power("entries+power-1") },
+        Config { crash_prone: vec![2], ..entries_and_power("entries+power-2") },
+        Config { crash_prone: vec![3], ..entries_and_power("entries+power-3") },
         Config {
             bounds: Bounds { proposals: 2, duplicates: 1, ..one },
             ..challenged("entries+duplicate", &[S::Duplicated, S::TwoLeaders])
@@ -178,7 +178,7 @@ pub fn large(protocol: Protocol) -> Vec<Config> {
         },
         Config {
             leader: 1,
-            strangers: vec![4],
+            non_members: vec![4],
             target: to(&[2, 3, 4], &[]),
             bounds: Bounds { changes: 1, ..one },
             ..named("change-of-four", &[S::JointEntered, S::JointLeft, S::Removed])
@@ -205,9 +205,9 @@ pub fn large(protocol: Protocol) -> Vec<Config> {
             bounds: Bounds { compactions: 1, crashes: 1, proposals: 1, ..one },
             ..challenged("snapshots+crash", &[S::SnapshotInstalled, S::Restarted])
         },
-        Config { frail: vec![1], ..all_one_by_one("one-by-one-1") },
-        Config { frail: vec![2], ..all_one_by_one("one-by-one-2") },
-        Config { frail: vec![3], ..all_one_by_one("one-by-one-3") },
+        Config { crash_prone: vec![1], ..all_one_by_one("one-by-one-1") },
+        Config { crash_prone: vec![2], ..all_one_by_one("one-by-one-2") },
+        Config { crash_prone: vec![3], ..all_one_by_one("one-by-one-3") },
     ]
 }
 
@@ -240,7 +240,7 @@ pub fn bounded(protocol: Protocol, states: usize) -> Config {
 
 /// The search that must find `defect`, if any can.
 #[must_use]
-pub fn hunt(defect: Defect, protocol: Protocol) -> Option<Config> {
+pub fn for_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
     let base = Config::new(defect.id(), protocol);
     let bounds = bounds(3);
     let config = match defect {
@@ -290,7 +290,7 @@ pub fn hunt(defect: Defect, protocol: Protocol) -> Option<Config> {
         }
         Defect::RemovedCounts => Config {
             voters: vec![1],
-            strangers: vec![2, 3, 4],
+            non_members: vec![2, 3, 4],
             leader: 1,
             target: Target { voters: vec![2, 3, 4], learners: vec![] },
             bounds: Bounds { changes: 1, proposals: 1, campaigns: 1, ..bounds },
@@ -306,13 +306,13 @@ pub fn hunt(defect: Defect, protocol: Protocol) -> Option<Config> {
             Config { leader: 1, bounds: Bounds { proposals: 1, campaigns: 1, reads: 2, ..bounds }, ..base }
         }
         Defect::PreVotesCount => Config { pre_votes: true, bounds: Bounds { campaigns: 2, ..bounds }, ..base },
-        _ => return hunt_policy(defect, protocol),
+        _ => return for_protocol_defect(defect, protocol),
     };
     Some(config)
 }
 
-/// The same for defects of one policy.
-fn hunt_policy(defect: Defect, protocol: Protocol) -> Option<Config> {
+/// Like [`for_defect`], for defects that are specific to one protocol.
+fn for_protocol_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
     let base = Config::new(defect.id(), protocol);
     let bounds = bounds(2);
     let config = match (defect, protocol) {
@@ -338,7 +338,9 @@ fn hunt_policy(defect: Defect, protocol: Protocol) -> Option<Config> {
             bounds: Bounds { rounds: 3, campaigns: 2, crashes: 1, proposals: 2, in_flight: 1, ..bounds },
             ..base
         },
-        (Defect::NoFixpoint, Protocol::MultiPaxos | Protocol::PaxosRaft) => hunt(Defect::NewQuorumOnly, protocol)?,
+        (Defect::NoFixpoint, Protocol::MultiPaxos | Protocol::PaxosRaft) => {
+            for_defect(Defect::NewQuorumOnly, protocol)?
+        }
         // Whoever has the better history is asked to lead first; only the second attempt fetches it.
         (Defect::NoFixpoint, Protocol::Zab) => Config {
             leader: 1,
@@ -353,7 +355,7 @@ fn hunt_policy(defect: Defect, protocol: Protocol) -> Option<Config> {
         }
         // Figure 8 again.
         (Defect::NoSyncBarrier, Protocol::Zab) | (Defect::RaftVoteRule, Protocol::PaxosRaft) => {
-            hunt(Defect::CommitOldStamp, protocol)?
+            for_defect(Defect::CommitOldStamp, protocol)?
         }
         (Defect::AcceptedIgnored, Protocol::PaxosRaft) => {
             Config { bounds: Bounds { campaigns: 3, proposals: 1, in_flight: 1, ..bounds }, ..base }

@@ -1,6 +1,6 @@
-//! Parts of a state that its successors share until one of them changes them.
+//! Copy-on-write parts of a state, shared with its successors until one of them modifies the part.
 //!
-//! Invariant: a part is hashed once, and as a whole; changing it forgets that.
+//! Invariant: a part's fingerprint is computed once and cached; modifying the part clears the cache.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_seen_by_nobody_else_and_counts() {
+    fn a_change_affects_only_its_own_copy_and_fingerprint() {
         let first = Shared::new(vec![1]);
         let mut second = first.clone();
         assert_eq!(fingerprint(&first), fingerprint(&second));

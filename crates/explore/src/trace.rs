@@ -1,28 +1,35 @@
-//! Prints steps in words: `host 2 receives [1→2 1.n1] Elect {..}; sends ..; leads 1.n1`.
+//! Formats the steps of a counterexample: `host 2 receives [1→2 1.n1] Elect {..}; sends ..; leads 1.n1`.
 
 use kernel::{Body, Entry, EntryKind, Lapse, Message, Position};
 
 use crate::host::{Event, Input, Packet, needs_atomic_batches};
-use crate::transitions::{Lab, Outcome};
+use crate::transitions::{Outcome, TransitionCache};
 
 /// The step of host `number` that `input` led to: what happened, and one line for each thing that came of it.
-pub(crate) fn describe(lab: &Lab, number: u64, host: u32, input: Input, stays: bool, outcome: &Outcome) -> Vec<String> {
+pub(crate) fn describe(
+    cache: &TransitionCache,
+    number: u64,
+    host: u32,
+    input: Input,
+    stays: bool,
+    outcome: &Outcome,
+) -> Vec<String> {
     let what = match input {
         Input::Deliver(packet, lapse) => {
             let copy = if stays { " (a copy stays in the network)" } else { "" };
-            let insists = if lapse == Lapse::Nothing { " and has just heard its leader" } else { "" };
-            format!("receives {}{copy}{insists}", packet_text(lab.packets.get(packet)))
+            let insists = if lapse == Lapse::Nothing { " just after a message from its leader" } else { "" };
+            format!("receives {}{copy}{insists}", packet_text(cache.packets.get(packet)))
         }
-        Input::Campaign => "hears no leader for an election timeout".to_owned(),
-        Input::StepDown => "hears no quorum for an election timeout".to_owned(),
+        Input::Campaign => "has no contact with a leader for an election timeout".to_owned(),
+        Input::StepDown => "has no contact with a quorum for an election timeout".to_owned(),
         Input::Heartbeat => "is due to send heartbeats".to_owned(),
-        Input::Quiesce => "is told that it may quiesce".to_owned(),
+        Input::Quiesce => "is allowed to quiesce".to_owned(),
         Input::Wake => "is woken by its node".to_owned(),
-        Input::HandoverExpires => "gives up the handover".to_owned(),
+        Input::HandoverExpires => "times out the handover".to_owned(),
         Input::Persist => "has its oldest batch on stable storage".to_owned(),
         Input::Crash { kept } => {
-            let unsynced = lab.hosts.get(host).disk.unsynced(needs_atomic_batches(lab.config.protocol));
-            format!("crashes and starts again; {kept} of {unsynced} unsynced pieces survive")
+            let unsynced = cache.hosts.get(host).disk.unsynced(needs_atomic_batches(cache.config.protocol));
+            format!("crashes and restarts; {kept} of {unsynced} unsynced pieces survive")
         }
         Input::Propose { value } => format!("is asked to propose command {value}"),
         Input::Read { id } => format!("is asked for read {id}"),
@@ -32,8 +39,8 @@ pub(crate) fn describe(lab: &Lab, number: u64, host: u32, input: Input, stays: b
     };
     let mut lines = vec![format!("host {number} {what}")];
     lines.extend(outcome.events.iter().map(|event| format!("    {}", event_text(event))));
-    lines.extend(outcome.sent.iter().map(|packet| format!("    sends {}", packet_text(lab.packets.get(*packet)))));
-    let after = lab.hosts.get(outcome.host);
+    lines.extend(outcome.sent.iter().map(|packet| format!("    sends {}", packet_text(cache.packets.get(*packet)))));
+    let after = cache.hosts.get(outcome.host);
     let status = after.replica.status();
     let log: Vec<String> = after.disk.written().log.values().map(entry_text).collect();
     let unsynced = after.disk.unsynced(false);
@@ -49,7 +56,7 @@ fn event_text(event: &Event) -> String {
             let effect = if out.effective { "" } else { " without effect" };
             format!("hands out {}={} {:?}{effect}", out.index, out.origin, out.kind)
         }
-        Event::Read(done) => format!("answers {:?}: {:?}", done.id, done.at),
+        Event::Read(done) => format!("completes {:?}: {:?}", done.id, done.at),
         Event::Restarted => "starts from its disk".to_owned(),
     }
 }

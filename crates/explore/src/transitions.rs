@@ -1,4 +1,4 @@
-//! The cache of transitions: hosts and packets are numbered, and the result of each (host, input) is computed once.
+//! The transition cache: interns hosts and packets, and computes the result of each (host, input) pair once.
 //!
 //! A cluster has far fewer distinct hosts than distinct states, so nearly every transition is a look-up. Invariant: a
 //! number means the same host or packet for the life of the cache.
@@ -9,38 +9,38 @@ use base::Ballot;
 use kernel::Body;
 
 use crate::config::Config;
+use crate::coverage::Situations;
 use crate::fingerprint::{FixedMap, Interner};
 use crate::host::{Event, Host, Input, Packet};
-use crate::coverage::Sights;
 
-/// A step by numbers.
+/// A transition in terms of interned hosts and packets.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) host: u32,
     pub(crate) sent: Vec<u32>,
     pub(crate) events: Vec<Event>,
-    pub(crate) sights: Sights,
+    pub(crate) situations: Situations,
     pub(crate) round: u64,
-    pub(crate) breach: Option<String>,
+    pub(crate) violation: Option<String>,
 }
 
-/// See the module.
-pub(crate) struct Lab {
+/// The interned hosts and packets, and the transitions computed so far.
+pub(crate) struct TransitionCache {
     pub(crate) config: Rc<Config>,
     pub(crate) hosts: Interner<Host>,
     pub(crate) packets: Interner<Packet>,
-    everyone: Vec<u64>,
+    host_numbers: Vec<u64>,
     steps: FixedMap<(u32, Input), Rc<Outcome>>,
     dead: FixedMap<(u32, u32), bool>,
-    /// Of each packet: the receiver's place among all hosts.
+    /// For each packet, the index of its receiver among all hosts.
     receivers: Vec<usize>,
 }
 
-impl Lab {
+impl TransitionCache {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             config: Rc::new(config.clone()),
-            everyone: config.hosts(),
+            host_numbers: config.hosts(),
             hosts: Interner::new(),
             packets: Interner::new(),
             steps: FixedMap::default(),
@@ -60,9 +60,9 @@ impl Lab {
             host: self.hosts.intern(step.host),
             sent,
             events: step.events,
-            sights: step.sights,
+            situations: step.situations,
             round: step.round,
-            breach: step.breach,
+            violation: step.violation,
         });
         self.steps.insert((host, input), Rc::clone(&outcome));
         outcome
@@ -70,7 +70,7 @@ impl Lab {
 
     /// The packet's number, unless it goes to a host that is not there.
     fn intern(&mut self, packet: Packet) -> Option<u32> {
-        let receiver = self.everyone.iter().position(|number| *number == packet.to())?;
+        let receiver = self.host_numbers.iter().position(|number| *number == packet.to())?;
         let number = self.packets.intern(packet);
         if number as usize == self.receivers.len() {
             self.receivers.push(receiver);
@@ -78,32 +78,32 @@ impl Lab {
         Some(number)
     }
 
-    /// The receiver's place among all hosts.
+    /// The index of the packet's receiver among all hosts.
     pub(crate) fn position(&self, packet: u32) -> usize {
         self.receivers[packet as usize]
     }
 
-    /// Whether `packet` can have no effect at `host`, now or later, so that it may as well be lost: an answer in a
-    /// ballot below the promise on the host's disk, which never goes back, that tells of no higher promise either.
+    /// Whether `packet` can never affect `host`, so that it may be dropped: a response in a ballot below the host's
+    /// durable promise, which never decreases, that does not report a higher promise either.
     pub(crate) fn is_dead(&mut self, host: u32, packet: u32) -> bool {
         let (hosts, packets) = (&self.hosts, &self.packets);
         *self.dead.entry((host, packet)).or_insert_with(|| {
             let durable = hosts.get(host).disk.durable.promised;
             match &**packets.get(packet) {
-                Packet::Message(message) => message.ballot < durable && tells_at_most(&message.body, durable),
+                Packet::Message(message) => message.ballot < durable && reports_at_most(&message.body, durable),
                 Packet::Snapshot { .. } => false,
             }
         })
     }
 
-    /// Steps worked out.
-    pub(crate) fn worked_out(&self) -> usize {
+    /// The number of transitions computed.
+    pub(crate) fn computed(&self) -> usize {
         self.steps.len()
     }
 }
 
-/// Whether `body` is an answer that tells of no promise above `durable`.
-fn tells_at_most(body: &Body, durable: Ballot) -> bool {
+/// Whether `body` is a response that reports no promise above `durable`.
+fn reports_at_most(body: &Body, durable: Ballot) -> bool {
     match body {
         Body::PreVoteReply { promised, .. }
         | Body::ElectReply { promised, .. }

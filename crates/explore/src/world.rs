@@ -1,7 +1,7 @@
-//! The states of a cluster and their successors. A state is a short row of numbers: hosts, past, the faults used up,
-//! and the packets in flight.
+//! The states of the kernel's model and their successors. A state is a short array of integers: the interned hosts and
+//! history, the fault counts, and the packets in flight.
 //!
-//! Invariant: the successors of a state always come in the same order, so a path is a row of small numbers.
+//! Invariant: the successors of a state are always generated in the same order, so a path is a list of small indexes.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -10,11 +10,11 @@ use base::ReplicaId;
 use kernel::{Body, Lapse, Message};
 
 use crate::config::{Bounds, Config};
+use crate::coverage::{Situation, Situations};
 use crate::fingerprint::{FixedMap, Interner};
+use crate::history::{History, Violation, compare};
 use crate::host::{Event, Host, Input, Packet, needs_atomic_batches};
-use crate::transitions::{Lab, Outcome};
-use crate::history::{Breach, Past, compare};
-use crate::coverage::{Sight, Sights};
+use crate::transitions::{Outcome, TransitionCache};
 
 /// How often each bounded thing has happened.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -22,7 +22,7 @@ struct Spent([u8; 12]);
 
 /// Positions in [`Spent`].
 #[derive(Clone, Copy)]
-enum Purse {
+enum Bounded {
     Campaigns,
     StepDowns,
     Heartbeats,
@@ -37,25 +37,25 @@ enum Purse {
 }
 
 impl Spent {
-    const fn get(self, purse: Purse) -> u8 {
-        self.0[purse as usize]
+    const fn get(self, kind: Bounded) -> u8 {
+        self.0[kind as usize]
     }
 
-    const fn allows(self, bounds: &Bounds, purse: Purse) -> bool {
-        let most = match purse {
-            Purse::Campaigns => bounds.campaigns,
-            Purse::StepDowns => bounds.step_downs,
-            Purse::Heartbeats => bounds.heartbeats,
-            Purse::Quiescences => bounds.quiescences,
-            Purse::Crashes => bounds.crashes,
-            Purse::Duplicates => bounds.duplicates,
-            Purse::Proposals => bounds.proposals,
-            Purse::Reads => bounds.reads,
-            Purse::Changes => bounds.changes,
-            Purse::Transfers => bounds.transfers,
-            Purse::Compactions => bounds.compactions,
+    const fn allows(self, bounds: &Bounds, kind: Bounded) -> bool {
+        let most = match kind {
+            Bounded::Campaigns => bounds.campaigns,
+            Bounded::StepDowns => bounds.step_downs,
+            Bounded::Heartbeats => bounds.heartbeats,
+            Bounded::Quiescences => bounds.quiescences,
+            Bounded::Crashes => bounds.crashes,
+            Bounded::Duplicates => bounds.duplicates,
+            Bounded::Proposals => bounds.proposals,
+            Bounded::Reads => bounds.reads,
+            Bounded::Changes => bounds.changes,
+            Bounded::Transfers => bounds.transfers,
+            Bounded::Compactions => bounds.compactions,
         };
-        self.get(purse) < most
+        self.get(kind) < most
     }
 }
 
@@ -63,24 +63,24 @@ impl Spent {
 #[derive(Debug)]
 struct State {
     hosts: Vec<u32>,
-    past: u32,
+    history: u32,
     spent: Spent,
     /// In ascending order.
     net: Vec<u32>,
 }
 
 /// A state as it is kept: the hosts, the past, what is spent, the packets.
-pub(crate) type Words = Box<[u32]>;
+pub(crate) type PackedState = Box<[u32]>;
 
 impl Clone for State {
     fn clone(&self) -> Self {
-        Self { hosts: self.hosts.clone(), past: self.past, spent: self.spent, net: self.net.clone() }
+        Self { hosts: self.hosts.clone(), history: self.history, spent: self.spent, net: self.net.clone() }
     }
 
     /// Without allocating: this happens once per transition.
     fn clone_from(&mut self, source: &Self) {
         self.hosts.clone_from(&source.hosts);
-        (self.past, self.spent) = (source.past, source.spent);
+        (self.history, self.spent) = (source.history, source.spent);
         self.net.clone_from(&source.net);
     }
 }
@@ -89,7 +89,7 @@ impl State {
     fn pack_into(&self, net: &[u32], words: &mut Vec<u32>) {
         words.clear();
         words.extend(&self.hosts);
-        words.push(self.past);
+        words.push(self.history);
         words.extend(self.spent.0.chunks(4).map(|c| u32::from_le_bytes([c[0], c[1], c[2], c[3]])));
         words.extend(net);
     }
@@ -99,11 +99,11 @@ impl State {
         for (bytes, word) in spent.0.chunks_mut(4).zip(&words[hosts + 1..hosts + 4]) {
             bytes.copy_from_slice(&word.to_le_bytes());
         }
-        Self { hosts: words[..hosts].to_vec(), past: words[hosts], spent, net: words[hosts + 4..].to_vec() }
+        Self { hosts: words[..hosts].to_vec(), history: words[hosts], spent, net: words[hosts + 4..].to_vec() }
     }
 }
 
-/// One way on from a state.
+/// A transition out of a state.
 #[derive(Clone, Debug)]
 pub(crate) struct Action {
     /// Position of the host.
@@ -116,37 +116,37 @@ pub(crate) struct Action {
 /// One state that follows.
 pub(crate) struct Successor<'a> {
     pub(crate) words: &'a [u32],
-    pub(crate) sights: Sights,
-    pub(crate) breach: Breach,
+    pub(crate) situations: Situations,
+    pub(crate) violation: Violation,
 }
 
-/// The cluster's world; its states are rows of words.
+/// Generates and checks states, which it handles in packed form.
 pub(crate) struct World {
-    pub(crate) lab: Lab,
+    pub(crate) cache: TransitionCache,
     numbers: Vec<u64>,
-    pasts: Interner<Past>,
+    histories: Interner<History>,
     /// Verdicts on pairs of hosts, and of a host and a past.
-    compared: FixedMap<(u32, u32), Breach>,
-    checked: FixedMap<(u32, u32), Breach>,
+    compared: FixedMap<(u32, u32), Violation>,
+    checked: FixedMap<(u32, u32), Violation>,
 }
 
 impl World {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
-            lab: Lab::new(config),
+            cache: TransitionCache::new(config),
             numbers: config.hosts(),
-            pasts: Interner::new(),
+            histories: Interner::new(),
             compared: FixedMap::default(),
             checked: FixedMap::default(),
         }
     }
 
     /// The first state.
-    pub(crate) fn initial(&mut self) -> Words {
-        let config = Rc::clone(&self.lab.config);
-        let hosts = self.numbers.iter().map(|number| self.lab.hosts.intern(Host::new(&config, *number))).collect();
-        let past = self.pasts.intern(Past::default());
-        let mut state = State { hosts, past, spent: Spent::default(), net: Vec::new() };
+    pub(crate) fn initial(&mut self) -> PackedState {
+        let config = Rc::clone(&self.cache.config);
+        let hosts = self.numbers.iter().map(|number| self.cache.hosts.intern(Host::new(&config, *number))).collect();
+        let history = self.histories.intern(History::default());
+        let mut state = State { hosts, history, spent: Spent::default(), net: Vec::new() };
         if let Some(at) = self.numbers.iter().position(|number| *number == config.leader) {
             self.elect(&mut state, at);
         }
@@ -155,14 +155,14 @@ impl World {
         words.into()
     }
 
-    /// Lets the host at `at` be elected and heard of by all, without a fault.
+    /// Elects the host at `at`, without faults, and lets all hosts learn of it.
     fn elect(&mut self, state: &mut State, at: usize) {
         let mut next = Some((at, Input::Campaign));
         while let Some((at, input)) = next {
-            let outcome = self.lab.step(state.hosts[at], input);
-            let (sights, breach) = self.take(state, &Action { at, input, stays: false }, &outcome);
-            assert!(breach.is_none(), "the prelude goes wrong: {breach:?} {sights:?}");
-            let unsynced = |at: &usize| self.lab.hosts.get(state.hosts[*at]).disk.batches() > 0;
+            let outcome = self.cache.step(state.hosts[at], input);
+            let (situations, violation) = self.take(state, &Action { at, input, stays: false }, &outcome);
+            assert!(violation.is_none(), "the initial election violates an invariant: {violation:?} {situations:?}");
+            let unsynced = |at: &usize| self.cache.hosts.get(state.hosts[*at]).disk.batches() > 0;
             next = (0..state.hosts.len()).find(unsynced).map(|at| (at, Input::Persist));
             if next.is_none() && !state.net.is_empty() {
                 let packet = state.net[0];
@@ -174,7 +174,7 @@ impl World {
 
     /// Where a packet goes to.
     fn position(&self, packet: u32) -> usize {
-        self.lab.position(packet)
+        self.cache.position(packet)
     }
 
     /// Calls `visit` with every state that follows `words`.
@@ -183,18 +183,18 @@ impl World {
         let mut row = Vec::new();
         let mut next = state.clone();
         for action in self.actions(&state) {
-            let outcome = self.lab.step(state.hosts[action.at], action.input);
+            let outcome = self.cache.step(state.hosts[action.at], action.input);
             if !self.is_within(&state, &action, &outcome) {
                 continue;
             }
             next.clone_from(&state);
-            let (mut sights, breach) = self.take(&mut next, &action, &outcome);
-            let in_flight = self.lab.config.bounds.in_flight;
-            sights.add_if(next.net.len() > in_flight, Sight::Dropped);
+            let (mut situations, violation) = self.take(&mut next, &action, &outcome);
+            let in_flight = self.cache.config.bounds.in_flight;
+            situations.add_if(next.net.len() > in_flight, Situation::Dropped);
             each_fitting(&next.net, in_flight, &mut |net| {
                 next.pack_into(net, &mut row);
-                if *row != *words || breach.is_some() {
-                    visit(&action, Successor { words: &row, sights, breach: breach.clone() });
+                if *row != *words || violation.is_some() {
+                    visit(&action, Successor { words: &row, situations, violation: violation.clone() });
                 }
             });
         }
@@ -203,9 +203,9 @@ impl World {
     /// Everything that may happen, in order.
     fn actions(&mut self, state: &State) -> Vec<Action> {
         let mut actions = Vec::new();
-        let config = Rc::clone(&self.lab.config);
+        let config = Rc::clone(&self.cache.config);
         let bounds = &config.bounds;
-        let allows = |purse| state.spent.allows(bounds, purse);
+        let allows = |kind| state.spent.allows(bounds, kind);
         for (nth, packet) in state.net.iter().enumerate() {
             if nth > 0 && state.net[nth - 1] == *packet {
                 continue;
@@ -214,13 +214,13 @@ impl World {
             for lapse in self.lapses(state.hosts[at], *packet) {
                 let input = Input::Deliver(*packet, lapse);
                 actions.push(Action { at, input, stays: false });
-                if allows(Purse::Duplicates) {
+                if allows(Bounded::Duplicates) {
                     actions.push(Action { at, input, stays: true });
                 }
             }
         }
         for at in 0..state.hosts.len() {
-            let host = self.lab.hosts.get(state.hosts[at]);
+            let host = self.cache.hosts.get(state.hosts[at]);
             self.actions_at(&config, state, at, host, &mut |input| {
                 actions.push(Action { at, input, stays: false });
             });
@@ -229,20 +229,20 @@ impl World {
     }
 
     fn actions_at(&self, config: &Config, state: &State, at: usize, host: &Host, add: &mut impl FnMut(Input)) {
-        let allows = |purse| state.spent.allows(&config.bounds, purse);
+        let allows = |kind| state.spent.allows(&config.bounds, kind);
         let leads = host.replica.is_leader();
         let number = self.numbers[at];
         let may_campaign = config.candidates.is_empty() || config.candidates.contains(&number);
-        if !leads && may_campaign && allows(Purse::Campaigns) {
+        if !leads && may_campaign && allows(Bounded::Campaigns) {
             add(Input::Campaign);
         }
-        if leads && allows(Purse::StepDowns) {
+        if leads && allows(Bounded::StepDowns) {
             add(Input::StepDown);
         }
-        if leads && allows(Purse::Heartbeats) {
+        if leads && allows(Bounded::Heartbeats) {
             add(Input::Heartbeat);
         }
-        if allows(Purse::Quiescences) {
+        if allows(Bounded::Quiescences) {
             add(Input::Quiesce);
         }
         if host.replica.is_quiesced() {
@@ -251,26 +251,26 @@ impl World {
         if host.disk.batches() > 0 {
             add(Input::Persist);
         }
-        if allows(Purse::Crashes) && config.is_frail(number) {
+        if allows(Bounded::Crashes) && config.is_crash_prone(number) {
             (0..=host.disk.unsynced(needs_atomic_batches(config.protocol)))
                 .for_each(|kept| add(Input::Crash { kept: u8::try_from(kept).expect("few") }));
         }
-        if leads && allows(Purse::Proposals) {
-            add(Input::Propose { value: state.spent.get(Purse::Proposals) + 1 });
+        if leads && allows(Bounded::Proposals) {
+            add(Input::Propose { value: state.spent.get(Bounded::Proposals) + 1 });
         }
-        if allows(Purse::Reads) {
-            add(Input::Read { id: state.spent.get(Purse::Reads) + 1 });
+        if allows(Bounded::Reads) {
+            add(Input::Read { id: state.spent.get(Bounded::Reads) + 1 });
         }
-        if leads && allows(Purse::Changes) {
+        if leads && allows(Bounded::Changes) {
             add(Input::Change);
         }
-        if leads && allows(Purse::Transfers) {
+        if leads && allows(Bounded::Transfers) {
             self.numbers.iter().filter(|to| **to != number).for_each(|to| add(Input::Transfer { to: *to }));
         }
-        if leads && state.spent.get(Purse::Transfers) > 0 {
+        if leads && state.spent.get(Bounded::Transfers) > 0 {
             add(Input::HandoverExpires);
         }
-        if allows(Purse::Compactions) {
+        if allows(Bounded::Compactions) {
             add(Input::Compact);
         }
     }
@@ -278,14 +278,14 @@ impl World {
     /// The assumptions under which a packet may arrive.
     fn lapses(&mut self, host: u32, packet: u32) -> Vec<Lapse> {
         let asks_for_vote = matches!(
-            &**self.lab.packets.get(packet),
+            &**self.cache.packets.get(packet),
             Packet::Message(Message { body: Body::PreVote { .. } | Body::Elect { .. }, .. })
         );
-        if !asks_for_vote || !self.lab.config.stickiness {
+        if !asks_for_vote || !self.cache.config.stickiness {
             return vec![Lapse::Silence];
         }
-        let lenient = self.lab.step(host, Input::Deliver(packet, Lapse::Silence));
-        let sticky = self.lab.step(host, Input::Deliver(packet, Lapse::Nothing));
+        let lenient = self.cache.step(host, Input::Deliver(packet, Lapse::Silence));
+        let sticky = self.cache.step(host, Input::Deliver(packet, Lapse::Nothing));
         let same = (lenient.host, &lenient.sent) == (sticky.host, &sticky.sent);
         if same { vec![Lapse::Silence] } else { vec![Lapse::Silence, Lapse::Nothing] }
     }
@@ -295,16 +295,16 @@ impl World {
         let before = state.hosts[action.at];
         let delivers = matches!(action.input, Input::Deliver(..));
         let idle = outcome.host == before && outcome.sent.is_empty() && outcome.events.is_empty();
-        let pointless = idle && (!delivers || action.stays) && outcome.breach.is_none();
-        outcome.round <= self.lab.config.bounds.rounds && !pointless
+        let pointless = idle && (!delivers || action.stays) && outcome.violation.is_none();
+        outcome.round <= self.cache.config.bounds.rounds && !pointless
     }
 
-    /// Performs an action with its outcome on `state` and judges the result.
-    fn take(&mut self, state: &mut State, action: &Action, outcome: &Outcome) -> (Sights, Breach) {
+    /// Applies an action's outcome to `state` and checks the result.
+    fn take(&mut self, state: &mut State, action: &Action, outcome: &Outcome) -> (Situations, Violation) {
         let &Action { at, input, stays } = action;
-        let mut sights = outcome.sights;
-        sights.add_if(matches!(input, Input::Deliver(_, Lapse::Nothing)), Sight::Sticky);
-        sights.add_if(stays, Sight::Duplicated);
+        let mut situations = outcome.situations;
+        situations.add_if(matches!(input, Input::Deliver(_, Lapse::Nothing)), Situation::Sticky);
+        situations.add_if(stays, Situation::Duplicated);
         spend(&mut state.spent, input, stays);
         if let Input::Deliver(packet, _) = input
             && !stays
@@ -314,68 +314,69 @@ impl World {
         }
         let before = std::mem::replace(&mut state.hosts[at], outcome.host);
         if before != outcome.host {
-            state.net.retain(|packet| self.position(*packet) != at || !self.lab.is_dead(outcome.host, *packet));
+            state.net.retain(|packet| self.position(*packet) != at || !self.cache.is_dead(outcome.host, *packet));
         }
         for packet in &outcome.sent {
-            if !self.lab.is_dead(state.hosts[self.position(*packet)], *packet) {
+            if !self.cache.is_dead(state.hosts[self.position(*packet)], *packet) {
                 state.net.push(*packet);
             }
         }
         state.net.sort_unstable();
-        let breach = self.judge(state, action, before, outcome, &mut sights);
-        (sights, breach)
+        let violation = self.check_transition(state, action, before, outcome, &mut situations);
+        (situations, violation)
     }
 
-    /// Brings the past up to date and says what is wrong with the state.
-    fn judge(
+    /// Updates the history and checks the invariants.
+    fn check_transition(
         &mut self,
         state: &mut State,
         &Action { at, input, .. }: &Action,
         before: u32,
         outcome: &Outcome,
-        sights: &mut Sights,
-    ) -> Breach {
-        if outcome.breach.is_some() {
-            return outcome.breach.clone();
+        situations: &mut Situations,
+    ) -> Violation {
+        if outcome.violation.is_some() {
+            return outcome.violation.clone();
         }
         let number = self.numbers[at];
-        let mut past_is_new = false;
+        let mut history_is_new = false;
         if !outcome.events.is_empty() || matches!(input, Input::Read { .. }) {
-            let mut past = Past::clone(self.pasts.get(state.past));
+            let mut history = History::clone(self.histories.get(state.history));
             if let Input::Read { id } = input {
-                past.ask(number, id);
+                history.ask(number, id);
             }
             for event in &outcome.events {
-                let breach = match event {
+                let violation = match event {
                     Event::Led(ballot) => {
-                        let rival = |host: &u32| self.lab.hosts.get(*host).leads().is_some_and(|other| other < *ballot);
-                        sights.add_if(state.hosts.iter().any(rival), Sight::TwoLeaders);
-                        past.lead(number, *ballot)
+                        let rival =
+                            |host: &u32| self.cache.hosts.get(*host).leads().is_some_and(|other| other < *ballot);
+                        situations.add_if(state.hosts.iter().any(rival), Situation::TwoLeaders);
+                        history.lead(number, *ballot)
                     }
-                    Event::HandedOut(out) => past.hand_out(number, out, &self.holders(state, out)),
-                    Event::Read(done) => past.answer(number, done),
+                    Event::HandedOut(out) => history.hand_out(number, out, &self.holders(state, out)),
+                    Event::Read(done) => history.answer(number, done),
                     Event::Restarted => {
-                        past.restart(number);
+                        history.restart(number);
                         None
                     }
                 };
-                if breach.is_some() {
-                    return breach;
+                if violation.is_some() {
+                    return violation;
                 }
             }
-            let past = self.pasts.intern(past);
-            past_is_new = past != state.past;
-            state.past = past;
+            let history = self.histories.intern(history);
+            history_is_new = history != state.history;
+            state.history = history;
         }
-        let hosts = match (past_is_new, before == outcome.host) {
+        let hosts = match (history_is_new, before == outcome.host) {
             (true, _) => 0..state.hosts.len(),
             (false, false) => at..at + 1,
             (false, true) => return None,
         };
         for host in hosts {
-            let breach = self.check(state.hosts[host], state.past);
-            if breach.is_some() {
-                return breach;
+            let violation = self.check(state.hosts[host], state.history);
+            if violation.is_some() {
+                return violation;
             }
         }
         (0..state.hosts.len()).filter(|other| *other != at).find_map(|o| self.compare(state.hosts[at], state.hosts[o]))
@@ -383,51 +384,51 @@ impl World {
 
     /// Who has a decided entry on stable storage.
     fn holders(&self, state: &State, out: &crate::host::HandedOut) -> BTreeSet<ReplicaId> {
-        let hosts = state.hosts.iter().map(|host| self.lab.hosts.get(*host));
+        let hosts = state.hosts.iter().map(|host| self.cache.hosts.get(*host));
         let holding = hosts.filter(|host| host.disk.durable.holds(out.index, out.origin));
         holding.map(|host| ReplicaId(host.number)).collect()
     }
 
-    fn check(&mut self, host: u32, past: u32) -> Breach {
-        let (hosts, pasts) = (&self.lab.hosts, &self.pasts);
-        self.checked.entry((host, past)).or_insert_with(|| pasts.get(past).check(hosts.get(host))).clone()
+    fn check(&mut self, host: u32, history: u32) -> Violation {
+        let (hosts, histories) = (&self.cache.hosts, &self.histories);
+        self.checked.entry((host, history)).or_insert_with(|| histories.get(history).check(hosts.get(host))).clone()
     }
 
-    fn compare(&mut self, a: u32, b: u32) -> Breach {
+    fn compare(&mut self, a: u32, b: u32) -> Violation {
         let (a, b) = (a.min(b), a.max(b));
-        let (hosts, protocol) = (&self.lab.hosts, self.lab.config.protocol);
+        let (hosts, protocol) = (&self.cache.hosts, self.cache.config.protocol);
         self.compared.entry((a, b)).or_insert_with(|| compare(protocol, hosts.get(a), hosts.get(b))).clone()
     }
 
     /// Distinct hosts, packets and pasts so far.
     pub(crate) fn sizes(&self) -> (usize, usize, usize) {
-        (self.lab.hosts.len(), self.lab.packets.len(), self.pasts.len())
+        (self.cache.hosts.len(), self.cache.packets.len(), self.histories.len())
     }
 
-    /// An action in words, with what the host answers to it.
+    /// Describes an action and the host's reaction to it.
     pub(crate) fn describe(&mut self, words: &[u32], action: &Action) -> Vec<String> {
         let host = words[action.at];
-        let outcome = self.lab.step(host, action.input);
-        crate::trace::describe(&self.lab, self.numbers[action.at], host, action.input, action.stays, &outcome)
+        let outcome = self.cache.step(host, action.input);
+        crate::trace::describe(&self.cache, self.numbers[action.at], host, action.input, action.stays, &outcome)
     }
 }
 
 fn spend(spent: &mut Spent, input: Input, stays: bool) {
-    let purse = match input {
-        Input::Deliver(..) if stays => Purse::Duplicates,
+    let kind = match input {
+        Input::Deliver(..) if stays => Bounded::Duplicates,
         Input::Deliver(..) | Input::Persist | Input::HandoverExpires | Input::Wake => return,
-        Input::Campaign => Purse::Campaigns,
-        Input::StepDown => Purse::StepDowns,
-        Input::Heartbeat => Purse::Heartbeats,
-        Input::Quiesce => Purse::Quiescences,
-        Input::Crash { .. } => Purse::Crashes,
-        Input::Propose { .. } => Purse::Proposals,
-        Input::Read { .. } => Purse::Reads,
-        Input::Change => Purse::Changes,
-        Input::Transfer { .. } => Purse::Transfers,
-        Input::Compact => Purse::Compactions,
+        Input::Campaign => Bounded::Campaigns,
+        Input::StepDown => Bounded::StepDowns,
+        Input::Heartbeat => Bounded::Heartbeats,
+        Input::Quiesce => Bounded::Quiescences,
+        Input::Crash { .. } => Bounded::Crashes,
+        Input::Propose { .. } => Bounded::Proposals,
+        Input::Read { .. } => Bounded::Reads,
+        Input::Change => Bounded::Changes,
+        Input::Transfer { .. } => Bounded::Transfers,
+        Input::Compact => Bounded::Compactions,
     };
-    spent.0[purse as usize] += 1;
+    spent.0[kind as usize] += 1;
 }
 
 /// Every way to lose packets until `most` are left; `net` is in ascending order.

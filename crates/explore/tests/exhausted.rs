@@ -1,12 +1,12 @@
-//! The small searches end, find no violation, and meet every situation that they are meant to cover.
+//! The small searches of the kernel finish, find no violation, and reach all their coverage goals.
 
 use explore::{run, sets};
 use kernel::Protocol;
 
-/// Fewer distinct states than this and the set has lost something.
+/// Fewer distinct states than this means that the searches have lost coverage.
 const STATES_MIN: usize = 500_000;
 
-#[expect(clippy::print_stdout, reason = "a test's own words: the table in the README of the crate is made of them")]
+#[expect(clippy::print_stdout, reason = "the table in the crate's README is made from this output")]
 fn exhaust(protocol: Protocol) {
     let mut states = 0;
     for config in sets::small(protocol) {
@@ -22,21 +22,21 @@ fn exhaust(protocol: Protocol) {
 }
 
 #[test]
-fn small_searches_of_raft_are_exhausted_without_a_breach() {
+fn small_searches_of_raft_are_exhausted_without_a_violation() {
     exhaust(Protocol::Raft);
 }
 
 #[test]
-fn small_searches_of_multi_paxos_are_exhausted_without_a_breach() {
+fn small_searches_of_multi_paxos_are_exhausted_without_a_violation() {
     exhaust(Protocol::MultiPaxos);
 }
 
 #[test]
-fn small_searches_of_zab_are_exhausted_without_a_breach() {
+fn small_searches_of_zab_are_exhausted_without_a_violation() {
     exhaust(Protocol::Zab);
 }
 
 #[test]
-fn small_searches_of_paxos_raft_are_exhausted_without_a_breach() {
+fn small_searches_of_paxos_raft_are_exhausted_without_a_violation() {
     exhaust(Protocol::PaxosRaft);
 }

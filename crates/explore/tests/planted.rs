@@ -5,23 +5,27 @@ use base::planted::{Defect, plant};
 use explore::{End, run, sets};
 use kernel::Protocol;
 
-/// With the defect the breach must name one of the invariants.
+/// Asserts that the search finds the defect as a violation of one of the invariants.
 #[track_caller]
-#[expect(clippy::print_stdout, reason = "a test's own words")]
+#[expect(clippy::print_stdout, reason = "test output")]
 fn must_find_in(protocol: Protocol, defect: Defect, invariants: &[&str]) {
-    let config = sets::hunt(defect, protocol).expect("the defect is within reach");
+    let config = sets::for_defect(defect, protocol).expect("the defect is within reach");
     plant(Some(defect));
     let report = run(&config);
     plant(None);
     let Some(found) = &report.counterexample else { panic!("{} is not found: {report:?}", defect.id()) };
     // Shown with `--nocapture`: the table in the README of the crate is made of these lines.
-    println!("| {} | {protocol} | {} | {} | {} |", defect.id(), report.states, found.steps.len(), found.breach);
-    let expected = invariants.iter().any(|invariant| found.breach.contains(invariant));
-    assert!(expected, "{} breaks something else:\n{found}", defect.id());
-    assert_eq!((report.end, report.depth), (End::Breach, found.steps.len()), "the counterexample is a nearest one");
+    println!("| {} | {protocol} | {} | {} | {} |", defect.id(), report.states, found.steps.len(), found.violation);
+    let expected = invariants.iter().any(|invariant| found.violation.contains(invariant));
+    assert!(expected, "{} violates another invariant:\n{found}", defect.id());
+    assert_eq!(
+        (report.end, report.depth),
+        (End::Violation, found.steps.len()),
+        "the counterexample has a shortest path"
+    );
 }
 
-/// The same in Raft, whose core all protocols share.
+/// Like [`must_find_in`] with Raft, whose core all protocols share.
 #[track_caller]
 fn must_find(defect: Defect, invariants: &[&str]) {
     must_find_in(Protocol::Raft, defect, invariants);

@@ -1,13 +1,14 @@
-//! The clock of several partitions: the small searches end without a violation, and each planted defect is found.
+//! Model checks of the revision oracle: the small searches finish without a violation, and each planted defect is
+//! found.
 
 use base::planted::{Defect, plant};
-use explore::revision_oracle::{follow, hunt, run, small, story};
+use explore::revision_oracle::{follow, for_defect, run, scenario, small};
 
-/// Fewer distinct states than this and the set has lost something.
+/// Fewer distinct states than this means that the searches have lost coverage.
 const STATES_MIN: usize = 100_000;
 
 #[test]
-fn small_searches_of_the_clock_are_exhausted_without_a_breach() {
+fn small_searches_of_the_oracle_are_exhausted_without_a_violation() {
     let mut states = 0;
     for config in small() {
         let start = std::time::Instant::now();
@@ -22,39 +23,39 @@ fn small_searches_of_the_clock_are_exhausted_without_a_breach() {
     assert!(states > STATES_MIN, "{states} states in all");
 }
 
-/// With the defect the breach must name one of the invariants.
+/// Asserts that the search finds the defect as a violation of one of the invariants.
 #[track_caller]
-#[expect(clippy::print_stdout, reason = "a test's own words")]
+#[expect(clippy::print_stdout, reason = "test output")]
 fn must_find(defect: Defect, invariants: &[&str]) {
-    let config = hunt(defect).expect("the defect is within reach");
+    let config = for_defect(defect).expect("the defect is within reach");
     plant(Some(defect));
     let report = run(&config);
     plant(None);
     let Some(found) = &report.counterexample else { panic!("{} is not found: {report:?}", defect.id()) };
-    println!("| {} | {} | {} | {} |", defect.id(), report.states, found.steps.len(), found.breach);
-    let expected = invariants.iter().any(|invariant| found.breach.contains(invariant));
-    assert!(expected, "{} breaks something else:\n{found}", defect.id());
+    println!("| {} | {} | {} | {} |", defect.id(), report.states, found.steps.len(), found.violation);
+    let expected = invariants.iter().any(|invariant| found.violation.contains(invariant));
+    assert!(expected, "{} violates another invariant:\n{found}", defect.id());
 }
 
-/// The same for a defect that only a written order of events reaches. Without the defect that does no harm.
+/// Like [`must_find`], for a defect that only a scripted scenario reaches. The scenario is harmless without the defect.
 #[track_caller]
 fn must_show(defect: Defect, invariants: &[&str]) {
-    let (config, steps) = story(defect).expect("the defect has a story");
-    assert_eq!(follow(&config, &steps[..steps.len() - 3]), None, "nothing is wrong before the defect shows");
+    let (config, steps) = scenario(defect).expect("the defect has a scenario");
+    assert_eq!(follow(&config, &steps[..steps.len() - 3]), None, "no violation before the defect takes effect");
     plant(Some(defect));
-    let breach = follow(&config, steps);
+    let violation = follow(&config, steps);
     plant(None);
-    let breach = breach.unwrap_or_else(|| panic!("{} does no harm", defect.id()));
-    assert!(invariants.iter().any(|invariant| breach.contains(invariant)), "{}: {breach}", defect.id());
+    let violation = violation.unwrap_or_else(|| panic!("{} causes no violation", defect.id()));
+    assert!(invariants.iter().any(|invariant| violation.contains(invariant)), "{}: {violation}", defect.id());
 }
 
 #[test]
-fn t1_clock_before_its_epoch_start_is_found() {
+fn t1_oracle_before_its_epoch_start_is_found() {
     must_find(Defect::ClockBeforeEpochStart, &["R1:", "R2:", "R3:"]);
 }
 
 #[test]
-fn t2_clock_without_proof_is_found() {
+fn t2_oracle_without_proof_is_found() {
     must_find(Defect::ClockWithoutProof, &["R3:", "R4:"]);
 }
 
@@ -104,7 +105,7 @@ fn t11_commit_index_for_the_end_of_a_log_is_found() {
 }
 
 #[test]
-fn t12_clock_and_partitions_asked_at_once_is_found() {
+fn t12_oracle_and_partitions_asked_at_once_is_found() {
     must_find(Defect::ReadInParallel, &["R4:"]);
 }
 

@@ -1,17 +1,17 @@
-//! Transactions over several partitions: the small searches end without a violation, long walks find none, and each
-//! planted defect is found.
+//! Model checks of cross-partition transactions: the small searches and long walks find no violation, and each planted
+//! defect is found.
 
 use base::planted::{Defect, plant};
-use explore::txn::{CommitProtocol, Config, Sight, Walked, circle, follow, run, small, stage, walk};
+use explore::txn::{CommitProtocol, Config, Situation, WalkCoverage, follow, lock_cycle, run, small, stage, walk};
 
-/// Fewer distinct states than this and the set has lost something.
+/// Fewer distinct states than this means that the searches have lost coverage.
 const STATES_MIN: usize = 90_000;
 /// Walks of each protocol, and the steps in each.
 const WALKS: u64 = 150;
 const STEPS: usize = 1000;
-/// Walks in which a defect must show. They are short: what is wrong with waiting is mended by chance in longer ones.
-const HUNT: u64 = 20_000;
-const HUNT_STEPS: usize = 120;
+/// The number of walks in which a defect must appear. They are short, because longer walks resolve deadlocks by chance.
+const DEFECT_WALKS: u64 = 20_000;
+const DEFECT_WALK_STEPS: usize = 120;
 
 #[track_caller]
 fn must_exhaust(protocol: CommitProtocol) {
@@ -28,17 +28,17 @@ fn must_exhaust(protocol: CommitProtocol) {
 }
 
 #[test]
-fn small_searches_of_parallel_commit_are_exhausted_without_a_breach() {
+fn small_searches_of_parallel_commit_are_exhausted_without_a_violation() {
     must_exhaust(CommitProtocol::Parallel);
 }
 
 #[test]
-fn small_searches_of_two_phase_commit_are_exhausted_without_a_breach() {
+fn small_searches_of_two_phase_commit_are_exhausted_without_a_violation() {
     must_exhaust(CommitProtocol::TwoPhase);
 }
 
 #[test]
-fn small_searches_of_three_phase_commit_are_exhausted_without_a_breach() {
+fn small_searches_of_three_phase_commit_are_exhausted_without_a_violation() {
     must_exhaust(CommitProtocol::ThreePhase);
 }
 
@@ -47,18 +47,18 @@ fn small_searches_of_three_phase_commit_find_a_blind_recovery() {
     plant(Some(Defect::BlindRecovery));
     let found = small(CommitProtocol::ThreePhase).iter().find_map(|config| run(config).counterexample);
     plant(None);
-    assert!(found.is_some_and(|found| found.breach.starts_with("A1:")));
+    assert!(found.is_some_and(|found| found.violation.starts_with("A1:")));
 }
 
 #[test]
-fn walks_with_all_faults_find_no_breach_and_end() {
+fn walks_with_all_faults_find_no_violation_and_end() {
     for protocol in CommitProtocol::ALL {
-        let mut walked = Walked::default();
+        let mut walked = WalkCoverage::default();
         for seed in 0..WALKS {
             walked = walked.and(walk(protocol, seed, STEPS, false).unwrap_or_else(|found| panic!("{found}")));
         }
-        let unseen: Vec<&Sight> = Sight::ALL.iter().filter(|sight| !walked.has(**sight)).collect();
-        assert!(unseen.is_empty(), "{protocol}: never met {unseen:?}");
+        let unseen: Vec<&Situation> = Situation::ALL.iter().filter(|situation| !walked.has(**situation)).collect();
+        assert!(unseen.is_empty(), "{protocol}: not covered: {unseen:?}");
     }
 }
 
@@ -70,7 +70,7 @@ fn only_three_phase_commit_ends_without_one_group() {
     }
     for protocol in [CommitProtocol::Parallel, CommitProtocol::TwoPhase] {
         let found = stays_open(protocol).unwrap_or_else(|| panic!("{protocol} does not need the group"));
-        assert!(found.breach.starts_with("L1:"), "{found}");
+        assert!(found.violation.starts_with("L1:"), "{found}");
     }
 }
 
@@ -78,11 +78,11 @@ fn only_three_phase_commit_ends_without_one_group() {
 #[track_caller]
 fn must_find(defect: Defect, protocol: CommitProtocol, invariants: &[&str]) {
     plant(Some(defect));
-    let found = (0..HUNT).find_map(|seed| walk(protocol, seed, HUNT_STEPS, false).err());
+    let found = (0..DEFECT_WALKS).find_map(|seed| walk(protocol, seed, DEFECT_WALK_STEPS, false).err());
     plant(None);
     let Some(found) = found else { panic!("{} is not found", defect.id()) };
-    let is_expected = invariants.iter().any(|invariant| found.breach.starts_with(invariant));
-    assert!(is_expected, "{} breaks something else:\n{found}", defect.id());
+    let is_expected = invariants.iter().any(|invariant| found.violation.starts_with(invariant));
+    assert!(is_expected, "{} violates another invariant:\n{found}", defect.id());
 }
 
 #[test]
@@ -100,14 +100,18 @@ fn x3_read_locks_that_go_early_are_found() {
     must_find(Defect::ReadLocksUntilVote, CommitProtocol::Parallel, &["O4:"]);
 }
 
-/// The same for a defect that few walks meet. Without it nothing is wrong with these events.
+/// Like [`must_find`], for a defect that few walks reach. The scenario is harmless without the defect.
 #[track_caller]
-fn must_show(defect: Defect, stage: &Config, story: &[&str], invariant: &str) {
-    assert_eq!(follow(stage, story), None, "something else is wrong");
+fn must_show(defect: Defect, stage: &Config, scenario: &[&str], invariant: &str) {
+    assert_eq!(follow(stage, scenario), None, "the scenario fails without the defect");
     plant(Some(defect));
-    let breach = follow(stage, story);
+    let violation = follow(stage, scenario);
     plant(None);
-    assert!(breach.as_ref().is_some_and(|breach| breach.starts_with(invariant)), "{}: {breach:?}", defect.id());
+    assert!(
+        violation.as_ref().is_some_and(|violation| violation.starts_with(invariant)),
+        "{}: {violation:?}",
+        defect.id()
+    );
 }
 
 #[test]
@@ -124,16 +128,16 @@ fn x5_waiting_without_end_is_found() {
 fn x6_writes_that_wait_without_end_are_found() {
     // The second transaction waits for the first one in g2, the first one stands behind the write in g1, and the write
     // waits there for the second one.
-    let story = [
+    let scenario = [
         "request 0 begins",
         "request 1 begins",
-        "n2 hears from n2: Prepare n2/2 to g1",
-        "n2 hears from n2: Prepare n2/1 to g2",
+        "n2 receives from n2: Prepare n2/2 to g1",
+        "n2 receives from n2: Prepare n2/1 to g2",
         "request 2 begins",
-        "n2 hears from n2: Prepare n2/1 to g1",
-        "n2 hears from n2: Prepare n2/2 to g2",
+        "n2 receives from n2: Prepare n2/1 to g1",
+        "n2 receives from n2: Prepare n2/2 to g2",
     ];
-    must_show(Defect::WritesDoNotWound, &circle(CommitProtocol::Parallel), &story, "L1:");
+    must_show(Defect::WritesDoNotWound, &lock_cycle(CommitProtocol::Parallel), &scenario, "L1:");
 }
 
 #[test]
@@ -144,26 +148,26 @@ fn x7_vote_before_it_is_applied_is_found() {
 #[test]
 fn x8_end_that_overtakes_revisions_is_found() {
     // The write of another key has got revision 3, which is on its way, and the transaction commits at 4.
-    let story = [
+    let scenario = [
         "request 0 begins",
-        "n2 hears from n1: Prepare n1/1 to g1",
-        "n2 asks for revisions for g1",
+        "n2 receives from n1: Prepare n1/1 to g1",
+        "n2 requests revisions for g1",
         "n2 gets its revisions for g1",
         "g1 decides 1.n2:Prepare n1/1 at 2",
         "n2 applies 1.n2:Prepare n1/1 at 2 of g1",
-        "n1 hears from n2: g1 says of n1/1: Prepared",
+        "n1 receives from n2: g1 responds about n1/1: Prepared",
         "request 1 begins",
         "request 2 begins",
-        "n2 asks for revisions for g1",
-        "n2 hears from n1: Prepare n1/1 to g2",
-        "n2 asks for revisions for g2",
+        "n2 requests revisions for g1",
+        "n2 receives from n1: Prepare n1/1 to g2",
+        "n2 requests revisions for g2",
         "n2 gets its revisions for g2",
         "g2 decides 1.n2:Prepare n1/1 at 4",
         "n2 applies 1.n2:Prepare n1/1 at 4 of g2",
-        "n1 hears from n2: g2 says of n1/1: Prepared",
-        "n2 hears from n1: Finish n1/1 commit at 4",
+        "n1 receives from n2: g2 responds about n1/1: Prepared",
+        "n2 receives from n1: Finish n1/1 commit at 4",
     ];
-    must_show(Defect::EndOvertakesRevisions, &stage(CommitProtocol::Parallel), &story, "O1:");
+    must_show(Defect::EndOvertakesRevisions, &stage(CommitProtocol::Parallel), &scenario, "O1:");
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! What must be true of revisions, whoever gives them out and however late.
+//! The invariants of revisions, which must hold whichever leader allocates them and however late they arrive.
 //!
-//! | | what must hold |
+//! | | invariant |
 //! |---|---|
-//! | R1 | a revision is given out once |
+//! | R1 | a revision is allocated once |
 //! | R2 | revisions ascend in the log of each partition |
 //! | R3 | a write or read has a higher revision than every complete write, and no lower one than every complete read |
 //! | R4 | after a read at a revision nothing appears at or below it, in any partition, that the read did not see |
@@ -12,12 +12,12 @@ use base::{GroupId, Revision};
 use super::world::Command;
 use crate::groups::{Entry, What, has_effect};
 
-/// What clients and the clock have seen so far.
+/// What clients and the revision oracle have observed so far.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Ledger {
-    /// Revisions given out, one bit each.
+    /// The allocated revisions, one bit each.
     given: u128,
-    /// How many revisions each question was for.
+    /// The number of revisions in each request.
     asked: Vec<(u64, u64)>,
     /// The highest revision of a write or read that is complete.
     complete: i64,
@@ -46,31 +46,31 @@ impl Ledger {
         u8::try_from(self.reads.len() - 1).expect("few reads")
     }
 
-    /// The clock is asked for revisions.
+    /// Records a request for revisions.
     pub(super) fn ask(&mut self, number: u64, count: u64) {
         self.asked.push((number, count));
     }
 
-    /// The clock gives revisions out.
+    /// Records an allocation of revisions.
     pub(super) fn give(&mut self, number: u64, before: Revision) -> Result<(), String> {
-        let (_, count) = self.asked.iter().find(|(asked, _)| *asked == number).expect("answers follow questions");
+        let (_, count) = self.asked.iter().find(|(asked, _)| *asked == number).expect("a response follows its request");
         for revision in (before.0 + 1..).take(usize::try_from(*count).expect("few")) {
             let bit = 1u128 << revision;
             if self.given & bit != 0 {
-                return Err(format!("R1: revision {revision} is given out twice"));
+                return Err(format!("R1: revision {revision} is allocated twice"));
             }
             self.given |= bit;
         }
         Ok(())
     }
 
-    /// Whether a revision above this one is given out.
+    /// Whether a revision above this one has been allocated.
     pub(super) fn has_given_above(&self, revision: Revision) -> bool {
         self.given >> (revision.0 + 1) != 0
     }
 
-    /// An entry of a partition is decided, behind others of which `top` is the highest origin. The client may hear of
-    /// it at once.
+    /// Records a decided entry of a partition. `top` is the highest origin among the entries before it. The client may
+    /// receive its response immediately.
     pub(super) fn decide(&mut self, group: GroupId, entry: &Entry<Command>, top: base::Ballot) -> Result<(), String> {
         let What::Command(Command::Write(write, revision)) = entry.what else { return Ok(()) };
         if !has_effect(entry, top) {

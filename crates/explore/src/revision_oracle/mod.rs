@@ -1,11 +1,10 @@
-//! Model check of the clock of several partitions: every order of events around the production code of
+//! Model checker for the revision oracle: explores every order of events around the production code of
 //! `node::revision_oracle`, up to a bound.
 //!
-//! Invariant: the code that is checked is that which a node runs. Groups and the network are models: `crate::groups` is
-//! what the clock may rely on in a replicated log, `world` what can happen, `ledger` what must be true,
-//! `crate::breadth` visits it all.
+//! Invariant: the checked code is the code that a node runs. Groups and the network are models: `crate::groups` has the
+//! guarantees of a replicated log, `world` the transitions, `invariants` the checks, and `crate::breadth` the search.
 //!
-//! Left out: time (a question may be given up at any moment), changes of members, snapshots, and the state machine.
+//! Not modelled: time (a request may time out at any moment), membership changes, snapshots, and the state machine.
 
 mod invariants;
 mod sets;
@@ -15,39 +14,40 @@ use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{hunt, small, story};
-pub use world::Sight;
+pub use sets::{for_defect, scenario, small};
+pub use world::Situation;
 
 /// The bounds of a search.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// What it is called.
+    /// The name of the search.
     pub name: &'static str,
     nodes: u64,
     partitions: u64,
-    /// Revisions in a window of the clock.
+    /// The number of revisions in one window of the oracle.
     window: u64,
-    /// Whether a question proves by itself that its receiver leads: with three voters, and the sender one of them.
+    /// Whether a request by itself confirms its receiver's leadership, as it does with three voters that include the
+    /// sender.
     questions_confirm: bool,
     budget: Budget,
-    goals: &'static [Sight],
+    goals: &'static [Situation],
     states_max: usize,
 }
 
-/// What a search found out.
-pub type Report = breadth::Report<Sight>;
+/// The result of a search.
+pub type Report = breadth::Report<Situation>;
 
-/// Searches until everything within the bounds is seen, or something is wrong.
+/// Searches until the state space is exhausted or an invariant is violated.
 #[must_use]
 pub fn run(config: &Config) -> Report {
-    breadth::run::<State>(config, config.states_max).report(config.goals, Sight::is_in)
+    breadth::run::<State>(config, config.states_max).report(config.goals, Situation::is_in)
 }
 
-/// Lets these things happen, each named by the beginning of its words. What is wrong in the end, if anything is.
+/// Replays a scenario, in which each step is a prefix of its description. Returns the violation, if any.
 ///
 /// # Panics
-/// If one of them cannot happen then.
+/// If a step is not enabled when its turn comes.
 #[must_use]
-pub fn follow(config: &Config, story: &[&str]) -> Option<String> {
-    breadth::follow::<State>(config, story).err()
+pub fn follow(config: &Config, scenario: &[&str]) -> Option<String> {
+    breadth::follow::<State>(config, scenario).err()
 }

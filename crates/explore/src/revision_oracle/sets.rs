@@ -1,12 +1,12 @@
-//! The searches that are run: a small set that is exhausted in every test run, and for each planted defect the search
-//! that must find it.
+//! The searches of the revision oracle: a small set that every test run exhausts, and for each planted defect the
+//! search or scenario that must find it.
 
 use std::str::FromStr;
 
 use base::planted::Defect;
 
 use super::world::Budget;
-use super::{Config, Sight};
+use super::{Config, Situation};
 
 const NOTHING: Budget = Budget {
     clock_elections: 0,
@@ -30,21 +30,21 @@ const BASE: Config = Config {
     states_max: usize::MAX,
 };
 
-/// Small searches that end. Together they have every pair of an election of either kind, a read, and two writes.
+/// Small exhaustive searches. Together they cover every pair of: an election of either kind, a read, and two writes.
 #[must_use]
 pub fn small() -> Vec<Config> {
-    use Sight::{Inherited, LateAnswer, NewClock, OldClock, Read, ReadOvertaken, Void, Written, WrittenLater};
+    use Situation::{Inherited, LateResponse, NewOracle, OldOracle, Read, ReadOvertaken, Void, Written, WrittenLater};
     let all = [
         Config {
             name: "clock",
             budget: Budget { clock_elections: 1, writes: 2, ..NOTHING },
-            goals: &[Written, NewClock, OldClock],
+            goals: &[Written, NewOracle, OldOracle],
             ..BASE
         },
         Config {
             name: "clock-reads",
             budget: Budget { clock_elections: 1, writes: 1, reads: 1, ..NOTHING },
-            goals: &[Written, Read, NewClock, OldClock],
+            goals: &[Written, Read, NewOracle, OldOracle],
             ..BASE
         },
         Config {
@@ -62,7 +62,7 @@ pub fn small() -> Vec<Config> {
         Config {
             name: "repeats",
             budget: Budget { writes: 1, reads: 1, repeats: 1, ..NOTHING },
-            goals: &[Written, Read, LateAnswer],
+            goals: &[Written, Read, LateResponse],
             ..BASE
         },
         Config {
@@ -82,25 +82,25 @@ pub fn small() -> Vec<Config> {
             window: 1,
             questions_confirm: true,
             budget: Budget { clock_elections: 1, writes: 2, upgrades: 1, ..NOTHING },
-            goals: &[Written, NewClock, OldClock, Inherited],
+            goals: &[Written, NewOracle, OldOracle, Inherited],
             ..BASE
         },
         Config {
             name: "reservations-crash",
             budget: Budget { clock_elections: 1, writes: 1, crashes: 1, upgrades: 1, ..NOTHING },
-            goals: &[Written, NewClock, Inherited],
+            goals: &[Written, NewOracle, Inherited],
             ..BASE
         },
     ];
-    // The largest one has no question whose proof matters.
+    // In the largest search, no request's confirmation matters.
     let confirming = all[..4].iter().filter(|config| config.name != "partition");
     let confirming = confirming.map(|config| Config { questions_confirm: true, ..config.clone() });
     all.iter().cloned().chain(confirming).collect()
 }
 
-/// The search that must find a defect, if it is one of the clock and not too far away, see [`story`].
+/// The search that must find a defect of the revision oracle. For defects too deep for a search, see [`scenario`].
 #[must_use]
-pub fn hunt(defect: Defect) -> Option<Config> {
+pub fn for_defect(defect: Defect) -> Option<Config> {
     let budget = match defect {
         Defect::ClockWithoutProof => Budget { clock_elections: 1, writes: 1, reads: 1, ..NOTHING },
         Defect::ClockBeforeEpochStart | Defect::WindowNotDurable | Defect::WindowOfAnother => {
@@ -116,9 +116,9 @@ pub fn hunt(defect: Defect) -> Option<Config> {
     Some(Config { name: defect.id(), window: 1, budget, states_max: 3_000_000, ..BASE })
 }
 
-/// An order of events that shows a defect which is too far away for a search. Each step is the beginning of its words.
+/// A scripted scenario that exposes a defect too deep for a search. Each step is a prefix of its description.
 #[must_use]
-pub fn story(defect: Defect) -> Option<(Config, &'static [&'static str])> {
+pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
     let (budget, steps): (_, &[_]) = match defect {
         // The second leader writes twice with one question. Its first entry gives way to one of the first leader, who
         // does not know that it was replaced, and the second one survives.
@@ -126,32 +126,32 @@ pub fn story(defect: Defect) -> Option<(Config, &'static [&'static str])> {
             Budget { partition_elections: 2, writes: 4, reads: 1, ..NOTHING },
             &[
                 "a client writes to g1 at n2",
-                "n2 asks for revisions",
-                "n1 hears from n2: Ask",
+                "n2 requests revisions",
+                "n1 receives from n2: Ask",
                 "a quorum has confirmed that n1 leads g0",
-                "n2 hears from n1: Time",
+                "n2 receives from n1: Time",
                 "a client writes to g1 at n2",
-                "n2 asks for revisions",
-                "n1 hears from n2: Ask",
+                "n2 requests revisions",
+                "n1 receives from n2: Ask",
                 "a quorum has confirmed that n1 leads g0",
-                "n2 hears from n1: Time",
+                "n2 receives from n1: Time",
                 "n1 leads g1 and finds []",
                 "g1 decides",
                 "n1 applies",
                 "a client reads at n1",
-                "n1 asks for revisions",
-                "n1 hears from n1: Ask",
+                "n1 requests revisions",
+                "n1 receives from n1: Ask",
                 "a quorum has confirmed that n1 leads g0",
-                "n1 hears from n1: Time",
-                "n1 hears from n1: Settle",
+                "n1 receives from n1: Time",
+                "n1 receives from n1: Settle",
                 "a quorum has confirmed that n1 leads g1",
-                "n1 hears from n1: Settled",
+                "n1 receives from n1: Settled",
                 "a client writes to g1 at n1",
                 "a client writes to g1 at n1",
-                "n1 asks for revisions",
-                "n1 hears from n1: Ask",
+                "n1 requests revisions",
+                "n1 receives from n1: Ask",
                 "a quorum has confirmed that n1 leads g0",
-                "n1 hears from n1: Time",
+                "n1 receives from n1: Time",
                 "n2 leads g1 and finds [2.n1:EpochStart, 1.n2:Write(1, 2), 2.n1:Write(3, 0)]",
                 "g1 decides 1.n2:Write(1, 2)",
                 "g1 decides 2.n1:Write(3, 0)",
@@ -163,29 +163,29 @@ pub fn story(defect: Defect) -> Option<(Config, &'static [&'static str])> {
             Budget { partition_elections: 1, writes: 1, reads: 2, ..NOTHING },
             &[
                 "a client reads at n2",
-                "n2 asks for revisions",
-                "n1 hears from n2: Ask",
+                "n2 requests revisions",
+                "n1 receives from n2: Ask",
                 "a quorum has confirmed that n1 leads g0",
-                "n2 hears from n1: Time",
-                "n2 hears from n2: Settle",
+                "n2 receives from n1: Time",
+                "n2 receives from n2: Settle",
                 "n1 leads g1 and finds []",
                 "g1 decides",
                 "n1 applies",
                 "a client writes to g1 at n1",
-                "n1 asks for revisions",
-                "n1 hears from n1: Ask",
+                "n1 requests revisions",
+                "n1 receives from n1: Ask",
                 "a quorum has confirmed that n1 leads g0",
-                "n1 hears from n1: Time",
+                "n1 receives from n1: Time",
                 "g1 decides",
                 "a client reads at n2",
-                "n2 asks for revisions",
-                "n1 hears from n2: Ask",
+                "n2 requests revisions",
+                "n1 receives from n2: Ask",
                 "a quorum has confirmed that n1 leads g0",
-                "n2 hears from n1: Time",
-                "n2 hears from n2: Settle",
+                "n2 receives from n1: Time",
+                "n2 receives from n2: Settle",
                 "a quorum has confirmed that n2 leads g1",
-                "n2 hears from n2: Settled",
-                "n2 hears from n2: Settled",
+                "n2 receives from n2: Settled",
+                "n2 receives from n2: Settled",
             ],
         ),
         // The first leader reserves one revision and gives out two. Its successor starts after the reservation.
@@ -195,17 +195,17 @@ pub fn story(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n1 may reserve revisions",
                 "a client writes to g1 at n2",
                 "a client writes to g1 at n2",
-                "n2 asks for revisions",
-                "n1 hears from n2: Ask",
+                "n2 requests revisions",
+                "n1 receives from n2: Ask",
                 "a quorum has confirmed that n1 leads g0",
                 "g0 decides",
                 "n2 leads g0",
                 "g0 decides",
                 "n2 applies",
                 "n2 applies",
-                "n2 gives up its questions",
-                "n2 asks for revisions",
-                "n2 hears from n2: Ask",
+                "n2 times out its requests",
+                "n2 requests revisions",
+                "n2 receives from n2: Ask",
                 "a quorum has confirmed that n2 leads g0",
                 "g0 decides",
                 "n2 applies",
@@ -220,12 +220,12 @@ pub fn story(defect: Defect) -> Option<(Config, &'static [&'static str])> {
 impl FromStr for Config {
     type Err = String;
 
-    /// Bounds as `name=number`, with commas in between. What is not named is 0, but for two nodes, one partition, and
-    /// windows of two revisions.
+    /// Parses comma-separated `name=number` bounds. The defaults are two nodes, one partition, windows of two
+    /// revisions, and 0 for everything else.
     fn from_str(text: &str) -> Result<Self, String> {
         let mut config = Self { name: "custom", ..BASE };
         for bound in text.split(',') {
-            let wrong = || format!("{bound:?} is no bound: write for example writes=2,reads=1,clock_elections=1");
+            let wrong = || format!("{bound:?} is not a valid bound; example: writes=2,reads=1,clock_elections=1");
             let (name, number) = bound.split_once('=').ok_or_else(wrong)?;
             let number: u8 = number.parse().map_err(|_| wrong())?;
             let budget = &mut config.budget;

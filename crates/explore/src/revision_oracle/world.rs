@@ -1,7 +1,7 @@
-//! A few nodes with the production clock, around modelled groups: states, what can happen next, and what is wrong.
+//! The states and transitions of the model: a few nodes that run the production revision oracle on modelled groups.
 //!
-//! Invariant: everything that the clock can be told may come at any time that the consensus protocols allow, messages
-//! also late, repeated or never.
+//! Invariant: every input may reach the oracle at any time that the consensus protocols allow, and messages may be
+//! delayed, duplicated or lost.
 
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
@@ -9,39 +9,39 @@ use node::revision_oracle::{Action, Allocator, Clock, End, Extension, Leadership
 
 use super::Config;
 use super::invariants::Ledger;
-use crate::breadth::{Model, sights};
+use crate::breadth::{Model, situations};
 use crate::groups::{Entry, Group, What, has_effect};
 
-/// Numbers of the questions of each node.
+/// The size of each node's range of request numbers.
 const NUMBERS: u64 = 100;
 
 /// What is in the logs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Command {
-    /// It lets the clock count further.
+    /// Extends the range of revisions that the oracle may allocate.
     Extension(Extension),
     /// The write with this number, at this revision.
     Write(u8, Revision),
 }
 
-/// A node: its clock, and how far its replicas are.
+/// A node: its revision oracle and the progress of its replicas.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Node {
     clock: Clock<u8, u8>,
     /// Of each group: entries applied, and the highest origin among them.
     applied: Vec<(usize, Ballot)>,
-    /// It knows that the cluster has reached the level of reservations.
+    /// Whether the node knows that the cluster version supports reservations.
     may_reserve: bool,
     next_read: u64,
     /// Confirmations that a quorum has given, on their way back. Those of a replaced leader never come.
     confirmed: Vec<(GroupId, ReadId)>,
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 struct Packet {
     from: NodeId,
-    /// Nobody: to whoever leads the group.
+    /// `None` addresses the leader of the group.
     to: Option<NodeId>,
     message: Message,
     /// The ballot of the last election in the message's group when it was sent.
@@ -61,7 +61,7 @@ pub(super) struct Budget {
     pub(super) upgrades: u8,
 }
 
-/// Everything there is.
+/// The state of the whole model.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct State {
     groups: Vec<Group<Command>>,
@@ -70,11 +70,11 @@ pub(super) struct State {
     net: Vec<Packet>,
     left: Budget,
     ledger: Ledger,
-    /// What the last step showed.
-    sights: u32,
+    /// The situations that the last step covered.
+    situations: u32,
 }
 
-/// Something that can happen.
+/// A transition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     /// A node is elected in a group, and finds this log.
@@ -83,27 +83,27 @@ pub(super) enum Step {
     Decide(usize),
     /// A node applies the next entry of a group.
     Apply(usize, usize),
-    /// A leader hears that it was replaced.
-    Hear(usize, usize),
+    /// A leader learns that it was replaced.
+    Demote(usize, usize),
     /// A client writes to a partition, at a node that believes to lead it.
     Write(usize, usize),
     /// A client reads all partitions, at a node.
     Read(usize),
-    /// A node asks for the revisions of what waits.
+    /// A node requests revisions for its pending operations.
     Ask(usize),
-    /// A node gives up its questions.
+    /// A node's requests time out.
     Repeat(usize),
     /// A node loses what it has in memory.
     Crash(usize),
-    /// A leader of the clock learns that the cluster has reached the level of reservations.
+    /// The oracle's leader learns that the cluster version supports reservations.
     Upgrade(usize),
     /// A quorum has confirmed a leader.
     Confirm(usize, usize),
-    /// A message arrives at a node. The flag: and once more later.
+    /// A message arrives at a node. If the flag is set, a duplicate stays in flight.
     Deliver(usize, usize, bool),
 }
 
-sights! {
+situations! {
     /// A write was decided.
     Written,
     /// A write was decided in a later ballot than the partition's first.
@@ -114,14 +114,14 @@ sights! {
     Read,
     /// A read was served by a replica that had applied an entry of a later leader than the one that answered.
     ReadOvertaken,
-    /// The clock gave revisions out in a later ballot than its first.
-    NewClock,
-    /// A replaced leader of the clock gave revisions out after the next one had.
-    OldClock,
-    /// A later leader of the clock gave revisions out after it had applied a reservation of its predecessor.
+    /// The oracle allocated revisions in a later ballot than its first.
+    NewOracle,
+    /// A replaced leader of the oracle allocated revisions after its successor had.
+    OldOracle,
+    /// A later leader of the oracle allocated revisions after applying a reservation of its predecessor.
     Inherited,
-    /// An answer came to a question that had been given up.
-    LateAnswer,
+    /// A response arrived for a request that had timed out.
+    LateResponse,
 }
 
 impl Model for State {
@@ -143,16 +143,16 @@ impl Model for State {
     }
 
     fn describe(&self, step: &Step) -> String {
-        self.words_for(step)
+        self.describe_step(step)
     }
 
-    fn take_sights(&mut self) -> u32 {
-        std::mem::take(&mut self.sights)
+    fn take_situations(&mut self) -> u32 {
+        std::mem::take(&mut self.situations)
     }
 }
 
 impl State {
-    /// Node 1 leads the clock and node 2 the partitions; all know it.
+    /// The first node leads the revision oracle and the last node leads the partitions; all nodes know this.
     fn led_by_first_and_last(config: &Config) -> Self {
         let ids: Vec<NodeId> = (1..=config.nodes).map(NodeId).collect();
         let led = |group: u64| Group::led_by(if group == 0 { ids[0] } else { *ids.last().expect("a node") });
@@ -171,7 +171,7 @@ impl State {
         };
         let nodes = ids.iter().map(node).collect();
         let ledger = Ledger::new(usize::try_from(config.partitions).expect("few"));
-        let mut state = Self { groups, nodes, net: Vec::new(), left: config.budget, ledger, sights: 0 };
+        let mut state = Self { groups, nodes, net: Vec::new(), left: config.budget, ledger, situations: 0 };
         for node in 0..state.nodes.len() {
             for group in 0..state.groups.len() {
                 state.lead(node, group, false);
@@ -181,8 +181,8 @@ impl State {
         state
     }
 
-    fn see(&mut self, sight: Sight) {
-        self.sights |= 1 << sight as u8;
+    fn see(&mut self, situation: Situation) {
+        self.situations |= 1 << situation as u8;
     }
 
     /// Everything that can happen now, always in the same order.
@@ -207,7 +207,7 @@ impl State {
                 }
                 let leader = log.led_on_by(id);
                 if leader.is_some_and(|leader| leader.ballot < log.ballot()) {
-                    steps.push(Step::Hear(at, group));
+                    steps.push(Step::Demote(at, group));
                 }
                 if leader.is_some() && group > 0 && self.left.writes > 0 {
                     steps.push(Step::Write(at, group));
@@ -234,7 +234,7 @@ impl State {
         steps
     }
 
-    /// Lets a step happen, or says what is wrong with that.
+    /// Executes a step, or returns the violation that it causes.
     fn take(&mut self, config: &Config, step: &Step) -> Result<(), String> {
         let state = self;
         let mut actions = Vec::new();
@@ -254,8 +254,8 @@ impl State {
                 state.apply(node, group);
                 node
             }
-            Step::Hear(node, group) => {
-                state.groups[group].hear(id_of(node));
+            Step::Demote(node, group) => {
+                state.groups[group].step_down(id_of(node));
                 state.lead(node, group, false);
                 node
             }
@@ -283,7 +283,7 @@ impl State {
             }
             Step::Crash(node) => {
                 state.left.crashes -= 1;
-                state.groups.iter_mut().for_each(|group| group.hear(id_of(node)));
+                state.groups.iter_mut().for_each(|group| group.step_down(id_of(node)));
                 let first_number = id_of(node).0 * NUMBERS + NUMBERS / 2;
                 let reserved = state.reservations(node).map(|(_, until)| until).max();
                 let Node { clock, confirmed, applied, .. } = &mut state.nodes[node];
@@ -328,47 +328,49 @@ impl State {
         let before = matches!(packet.message, Message::Time { .. }).then(|| clock.clone());
         clock.receive(packet.from, packet.message, confirms, actions);
         if before.is_some_and(|before| before == *clock) {
-            self.see(Sight::LateAnswer);
+            self.see(Situation::LateResponse);
         }
     }
 
-    /// A step in words.
-    fn words_for(&self, step: &Step) -> String {
+    /// Describes a step for a trace.
+    fn describe_step(&self, step: &Step) -> String {
         match step {
             Step::Elect(group, node, log) => {
                 format!("{} leads {} and finds {:?}", id_of(*node), group_id(*group), &log[1..])
             }
             Step::Decide(group) => {
-                let entry = self.groups[*group].next_to_decide().expect("there is one");
+                let entry = self.groups[*group].next_to_decide().expect("an undecided entry");
                 format!("{} decides {entry:?}", group_id(*group))
             }
             Step::Apply(node, group) => {
                 let index = self.nodes[*node].applied[*group].0;
                 format!("{} applies {:?} of {}", id_of(*node), self.groups[*group].decided[index], group_id(*group))
             }
-            Step::Hear(node, group) => format!("{} hears that it leads {} no more", id_of(*node), group_id(*group)),
+            Step::Demote(node, group) => {
+                format!("{} learns that it no longer leads {}", id_of(*node), group_id(*group))
+            }
             Step::Write(node, group) => format!("a client writes to {} at {}", group_id(*group), id_of(*node)),
             Step::Read(node) => format!("a client reads at {}", id_of(*node)),
-            Step::Ask(node) => format!("{} asks for revisions", id_of(*node)),
-            Step::Repeat(node) => format!("{} gives up its questions", id_of(*node)),
-            Step::Crash(node) => format!("{} starts anew", id_of(*node)),
+            Step::Ask(node) => format!("{} requests revisions", id_of(*node)),
+            Step::Repeat(node) => format!("{} times out its requests", id_of(*node)),
+            Step::Crash(node) => format!("{} restarts", id_of(*node)),
             Step::Upgrade(node) => format!("{} may reserve revisions", id_of(*node)),
             Step::Confirm(node, nth) => {
                 format!("a quorum has confirmed that {} leads {}", id_of(*node), self.nodes[*node].confirmed[*nth].0)
             }
             Step::Deliver(nth, node, stays) => {
                 let Packet { from, message, .. } = self.net[*nth];
-                let again = if *stays { ", and will once more" } else { "" };
-                format!("{} hears from {from}: {message:?}{again}", id_of(*node))
+                let again = if *stays { ", and a duplicate stays in flight" } else { "" };
+                format!("{} receives from {from}: {message:?}{again}", id_of(*node))
             }
         }
     }
 
-    /// Tells a node's clock whether the node leads a group.
+    /// Notifies a node's oracle whether the node leads a group.
     fn lead(&mut self, at: usize, group: usize, is_active: bool) {
         let leads = self.groups[group].led_on_by(id_of(at));
         let leads = leads.map(|leader| Leadership { ballot: leader.ballot, is_active });
-        // The clients of what is returned hear that nothing was done.
+        // The clients of the returned operations learn that they were not applied.
         drop(self.nodes[at].clock.lead(group_id(group), leads));
     }
 
@@ -397,15 +399,15 @@ impl State {
     }
 
     fn decide(&mut self, group: usize) -> Result<(), String> {
-        let entry = *self.groups[group].next_to_decide().expect("there is one");
+        let entry = *self.groups[group].next_to_decide().expect("an undecided entry");
         let top = top(&self.groups[group].decided);
         if group > 0 {
             self.ledger.decide(group_id(group), &entry, top)?;
             if matches!(entry.what, What::Command(Command::Write(..))) {
                 let is_later = entry.origin.round > 1;
-                self.see(if has_effect(&entry, top) { Sight::Written } else { Sight::Void });
+                self.see(if has_effect(&entry, top) { Situation::Written } else { Situation::Void });
                 if is_later && has_effect(&entry, top) {
-                    self.see(Sight::WrittenLater);
+                    self.see(Situation::WrittenLater);
                 }
             }
         }
@@ -413,7 +415,7 @@ impl State {
         Ok(())
     }
 
-    /// Does what a node's clock wants, until it wants no more.
+    /// Executes the actions of a node's oracle until there are no more.
     fn carry_out(&mut self, at: usize, mut actions: Vec<Action<u8, u8>>) -> Result<(), String> {
         self.nodes[at].clock.advance(&mut actions);
         for action in actions {
@@ -442,13 +444,13 @@ impl State {
         if let Some(extension) = extension.filter(|_| self.groups[0].led_on_by(id_of(at)).is_some()) {
             let index = self.groups[0].append(id_of(at), Command::Extension(extension));
             self.nodes[at].clock.extending(index, extension);
-            // A defect makes room at once.
+            // With a planted defect, the extension takes effect immediately.
             return self.carry_out(at, Vec::new());
         }
         Ok(())
     }
 
-    /// Asks a quorum for the leaderships that the clock wants confirmed.
+    /// Asks a quorum to confirm the leaderships that the oracle needs confirmed.
     fn confirm(&mut self, at: usize) {
         let unconfirmed: Vec<GroupId> = self.nodes[at].clock.unconfirmed().collect();
         for group in unconfirmed {
@@ -471,13 +473,13 @@ impl State {
                 let leader = self.groups[GroupId::META.0 as usize].led_on_by(id_of(at)).map(|leader| leader.ballot);
                 let last = self.groups[0].ballot();
                 if leader == Some(last) && last.round > 1 {
-                    self.see(Sight::NewClock);
+                    self.see(Situation::NewOracle);
                 }
                 if self.reservations(at).any(|(origin, _)| Some(origin) < leader) {
-                    self.see(Sight::Inherited);
+                    self.see(Situation::Inherited);
                 }
                 if leader < Some(last) && self.ledger.has_given_above(before) {
-                    self.see(Sight::OldClock);
+                    self.see(Situation::OldOracle);
                 }
             }
             Message::Settle { .. } | Message::Settled { .. } => {}
@@ -492,9 +494,9 @@ impl State {
     }
 
     fn serve(&mut self, at: usize, read: u8, revision: Revision) -> Result<(), String> {
-        self.see(Sight::Read);
+        self.see(Situation::Read);
         if self.nodes[at].applied.iter().skip(1).any(|(_, top)| top.round > 1) {
-            self.see(Sight::ReadOvertaken);
+            self.see(Situation::ReadOvertaken);
         }
         let applied = &self.nodes[at].applied;
         let unseen = self.groups.iter().enumerate().skip(1).flat_map(|(group, log)| {

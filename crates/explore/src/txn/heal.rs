@@ -1,28 +1,28 @@
-//! Messages flow again, nobody crashes, and everything must come to its end.
+//! The liveness check: faults stop, messages are delivered again, and every transaction must terminate.
 //!
-//! Invariant: only what a host does all the time happens here: leaders are elected, coordinators ask again, and
-//! somebody ends the transactions whose coordinators are gone, or that older requests wait for.
+//! Invariant: this phase does only what a host does routinely. Leaders are elected, coordinators retry, and recovery
+//! resolves transactions that have lost their coordinator or that block older requests.
 
 use ::txn::{Progress, To, Txn};
 
 use super::Config;
 use super::world::{State, Step, id_of, index_of, index_of_node};
 
-/// Rounds in which everything that can go on does.
+/// The maximum number of rounds. In each round, everything that can make progress does.
 const ROUNDS_MAX: usize = 240;
-/// Rounds between two tries of a coordinator: enough for one of several to get through.
-const PAUSE: usize = 8;
+/// The rounds between a coordinator's retries: enough for one of several competing coordinators to succeed.
+const RETRY_ROUNDS: usize = 8;
 
 impl State {
-    /// Lets everything come to its end. `down` is a partition that has lost its quorum for good.
+    /// Runs until every transaction has terminated. `down` is a partition that has permanently lost its quorum.
     pub(super) fn heal(&mut self, config: &Config, down: Option<usize>) -> Result<(), String> {
         for round in 0..ROUNDS_MAX {
             for group in (0..self.groups.len()).filter(|group| Some(*group) != down) {
-                self.lead_on(config, group, round)?;
+                self.stabilize(config, group, round)?;
             }
             self.deliver_all(config)?;
-            if round % PAUSE == PAUSE - 1 {
-                self.ask_again(round, down.is_some())?;
+            if round % RETRY_ROUNDS == RETRY_ROUNDS - 1 {
+                self.retry(round, down.is_some())?;
             }
             if self.is_over(config, down) {
                 return Ok(());
@@ -31,8 +31,8 @@ impl State {
         Err(format!("L1: {}", self.in_doubt()))
     }
 
-    /// The group has a leader that all follow, and whatever it does takes no time.
-    fn lead_on(&mut self, config: &Config, group: usize, round: usize) -> Result<(), String> {
+    /// Gives the group an undisputed leader, and decides and applies its whole log.
+    fn stabilize(&mut self, config: &Config, group: usize, round: usize) -> Result<(), String> {
         let last = self.groups[group].leaders.last().expect("a group begins with a leader");
         let (ballot, log) = (last.ballot, last.log.clone());
         if !last.leads_on {
@@ -41,7 +41,7 @@ impl State {
         for node in 0..config.nodes {
             let leader = self.groups[group].led_on_by(id_of(node));
             if leader.is_some_and(|leader| leader.ballot < ballot) {
-                self.hear(node, group);
+                self.step_down(node, group);
             }
         }
         while self.groups[group].next_to_decide().is_some() {
@@ -55,7 +55,7 @@ impl State {
         Ok(())
     }
 
-    /// Every message, question and read that is under way.
+    /// Delivers every message and completes every revision request and read in flight.
     fn deliver_all(&mut self, config: &Config) -> Result<(), String> {
         for packet in std::mem::take(&mut self.net) {
             let node = match packet.to {
@@ -64,17 +64,18 @@ impl State {
             };
             self.deliver(node, &packet)?;
         }
-        let goes_on = |step: &Step| {
+        let makes_progress = |step: &Step| {
             matches!(step, Step::Ask(..) | Step::Stamp(..) | Step::Settle(..) | Step::Serve(_) | Step::Begin)
         };
-        while let Some(step) = self.steps_without_elections(config).into_iter().find(goes_on) {
+        while let Some(step) = self.steps_without_elections(config).into_iter().find(makes_progress) {
             self.take(config, &step)?;
         }
         Ok(())
     }
 
-    /// `is_patience_over`: a coordinator that waits for a partition that is down counts for nothing.
-    fn ask_again(&mut self, round: usize, is_patience_over: bool) -> Result<(), String> {
+    /// Retries and starts recoveries. With `has_timed_out`, coordinators that wait for a partition that is down are
+    /// ignored.
+    fn retry(&mut self, round: usize, has_timed_out: bool) -> Result<(), String> {
         for node in 0..self.nodes.len() {
             for name in self.nodes[node].jobs.keys().copied().collect::<Vec<_>>() {
                 self.repeat(node, name)?;
@@ -83,12 +84,12 @@ impl State {
         for group in 0..self.groups.len() {
             let node = index_of_node(self.groups[group].ballot().node);
             let participant = &self.nodes[node].replicas[group].participant;
-            let is_left = |txn: &&Txn| is_patience_over || !self.has_job(txn, false);
+            let is_left = |txn: &&Txn| has_timed_out || !self.has_job(txn, false);
             let left: Vec<Txn> = participant.open().filter(is_left).cloned().collect();
             let wounded = participant.wounded().into_iter().filter(|txn| !self.has_job(txn, true));
             for txn in left.into_iter().chain(wounded.collect::<Vec<_>>()) {
-                // Somebody who has begun long ago may have given up without a word.
-                if round / PAUSE % 2 == 1 && !self.has_job(&txn, true) {
+                // A recovery that started long ago may have stopped silently.
+                if round / RETRY_ROUNDS % 2 == 1 && !self.has_job(&txn, true) {
                     self.recover(node, &txn)?;
                 }
             }
@@ -96,7 +97,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether somebody sees to the end of a transaction; its own coordinator does not count as a recovery.
+    /// Whether some node is resolving the transaction. With `recovers`, its own coordinator does not count.
     fn has_job(&self, txn: &Txn, recovers: bool) -> bool {
         let mut jobs = self.nodes.iter().flat_map(|node| node.jobs.iter());
         jobs.any(|(name, job)| job.coordinator.txn().id == txn.id && !(recovers && *name == txn.id))
@@ -105,8 +106,8 @@ impl State {
     /// Whether nothing is open. While a partition is down, only the locks of the others count.
     fn is_over(&self, config: &Config, down: Option<usize>) -> bool {
         let has_open = |group: usize| {
-            let shelf = self.shelf(index_of_node(self.groups[group].ballot().node), group);
-            shelf.records.values().any(|record| matches!(record.progress, Progress::Open { .. }))
+            let partition_state = self.partition_state(index_of_node(self.groups[group].ballot().node), group);
+            partition_state.records.values().any(|record| matches!(record.progress, Progress::Open { .. }))
         };
         let is_idle = || {
             let replicas = self.nodes.iter().flat_map(|node| &node.replicas);

@@ -1,32 +1,32 @@
-//! What must be true of transactions, whoever ends them and however late.
+//! The invariants of transactions, which must hold whichever node resolves them and however late.
 //!
-//! | | what must hold |
+//! | | invariant |
 //! |---|---|
-//! | A1 | a transaction ends the same way in every partition, and as everybody was told |
-//! | A2 | what a client was told is not done is not done |
-//! | O1 | revisions that were asked for ascend in the log of each partition |
+//! | A1 | a transaction has the same outcome in every partition, and in every response |
+//! | A2 | a request that was reported as not applied is never applied |
+//! | O1 | allocated revisions ascend in the log of each partition |
 //! | O2 | the revisions of a key ascend |
-//! | O3 | a request has a revision that fits to what was complete before it began |
+//! | O3 | a request's revision respects the real-time order of completed requests |
 //! | O4 | a request has seen exactly what was written below its revision |
-//! | W1 | nothing appears at or below the revision up to which a watch was told everything |
-//! | L1 | once messages flow again every transaction ends |
+//! | W1 | nothing appears at or below the revision up to which a watch has received all events |
+//! | L1 | every transaction terminates once the faults stop |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::txn::{Outcome, TxnId};
 
-use super::store::{Shelf, Version};
+use super::store::{PartitionState, Version};
 
 /// What a request has seen in a partition.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Seen {
+struct ReadSet {
     request: u8,
     /// It saw what is below.
     below: i64,
     found: BTreeMap<u8, Option<Version>>,
 }
 
-/// What clients were told, and what happened.
+/// What clients have observed, and what actually happened.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Ledger {
     /// The highest revision of a complete request.
@@ -37,7 +37,7 @@ pub(super) struct Ledger {
     ends: BTreeMap<TxnId, Outcome>,
     not_done: BTreeSet<u8>,
     /// Of each partition.
-    seen: Vec<Vec<Seen>>,
+    seen: Vec<Vec<ReadSet>>,
 }
 
 impl Ledger {
@@ -63,8 +63,8 @@ impl Ledger {
         self.requests[&id]
     }
 
-    /// The client may hear that its request is done. What changes something is above everything that was complete when
-    /// it began, and what reads is not below.
+    /// Records that a request may be reported as complete. A write must be above every revision that was complete when
+    /// it began, and a read must not be below any.
     pub(super) fn complete(&mut self, request: u8, revision: i64, changes: bool) -> Result<(), String> {
         let before = self.begun[&request];
         if revision < before + i64::from(changes) {
@@ -74,7 +74,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The client hears that its request has surely not happened.
+    /// Records that the client was told that its request was not applied.
     pub(super) fn not_done(&mut self, request: u8) {
         self.not_done.insert(request);
     }
@@ -82,12 +82,12 @@ impl Ledger {
     /// A request of one partition has happened.
     pub(super) fn done(&self, request: u8) -> Result<(), String> {
         if self.not_done.contains(&request) {
-            return Err(format!("A2: the client heard that request {request} was not done"));
+            return Err(format!("A2: request {request} was applied, but was reported as not applied"));
         }
         Ok(())
     }
 
-    /// Somebody was told how a transaction ended, or a partition has ended it.
+    /// Records a transaction's outcome, as reported to a client or applied by a partition.
     pub(super) fn ended(&mut self, id: TxnId, outcome: &Outcome) -> Result<(), String> {
         let first = self.ends.entry(id).or_insert_with(|| outcome.clone());
         if first != outcome {
@@ -98,14 +98,14 @@ impl Ledger {
 
     /// A request has read these keys below a revision.
     pub(super) fn saw(&mut self, group: usize, request: u8, below: i64, found: BTreeMap<u8, Option<Version>>) {
-        self.seen[group].push(Seen { request, below, found });
+        self.seen[group].push(ReadSet { request, below, found });
     }
 
     /// The state of a partition has changed.
-    pub(super) fn check(&self, group: usize, shelf: &Shelf) -> Result<(), String> {
-        for Seen { request, below, found } in &self.seen[group] {
+    pub(super) fn check(&self, group: usize, partition_state: &PartitionState) -> Result<(), String> {
+        for ReadSet { request, below, found } in &self.seen[group] {
             for (key, version) in found {
-                let truth = shelf.data.below(*key, *below);
+                let truth = partition_state.data.below(*key, *below);
                 if truth != *version {
                     return Err(format!(
                         "O4: request {request} saw {version:?} for key {key} of partition {group}, and below {below} it is {truth:?}"

@@ -1,4 +1,4 @@
-//! What becomes of the state of a partition when its log goes on, and whether that can be right.
+//! Applies the decided log entries of a partition to its state, and checks the invariants.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,45 +7,54 @@ use ::txn::{Answer, Entry as TxnEntry, Outcome, Progress, Role, Store, apply};
 use base::Revision;
 
 use super::Config;
-use super::store::{Evaluation, Shelf};
-use super::world::{Applied, Command, Sight, State, id_of};
+use super::store::{Evaluation, PartitionState};
+use super::world::{Applied, Command, Situation, State, id_of};
 use crate::groups::{What, has_effect};
 
 impl State {
     /// A quorum holds the next entry: from now on its effect on the state is certain.
     pub(super) fn decide(&mut self, config: &Config, group: usize) -> Result<(), String> {
-        let entry = self.groups[group].next_to_decide().expect("there is one").clone();
-        let Applied { shelf, top, .. } = self.past[group].0.last().expect("the epoch start").clone();
-        let mut applied = Applied { shelf, answer: None, top: top.max(entry.origin) };
+        let entry = self.groups[group].next_to_decide().expect("an undecided entry").clone();
+        let Applied { partition_state, top, .. } = self.history[group].0.last().expect("the epoch start").clone();
+        let mut applied = Applied { partition_state, answer: None, top: top.max(entry.origin) };
         match &entry.what {
-            What::Command(_) if !has_effect(&entry, top) => self.see(Sight::Void),
+            What::Command(_) if !has_effect(&entry, top) => self.see(Situation::Void),
             What::Command(command) => {
-                let shelf = Arc::make_mut(&mut applied.shelf);
+                let partition_state = Arc::make_mut(&mut applied.partition_state);
                 match &**command {
-                    Command::Write(request, revision) => self.write(config, group, *request, revision.0, shelf)?,
+                    Command::Write(request, revision) => {
+                        self.write(config, group, *request, revision.0, partition_state)?
+                    }
                     Command::Txn(entry, revision) => {
-                        applied.answer = self.advance(config, group, entry, *revision, shelf)?;
+                        applied.answer = self.advance(config, group, entry, *revision, partition_state)?;
                     }
                 }
-                self.ledger.check(group, shelf)?;
+                self.ledger.check(group, partition_state)?;
             }
             What::EpochStart => {}
         }
-        self.past[group].0.push(applied);
+        self.history[group].0.push(applied);
         self.groups[group].decided.push(entry);
         Ok(())
     }
 
-    fn write(&mut self, config: &Config, group: usize, request: u8, at: i64, shelf: &mut Shelf) -> Result<(), String> {
+    fn write(
+        &mut self,
+        config: &Config,
+        group: usize,
+        request: u8,
+        at: i64,
+        partition_state: &mut PartitionState,
+    ) -> Result<(), String> {
         let (_, part) = &config.requests[usize::from(request)].parts[0];
-        shelf.data.stamp(at)?;
+        partition_state.data.stamp(at)?;
         self.ledger.done(request)?;
-        let seen = part.keys().map(|key| (key, shelf.data.below(key, at))).collect();
+        let seen = part.keys().map(|key| (key, partition_state.data.below(key, at))).collect();
         self.ledger.saw(group, request, at, seen);
         let branch = vec![u8::from(request % 4 != 3)].into();
-        shelf.write(&part.encode(), &branch, Revision(at)).map_err(|fault| fault.to_string())?;
+        partition_state.write(&part.encode(), &branch, Revision(at)).map_err(|fault| fault.to_string())?;
         self.ledger.complete(request, at, true)?;
-        self.see(Sight::Written);
+        self.see(Situation::Written);
         Ok(())
     }
 
@@ -56,30 +65,31 @@ impl State {
         group: usize,
         entry: &TxnEntry,
         revision: Revision,
-        shelf: &mut Shelf,
+        partition_state: &mut PartitionState,
     ) -> Result<Option<Answer>, String> {
         if matches!(entry, TxnEntry::Prepare(_)) {
-            shelf.data.stamp(revision.0)?;
+            partition_state.data.stamp(revision.0)?;
         }
-        let ends = |shelf: &Shelf| {
-            let closed = shelf.records.iter().filter_map(|(id, record)| match &record.progress {
+        let ends = |partition_state: &PartitionState| {
+            let closed = partition_state.records.iter().filter_map(|(id, record)| match &record.progress {
                 Progress::Closed(outcome) => Some((*id, outcome.clone())),
                 Progress::Open { .. } => None,
             });
             closed.collect::<BTreeMap<_, _>>()
         };
-        let before = ends(shelf);
-        let answer = apply(shelf, entry, revision).map_err(|fault| format!("A1: {fault}"))?;
+        let before = ends(partition_state);
+        let answer = apply(partition_state, entry, revision).map_err(|fault| format!("A1: {fault}"))?;
         if matches!(answer, Some(Answer::Refused { is_late: true } | Answer::Promised { is_late: true, .. })) {
-            self.see(Sight::Late);
+            self.see(Situation::Late);
         }
-        let after = ends(shelf);
+        let after = ends(partition_state);
         if before.len() > after.len() {
-            self.see(Sight::Forgotten);
+            self.see(Situation::Forgotten);
         }
         for (id, outcome) in after.into_iter().filter(|(id, _)| !before.contains_key(id)) {
             self.ledger.ended(id, &outcome)?;
-            let (Outcome::Committed { revision, .. }, Some(vote)) = (outcome, &shelf.records[&id].vote) else {
+            let (Outcome::Committed { revision, .. }, Some(vote)) = (outcome, &partition_state.records[&id].vote)
+            else {
                 continue;
             };
             let request = self.ledger.request_of(id);
@@ -97,9 +107,9 @@ impl State {
         let nth = replica.applied;
         replica.applied += 1;
         let entry = self.groups[group].decided[nth].clone();
-        let before = &self.past[group].0[nth - 1];
-        let (top, shelf) = (before.top, Arc::clone(&before.shelf));
-        let Applied { shelf: after, answer, .. } = self.past[group].0[nth].clone();
+        let before = &self.history[group].0[nth - 1];
+        let (top, partition_state) = (before.top, Arc::clone(&before.partition_state));
+        let Applied { partition_state: after, answer, .. } = self.history[group].0[nth].clone();
         let mut effects = Vec::new();
         match &entry.what {
             What::Command(command) if has_effect(&entry, top) => {
@@ -107,7 +117,7 @@ impl State {
                     let applied = replica.participant.applied(entry, answer.as_ref(), &*after, &mut effects);
                     applied.map_err(|fault| fault.to_string())?;
                 }
-                check_watch(group, replica.watched, &shelf, &after)?;
+                check_watch(group, replica.watched, &partition_state, &after)?;
             }
             What::Command(_) => {}
             What::EpochStart => {
@@ -124,8 +134,8 @@ impl State {
     }
 }
 
-/// What appeared in a partition after a watch was told everything up to a revision must be above it.
-fn check_watch(group: usize, watched: i64, before: &Shelf, after: &Shelf) -> Result<(), String> {
+/// Checks W1: new versions in a partition must be above the revision up to which a watch is complete.
+fn check_watch(group: usize, watched: i64, before: &PartitionState, after: &PartitionState) -> Result<(), String> {
     for (key, versions) in &after.data.versions {
         let known = before.data.versions.get(key).map_or(0, Vec::len);
         if let Some(new) = versions[known..].iter().find(|version| version.revision <= watched) {

@@ -1,15 +1,15 @@
-//! Model check of transactions over several partitions: orders of events around the production code of the crate `txn`.
+//! Model checker for cross-partition transactions: explores orders of events around the production code of `txn`.
 //!
-//! Invariant: the coordinators, participants and recoveries that are checked are those which nodes will run, and so is
-//! what the logs do to the state. Groups, the clock, the network and the store are models: `crate::groups` is what may
-//! be relied on in a replicated log, `store` some keys, `world` what can happen, `nodes` and `logs` what becomes of it,
-//! `ledger` what must be true.
+//! Invariant: the checked coordinators, participants, recovery and log application are the code that nodes run. Groups,
+//! the revision oracle, the network and the store are models: `crate::groups` has the guarantees of a replicated log,
+//! `store` a few keys, `world` the transitions, `nodes` and `logs` their effects, and `invariants` the checks.
 //!
-//! Small searches visit every state within their bounds ([`run`]). Long walks choose at random, and then let messages
-//! flow again, until everything has come to its end ([`walk`]).
+//! Small searches visit every state within their bounds ([`run`]). Long walks choose steps at random, then stop all
+//! faults and run until every transaction has terminated ([`walk`]).
 //!
-//! Left out: time (anybody may end a transaction at any moment), changes of members, snapshots. The clock answers at
-//! once, and its answer may take as long as it likes: its own rules are checked by [`clock`](crate::revision_oracle).
+//! Not modelled: time (any node may resolve a transaction at any moment), membership changes and snapshots. The
+//! revision oracle responds immediately, but its response may be delayed arbitrarily;
+//! [`revision_oracle`](crate::revision_oracle) checks the oracle itself.
 
 mod heal;
 mod invariants;
@@ -17,8 +17,8 @@ mod logs;
 mod nodes;
 mod sets;
 mod store;
-mod walk;
 mod trace;
+mod walk;
 mod world;
 
 pub use ::txn::CommitProtocol;
@@ -27,9 +27,9 @@ use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{circle, large, small, stage};
-pub use walk::{Walked, walk};
-pub use world::Sight;
+pub use sets::{large, lock_cycle, small, stage};
+pub use walk::{WalkCoverage, walk};
+pub use world::Situation;
 
 /// A client's request.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ struct Request {
 /// The bounds of a search.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// What it is called.
+    /// The name of the search.
     pub name: String,
     protocol: CommitProtocol,
     nodes: usize,
@@ -53,28 +53,28 @@ pub struct Config {
     logs_lag: bool,
     /// Whether revisions take time to arrive.
     revisions_lag: bool,
-    /// Whether the answers of groups take time to arrive. Messages to groups always do.
+    /// Whether responses from groups can be delayed. Messages to groups always can.
     answers_lag: bool,
     budget: Budget,
-    goals: &'static [Sight],
+    goals: &'static [Situation],
     states_max: usize,
 }
 
-/// What a search found out.
-pub type Report = breadth::Report<Sight>;
+/// The result of a search.
+pub type Report = breadth::Report<Situation>;
 
-/// Searches until everything within the bounds is seen, or something is wrong.
+/// Searches until the state space is exhausted or an invariant is violated.
 #[must_use]
 pub fn run(config: &Config) -> Report {
-    breadth::run::<State>(config, config.states_max).report(config.goals, Sight::is_in)
+    breadth::run::<State>(config, config.states_max).report(config.goals, Situation::is_in)
 }
 
-/// Lets these things happen, each named by the beginning of its words, and then lets everything come to its end. What
-/// is wrong, if anything is.
+/// Replays a scenario, in which each step is a prefix of its description, then runs until every transaction has
+/// terminated. Returns the violation, if any.
 ///
 /// # Panics
-/// If one of them cannot happen then.
+/// If a step is not enabled when its turn comes.
 #[must_use]
-pub fn follow(config: &Config, story: &[&str]) -> Option<String> {
-    breadth::follow::<State>(config, story).and_then(|mut state| state.heal(config, None)).err()
+pub fn follow(config: &Config, scenario: &[&str]) -> Option<String> {
+    breadth::follow::<State>(config, scenario).and_then(|mut state| state.heal(config, None)).err()
 }

@@ -1,4 +1,4 @@
-//! What a node does for transactions: a host that calls the production code, and carries out what it wants.
+//! The model of a node: a host that calls the production transaction code and executes its effects.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use ::txn::{
 use base::Revision;
 
 use super::store::judge;
-use super::world::{Command, Job, Log, Packet, Sight, State, group_id, id_of, index_of};
+use super::world::{Command, Job, Log, Packet, Situation, State, group_id, id_of, index_of};
 use crate::fingerprint::fingerprint;
 use crate::shared::Shared;
 
@@ -41,14 +41,14 @@ impl State {
 
     pub(super) fn repeat(&mut self, node: usize, name: TxnId) -> Result<(), String> {
         let mut effects = Vec::new();
-        let job = self.nodes[node].jobs.get_mut(&name).expect("a job that is there");
+        let job = self.nodes[node].jobs.get_mut(&name).expect("the job exists");
         job.coordinator.repeat(&mut effects);
         self.carry_out(node, name, effects)
     }
 
     pub(super) fn forget(&mut self, node: usize, group: usize, id: TxnId) -> Result<(), String> {
-        let shelf = Arc::clone(self.shelf(node, group));
-        let (txn, outcome) = match (shelf.records.get(&id), shelf.decisions.get(&id)) {
+        let partition_state = Arc::clone(self.partition_state(node, group));
+        let (txn, outcome) = match (partition_state.records.get(&id), partition_state.decisions.get(&id)) {
             (Some(record), _) => match &record.progress {
                 Progress::Closed(outcome) => (record.txn.clone(), Some(outcome.clone())),
                 Progress::Open { .. } => return Ok(()),
@@ -60,14 +60,14 @@ impl State {
         self.coordinate(node, name, Some(group), |effects| Coordinator::finish(txn, name, outcome, effects))
     }
 
-    /// Does what a coordinator wants.
+    /// Executes a coordinator's effects.
     fn carry_out(&mut self, node: usize, name: TxnId, effects: Vec<Coordinating>) -> Result<(), String> {
         for effect in effects {
             let job = &self.nodes[node].jobs[&name];
             let txn = job.coordinator.txn().id;
             match effect {
                 Coordinating::Send(to, message) => self.send(node, to, message),
-                Coordinating::Decided(Verdict::Unknown) => self.see(Sight::Unknown),
+                Coordinating::Decided(Verdict::Unknown) => self.see(Situation::Unknown),
                 Coordinating::Decided(Verdict::Decided(outcome)) => {
                     self.ledger.ended(txn, &outcome)?;
                     let is_own = txn == name;
@@ -77,9 +77,11 @@ impl State {
                                 let request = self.ledger.request_of(txn);
                                 self.ledger.complete(request, revision.0, true)?;
                             }
-                            self.see(if is_own { Sight::Committed } else { Sight::RecoveredCommit });
+                            self.see(if is_own { Situation::Committed } else { Situation::RecoveredCommit });
                         }
-                        Outcome::Aborted => self.see(if is_own { Sight::Aborted } else { Sight::RecoveredAbort }),
+                        Outcome::Aborted => {
+                            self.see(if is_own { Situation::Aborted } else { Situation::RecoveredAbort })
+                        }
                     }
                 }
                 Coordinating::Over => {
@@ -97,7 +99,7 @@ impl State {
 
     fn send(&mut self, from: usize, to: To, message: Message) {
         let packet = Packet { from, to, message: Shared::new(message) };
-        // A second one makes no difference that a repeated one does not.
+        // A second copy adds no behaviour that duplicate delivery does not already cover.
         if !self.net.iter().any(|known| fingerprint(known) == fingerprint(&packet)) {
             self.net.push(packet);
         }
@@ -109,7 +111,7 @@ impl State {
         }
     }
 
-    /// Does what a participant wants, and lets it go on.
+    /// Advances a participant and executes its effects.
     pub(super) fn react(&mut self, node: usize, group: usize, mut effects: Vec<Participating<u8>>) {
         let replica = &mut *self.nodes[node].replicas[group];
         replica.participant.advance(replica.asked.is_some(), &mut effects);
@@ -137,12 +139,12 @@ impl State {
     }
 
     pub(super) fn stamp(&mut self, node: usize, group: usize) -> Result<(), String> {
-        let shelf = Arc::clone(self.shelf(node, group));
+        let partition_state = Arc::clone(self.partition_state(node, group));
         let replica = &mut *self.nodes[node].replicas[group];
-        let (works, first) = replica.asked.take().expect("revisions are under way");
+        let (works, first) = replica.asked.take().expect("a revision request is in flight");
         let mut effects = Vec::new();
         for (work, revision) in works.into_iter().zip(first..) {
-            let stamped = replica.participant.stamped(Revision(revision), work, &*shelf, &mut effects);
+            let stamped = replica.participant.stamped(Revision(revision), work, &*partition_state, &mut effects);
             stamped.map_err(|fault| fault.to_string())?;
         }
         self.react(node, group, effects);
@@ -154,7 +156,7 @@ impl State {
             let jobs = self.nodes[node].jobs.iter().filter(|(_, job)| job.coordinator.txn().id == *id);
             for name in jobs.map(|(name, _)| *name).collect::<Vec<_>>() {
                 let mut effects = Vec::new();
-                let job = self.nodes[node].jobs.get_mut(&name).expect("nobody has removed it");
+                let job = self.nodes[node].jobs.get_mut(&name).expect("the job was not removed");
                 job.coordinator.receive(*group, answer.clone(), judge, &mut effects);
                 self.carry_out(node, name, effects)?;
             }
@@ -162,16 +164,17 @@ impl State {
         }
         let To::Leader(group) = packet.to else { return Ok(()) };
         let group = index_of(group);
-        let shelf = Arc::clone(self.shelf(node, group));
+        let partition_state = Arc::clone(self.partition_state(node, group));
         let participant = &mut self.nodes[node].replicas[group].participant;
         let mut effects = Vec::new();
-        let received = participant.receive(id_of(packet.from), (*packet.message).clone(), &*shelf, &mut effects);
+        let received =
+            participant.receive(id_of(packet.from), (*packet.message).clone(), &*partition_state, &mut effects);
         received.map_err(|fault| fault.to_string())?;
         self.react(node, group, effects);
         Ok(())
     }
 
-    /// The clients of what this node cannot append any more hear that it is surely not done.
+    /// Changes a participant's role. Requests that it can no longer append are reported as not applied.
     pub(super) fn lead(&mut self, node: usize, group: usize, role: Role) {
         let replica = &mut *self.nodes[node].replicas[group];
         let mut lost = replica.participant.lead(role);
@@ -191,17 +194,17 @@ impl State {
         self.lead(node, group, Role::Elected(ballot));
     }
 
-    pub(super) fn hear(&mut self, node: usize, group: usize) {
-        self.groups[group].hear(id_of(node));
+    pub(super) fn step_down(&mut self, node: usize, group: usize) {
+        self.groups[group].step_down(id_of(node));
         self.lead(node, group, Role::Follower);
     }
 
     pub(super) fn crash(&mut self, node: usize) {
         for group in 0..self.groups.len() {
-            self.hear(node, group);
-            let shelf = Arc::clone(self.shelf(node, group));
+            self.step_down(node, group);
+            let partition_state = Arc::clone(self.partition_state(node, group));
             let is_open = |record: &&::txn::Record| matches!(record.progress, Progress::Open { .. });
-            let open = shelf.records.values().filter(is_open).cloned();
+            let open = partition_state.records.values().filter(is_open).cloned();
             self.nodes[node].replicas[group].participant = Participant::new(group_id(group), open);
         }
         self.nodes[node].jobs.clear();

@@ -1,10 +1,10 @@
-//! The searches that are run, and the requests for written orders of events.
+//! The searches of the transaction model, and the configurations for scripted scenarios.
 
 use ::txn::CommitProtocol;
 
 use super::store::Part;
 use super::world::Budget;
-use super::{Config, Request, Sight};
+use super::{Config, Request, Situation};
 
 const NOTHING: Budget = Budget { elections: 0, crashes: 0, recoveries: 0, forgets: 0, repeats: 0, duplicates: 0 };
 
@@ -34,16 +34,16 @@ fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Bu
         revisions_lag: false,
         answers_lag: true,
         budget,
-        goals: &[Sight::Committed],
+        goals: &[Situation::Committed],
         states_max: usize::MAX,
     }
 }
 
-/// Small searches that end. Under three-phase commit there are more messages than a small search has room for: there
-/// most searches have one node, whose coordinator and recovery race, and answers arrive at once.
+/// Small exhaustive searches. Three-phase commit has too many messages for a small search, so most of its searches use
+/// one node, whose coordinator races with recovery, and deliver responses immediately.
 #[must_use]
 pub fn small(protocol: CommitProtocol) -> Vec<Config> {
-    use Sight::{Committed, Forgotten, RecoveredAbort, RecoveredCommit};
+    use Situation::{Committed, Forgotten, RecoveredAbort, RecoveredCommit};
     let search = |name, requests, budget, goals| Config { goals, ..base(name, protocol, requests, budget) };
     let recovered = &[Committed, RecoveredAbort, RecoveredCommit];
     if protocol == CommitProtocol::ThreePhase {
@@ -63,7 +63,7 @@ pub fn small(protocol: CommitProtocol) -> Vec<Config> {
     ]
 }
 
-/// Larger searches that end, within minutes.
+/// Larger exhaustive searches, which take minutes.
 #[must_use]
 pub fn large(protocol: CommitProtocol) -> Vec<Config> {
     let search = |name, requests, budget| base(name, protocol, requests, budget);
@@ -76,19 +76,19 @@ pub fn large(protocol: CommitProtocol) -> Vec<Config> {
     ]
 }
 
-/// A transaction over two partitions, and writes to the first one: of the same key, and of another one. With room for
-/// every kind of mishap, for written orders of events.
+/// A configuration for scripted scenarios, with a budget for every kind of fault: a transaction over two partitions,
+/// and two writes to the first partition, one to the same key and one to another.
 #[must_use]
 pub fn stage(protocol: CommitProtocol) -> Config {
     let write = |key: u8| request(0, &[(0, part(&[], &[key]))]);
     staged("stage", protocol, vec![both(0), write(0), write(1)])
 }
 
-/// Two transactions that meet in the second partition only, and a write that meets both in the first one.
+/// Two transactions that conflict only in the second partition, and a write that conflicts with both in the first.
 #[must_use]
-pub fn circle(protocol: CommitProtocol) -> Config {
+pub fn lock_cycle(protocol: CommitProtocol) -> Config {
     let over_both = |key: u8| request(1, &[(0, part(&[], &[key])), (1, part(&[], &[0]))]);
-    staged("circle", protocol, vec![over_both(1), over_both(0), request(0, &[(0, part(&[], &[0, 1]))])])
+    staged("lock-cycle", protocol, vec![over_both(1), over_both(0), request(0, &[(0, part(&[], &[0, 1]))])])
 }
 
 fn staged(name: &str, protocol: CommitProtocol, requests: Vec<Request>) -> Config {

@@ -1,7 +1,7 @@
-//! A store that is as small as it can be: a few keys of one byte, and requests that count what they find.
+//! A minimal store: a few one-byte keys, and requests that count the keys that they find.
 //!
-//! Invariant: a request puts its keys if the number of keys it found, in all partitions together, is the one that it
-//! names modulo two, and deletes them otherwise. So whoever sees another state sooner or later does something else.
+//! Invariant: a request puts its keys if the number of keys found in all partitions has the parity that it names, and
+//! deletes them otherwise. A request that sees a wrong state therefore eventually has a different effect.
 
 use std::collections::BTreeMap;
 
@@ -87,7 +87,7 @@ impl Evaluation {
     }
 }
 
-/// Which branch follows from what all partitions found.
+/// Chooses the branch from the votes of all partitions.
 pub(super) fn judge(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
     let evaluations: Vec<Evaluation> = votes.values().map(|vote| Evaluation::decode(&vote.evaluation)).collect();
     let count =
@@ -97,7 +97,7 @@ pub(super) fn judge(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
 }
 
 /// The state of a partition.
-pub(super) type Shelf = Memory<Keys>;
+pub(super) type PartitionState = Memory<Keys>;
 
 /// Its keys.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]

@@ -1,20 +1,20 @@
-//! Long random walks: more requests, nodes and faults than a search could exhaust.
+//! Long random walks, with more requests, nodes and faults than a search could exhaust.
 //!
-//! Invariant: a walk is a function of its protocol, seed and length. A failing one is walked again to tell its steps.
+//! Invariant: a walk is a function of its protocol, seed and length. A failing walk is repeated to record its steps.
 
 use ::txn::CommitProtocol;
 use base::Prng;
 
 use super::store::Part;
 use super::world::{Budget, State, Step};
-use super::{Config, Request, Sight};
+use super::{Config, Request, Situation};
 use crate::breadth::{Counterexample, Model};
 
 const PARTITIONS: usize = 3;
 const NODES: usize = 3;
 const KEYS: u64 = 4;
 const REQUESTS: usize = 14;
-/// In a walk chance sets the bounds.
+/// Walks have no fault budget; the step weights limit the faults.
 const UNBOUNDED: Budget = Budget {
     elections: u8::MAX,
     crashes: u8::MAX,
@@ -24,48 +24,49 @@ const UNBOUNDED: Budget = Budget {
     duplicates: u8::MAX,
 };
 
-/// What happened in a walk.
+/// The situations that a walk covered.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Walked(u32);
+pub struct WalkCoverage(u32);
 
-impl Walked {
-    /// Whether it was met.
+impl WalkCoverage {
+    /// Whether the situation was covered.
     #[must_use]
-    pub const fn has(self, sight: Sight) -> bool {
-        sight.is_in(self.0)
+    pub const fn has(self, situation: Situation) -> bool {
+        situation.is_in(self.0)
     }
 
-    /// What happened in either.
+    /// The union of both sets.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 }
 
-/// Walks `steps` steps, then lets everything come to its end. With `down` one partition has lost its quorum by then.
+/// Takes `steps` random steps, then runs until every transaction has terminated. With `down`, one partition has lost
+/// its quorum during that second phase.
 ///
 /// # Errors
-/// Something was wrong.
-pub fn walk(protocol: CommitProtocol, seed: u64, steps: usize, down: bool) -> Result<Walked, Counterexample> {
-    go(protocol, seed, steps, down, &mut |_, _| {}).map_err(|breach| {
+/// An invariant was violated.
+pub fn walk(protocol: CommitProtocol, seed: u64, steps: usize, down: bool) -> Result<WalkCoverage, Counterexample> {
+    run_walk(protocol, seed, steps, down, &mut |_, _| {}).map_err(|violation| {
         let mut trace = Vec::new();
-        let again = go(protocol, seed, steps, down, &mut |state, step| trace.push(state.describe(step)));
-        assert!(again.is_err(), "the second walk is another one");
-        Counterexample { breach: format!("{breach} ({protocol}, seed {seed})"), steps: trace }
+        let again = run_walk(protocol, seed, steps, down, &mut |state, step| trace.push(state.describe(step)));
+        assert!(again.is_err(), "the repeated walk did not fail: the walk is not deterministic");
+        Counterexample { violation: format!("{violation} ({protocol}, seed {seed})"), steps: trace }
     })
 }
 
-fn go(
+fn run_walk(
     protocol: CommitProtocol,
     seed: u64,
     steps: usize,
     down: bool,
     trace: &mut dyn FnMut(&State, &Step),
-) -> Result<Walked, String> {
+) -> Result<WalkCoverage, String> {
     let mut random = Prng::new(seed);
     let config = config(protocol, &mut random);
     let mut state = State::initial(&config);
-    let mut sights = 0;
+    let mut situations = 0;
     for _ in 0..steps {
         state.left = UNBOUNDED;
         if !state.net.is_empty() && random.below(40) == 0 {
@@ -75,17 +76,17 @@ fn go(
         let Some(step) = choose(&config, &state, &mut random) else { continue };
         trace(&state, &step);
         state.take(&config, &step)?;
-        sights |= state.take_sights();
+        situations |= state.take_situations();
     }
     state.heal(&config, down.then_some(0))?;
-    Ok(Walked(sights | state.take_sights()))
+    Ok(WalkCoverage(situations | state.take_situations()))
 }
 
 /// How often a step is chosen among those that can happen.
 const fn weight(step: &Step) -> u64 {
     match step {
         Step::Decide(_) | Step::Apply(..) | Step::Ask(..) | Step::Stamp(..) => 200,
-        Step::Settle(..) | Step::Serve(_) | Step::Hear(..) => 100,
+        Step::Settle(..) | Step::Serve(_) | Step::Demote(..) => 100,
         Step::Begin | Step::Deliver(_, _, false) => 60,
         Step::Repeat(..) | Step::Deliver(_, _, true) => 4,
         Step::GiveUp(..) | Step::Forget(..) => 4,
@@ -98,7 +99,7 @@ const fn weight(step: &Step) -> u64 {
 fn choose(config: &Config, state: &State, random: &mut Prng) -> Option<Step> {
     if random.below(60) == 0 {
         let group = random.below(PARTITIONS as u64) as usize;
-        // Mostly it finds what there is.
+        // Usually the new leader finds the newest entries.
         let log = state.groups[group].a_log_to_lead_with(&mut |ways| {
             if random.below(8) == 0 { random.below(ways as u64) as usize } else { 0 }
         });

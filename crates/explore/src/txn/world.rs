@@ -1,7 +1,7 @@
-//! A few nodes with the production code for transactions, around modelled groups: states, and what can happen next.
+//! The states and transitions of the model: a few nodes that run the production transaction code on modelled groups.
 //!
-//! Invariant: everything that a node can be told may come at any time that the consensus protocols allow, messages also
-//! late, repeated or never.
+//! Invariant: every input may reach a node at any time that the consensus protocols allow, and messages may be delayed,
+//! duplicated or lost.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,14 +15,14 @@ use base::{Ballot, GroupId, NodeId, Revision};
 
 use super::Config;
 use super::invariants::Ledger;
-use super::store::{Keys, Part, Shelf};
-use super::trace::{self, words};
-use crate::breadth::{Model, sights};
+use super::store::{Keys, Part, PartitionState};
+use super::trace::{self, describe_entry};
+use crate::breadth::{Model, situations};
 use crate::fingerprint::fingerprint;
 use crate::groups::{Entry, Group};
 use crate::shared::Shared;
 
-/// A new store is at this revision, so everything that begins has heard of one.
+/// A new store is at this revision, so every request starts with a known revision.
 const FIRST_REVISION: i64 = 1;
 
 /// What is in the log of a partition.
@@ -38,8 +38,8 @@ impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Write(request, revision) => write!(f, "write {request} at {revision}"),
-            Self::Txn(entry, revision) if revision.0 > 0 => write!(f, "{} at {revision}", words(entry)),
-            Self::Txn(entry, _) => f.write_str(&words(entry)),
+            Self::Txn(entry, revision) if revision.0 > 0 => write!(f, "{} at {revision}", describe_entry(entry)),
+            Self::Txn(entry, _) => f.write_str(&describe_entry(entry)),
         }
     }
 }
@@ -49,17 +49,17 @@ pub(super) type Log = Vec<Entry<Shared<Command>>>;
 /// The state behind an entry of a log.
 #[derive(Clone, Debug)]
 pub(super) struct Applied {
-    pub(super) shelf: Arc<Shelf>,
+    pub(super) partition_state: Arc<PartitionState>,
     pub(super) answer: Option<Answer>,
     /// The highest origin up to there.
     pub(super) top: Ballot,
 }
 
-/// The states behind all decided entries. They follow from the log, so they tell no states apart.
+/// The state after each decided entry. It is derived from the log, so it is not part of the fingerprint.
 #[derive(Clone, Debug)]
-pub(super) struct Past(pub(super) Vec<Applied>);
+pub(super) struct History(pub(super) Vec<Applied>);
 
-impl Hash for Past {
+impl Hash for History {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
@@ -71,9 +71,9 @@ pub(super) struct Replica {
     pub(super) participant: Participant<u8>,
     /// What waits until revisions are asked for.
     pub(super) to_stamp: Vec<Work<u8>>,
-    /// What revisions are under way for, and the first of them.
+    /// What a revision request is in flight for, and the first of them.
     pub(super) asked: Option<(Vec<Work<u8>>, i64)>,
-    /// A watch was told everything up to here.
+    /// The revision up to which a watch has received all events.
     pub(super) watched: i64,
 }
 
@@ -92,7 +92,7 @@ pub(super) struct Node {
     pub(super) next_number: u64,
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone, Hash, Debug)]
 pub(super) struct Packet {
     pub(super) from: usize,
@@ -120,12 +120,12 @@ pub(super) struct Budget {
     pub(super) duplicates: u8,
 }
 
-/// Everything there is.
+/// The state of the whole model.
 #[derive(Clone, Hash, Debug)]
 pub(super) struct State {
     pub(super) groups: Vec<Shared<Group<Shared<Command>>>>,
-    pub(super) past: Vec<Shared<Past>>,
-    /// The last revision given out.
+    pub(super) history: Vec<Shared<History>>,
+    /// The last revision allocated.
     pub(super) clock: i64,
     pub(super) nodes: Vec<Shared<Node>>,
     pub(super) net: Vec<Packet>,
@@ -135,10 +135,10 @@ pub(super) struct State {
     /// Requests that have begun.
     pub(super) begun: usize,
     /// What happened last.
-    pub(super) sights: u32,
+    pub(super) situations: u32,
 }
 
-/// Something that can happen.
+/// A transition.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     /// The next request comes.
@@ -149,21 +149,21 @@ pub(super) enum Step {
     Apply(usize, usize),
     /// A node is elected in a group, and finds this log.
     Elect(usize, usize, Log),
-    /// A leader hears that it was replaced.
-    Hear(usize, usize),
-    /// A leader asks for revisions.
+    /// A leader learns that it was replaced.
+    Demote(usize, usize),
+    /// A leader requests revisions.
     Ask(usize, usize),
-    /// They arrive.
+    /// The requested revisions arrive.
     Stamp(usize, usize),
-    /// They do not, and are asked for again.
+    /// The request for revisions times out and is retried.
     GiveUp(usize, usize),
-    /// A message arrives at a node. The flag: and once more later.
+    /// A message arrives at a node. If the flag is set, a duplicate stays in flight.
     Deliver(usize, usize, bool),
     /// A node loses what it has in memory.
     Crash(usize),
     /// A node ends a transaction that is open in a partition, or in the way of an older request.
     Recover(usize, Txn),
-    /// A coordinator says again what has no answer.
+    /// A coordinator resends the messages that have no response.
     Repeat(usize, TxnId),
     /// A leader wants to forget a transaction.
     Forget(usize, usize, TxnId),
@@ -173,14 +173,14 @@ pub(super) enum Step {
     Serve(usize),
 }
 
-sights! {
+situations! {
     /// A transaction over several partitions was committed.
     Committed,
     /// One was aborted.
     Aborted,
-    /// Somebody else than its coordinator found that it was committed.
+    /// Recovery found that a transaction was committed.
     RecoveredCommit,
-    /// Somebody else than its coordinator aborted it.
+    /// Recovery aborted a transaction.
     RecoveredAbort,
     /// A coordinator could not tell how its transaction ended.
     Unknown,
@@ -206,8 +206,8 @@ impl Model for State {
         let groups: Vec<_> = (0..config.partitions).map(|_| Shared::new(Group::led_by(leader))).collect();
         let ballot = Ballot::new(1, leader);
         let keys = Keys { last: FIRST_REVISION, ..Keys::default() };
-        let shelf = Shelf { data: keys, ..Shelf::default() };
-        let start = Applied { shelf: Arc::new(shelf), answer: None, top: ballot };
+        let partition_state = PartitionState { data: keys, ..PartitionState::default() };
+        let start = Applied { partition_state: Arc::new(partition_state), answer: None, top: ballot };
         let replica = |node: usize, group: usize| {
             let mut participant = Participant::new(group_id(group), []);
             if id_of(node) == leader {
@@ -221,7 +221,7 @@ impl Model for State {
             next_number: 1,
         };
         Self {
-            past: vec![Shared::new(Past(vec![start])); config.partitions],
+            history: vec![Shared::new(History(vec![start])); config.partitions],
             clock: FIRST_REVISION,
             nodes: (0..config.nodes).map(node).map(Shared::new).collect(),
             net: Vec::new(),
@@ -229,7 +229,7 @@ impl Model for State {
             reads: Vec::new(),
             ledger: Shared::new(Ledger::new(config.partitions)),
             begun: 0,
-            sights: 0,
+            situations: 0,
             groups,
         }
     }
@@ -256,14 +256,14 @@ impl Model for State {
         trace::describe(self, step)
     }
 
-    fn take_sights(&mut self) -> u32 {
-        std::mem::take(&mut self.sights)
+    fn take_situations(&mut self) -> u32 {
+        std::mem::take(&mut self.situations)
     }
 }
 
 impl State {
-    pub(super) fn see(&mut self, sight: Sight) {
-        self.sights |= 1 << sight as u8;
+    pub(super) fn see(&mut self, situation: Situation) {
+        self.situations |= 1 << situation as u8;
     }
 
     /// Everything that can happen, but for elections, which can end in many ways.
@@ -321,7 +321,7 @@ impl State {
         steps.extend((replica.applied < self.groups[group].decided.len()).then_some(Step::Apply(node, group)));
         let leader = self.groups[group].led_on_by(id_of(node));
         steps.extend(
-            leader.filter(|leader| leader.ballot < self.groups[group].ballot()).map(|_| Step::Hear(node, group)),
+            leader.filter(|leader| leader.ballot < self.groups[group].ballot()).map(|_| Step::Demote(node, group)),
         );
         steps.extend((replica.asked.is_none() && !replica.to_stamp.is_empty()).then_some(Step::Ask(node, group)));
         if replica.asked.is_some() {
@@ -329,10 +329,11 @@ impl State {
             steps.extend((self.left.repeats > 0).then_some(Step::GiveUp(node, group)));
         }
         if self.left.forgets > 0 && leader.is_some() {
-            let shelf = self.shelf(node, group);
-            let closed = shelf.records.values().filter(|record| matches!(record.progress, Progress::Closed(_)));
+            let partition_state = self.partition_state(node, group);
+            let closed =
+                partition_state.records.values().filter(|record| matches!(record.progress, Progress::Closed(_)));
             let mut ids: Vec<TxnId> = closed.map(|record| record.txn.id).collect();
-            ids.extend(shelf.decisions.keys().filter(|id| !shelf.records.contains_key(id)));
+            ids.extend(partition_state.decisions.keys().filter(|id| !partition_state.records.contains_key(id)));
             steps.extend(ids.into_iter().map(|id| Step::Forget(node, group, id)));
         }
     }
@@ -343,11 +344,11 @@ impl State {
     }
 
     /// The state of a partition, as far as the node has applied it.
-    pub(super) fn shelf(&self, node: usize, group: usize) -> &Arc<Shelf> {
-        &self.past[group].0[self.nodes[node].replicas[group].applied - 1].shelf
+    pub(super) fn partition_state(&self, node: usize, group: usize) -> &Arc<PartitionState> {
+        &self.history[group].0[self.nodes[node].replicas[group].applied - 1].partition_state
     }
 
-    /// Lets a step happen, or says what is wrong with that.
+    /// Executes a step, or returns the violation that it causes.
     pub(super) fn take(&mut self, config: &Config, step: &Step) -> Result<(), String> {
         match *step {
             Step::Begin => self.begin(config)?,
@@ -357,13 +358,13 @@ impl State {
                 self.left.elections = self.left.elections.saturating_sub(1);
                 self.elect(group, node, log.clone());
             }
-            Step::Hear(node, group) => self.hear(node, group),
+            Step::Demote(node, group) => self.step_down(node, group),
             Step::Ask(node, group) => self.ask(node, group),
             Step::Stamp(node, group) => self.stamp(node, group)?,
             Step::GiveUp(node, group) => {
                 self.left.repeats = self.left.repeats.saturating_sub(1);
                 let replica = &mut *self.nodes[node].replicas[group];
-                let (works, _) = replica.asked.take().expect("something is under way");
+                let (works, _) = replica.asked.take().expect("a revision request is in flight");
                 replica.to_stamp.splice(0..0, works);
                 self.react(node, group, Vec::new());
             }
@@ -439,8 +440,12 @@ impl State {
             return Ok(());
         }
         let id = self.number(*node);
-        let heard =
-            self.nodes[*node].replicas.iter().enumerate().map(|(group, _)| self.shelf(*node, group).data.last).max();
+        let heard = self.nodes[*node]
+            .replicas
+            .iter()
+            .enumerate()
+            .map(|(group, _)| self.partition_state(*node, group).data.last)
+            .max();
         let begin = Revision(heard.unwrap_or(0));
         if let [(group, part)] = &parts[..] {
             self.ledger.begin(request, None);
@@ -467,7 +472,7 @@ impl State {
     fn end_for(&self, read: &Reading, group: usize) -> Option<(Ballot, usize)> {
         let leader = self.groups[group].leaders.last().filter(|leader| leader.leads_on)?;
         let replica = &self.nodes[index_of_node(leader.ballot.node)].replicas[group];
-        let is_active = self.past[group].0[replica.applied - 1].top == leader.ballot;
+        let is_active = self.history[group].0[replica.applied - 1].top == leader.ballot;
         let has_all = replica.asked.as_ref().is_none_or(|(_, first)| *first > read.revision);
         (is_active && has_all).then_some((leader.ballot, leader.log.len()))
     }
@@ -476,7 +481,7 @@ impl State {
         let super::Request { node, parts } = &config.requests[usize::from(read.request)];
         parts.iter().all(|(group, _)| {
             let replica = &self.nodes[*node].replicas[*group];
-            let top = self.past[*group].0[replica.applied - 1].top;
+            let top = self.history[*group].0[replica.applied - 1].top;
             let has_reached = |(ballot, end): (Ballot, usize)| replica.applied >= end || top > ballot;
             let revision = Revision(read.revision);
             read.ends[*group].is_some_and(has_reached)
@@ -488,13 +493,13 @@ impl State {
         let Reading { request, revision, .. } = self.reads.remove(read);
         let super::Request { node, parts } = &config.requests[usize::from(request)];
         for (group, part) in parts {
-            let shelf = self.shelf(*node, *group);
-            let seen = part.keys().map(|key| (key, shelf.data.below(key, revision + 1))).collect();
+            let partition_state = self.partition_state(*node, *group);
+            let seen = part.keys().map(|key| (key, partition_state.data.below(key, revision + 1))).collect();
             self.ledger.saw(*group, request, revision + 1, seen);
-            let truth = &self.past[*group].0.last().expect("the epoch start").shelf;
+            let truth = &self.history[*group].0.last().expect("the epoch start").partition_state;
             self.ledger.check(*group, truth)?;
         }
-        self.see(Sight::Read);
+        self.see(Situation::Read);
         self.ledger.complete(request, revision, false)
     }
 }
