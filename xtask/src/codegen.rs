@@ -1,7 +1,7 @@
-//! `cargo xtask codegen`: turns `proto/**` into `crates/api/src/gen/`.
+//! `cargo xtask codegen`: generates `crates/api/src/gen/` from `proto/**`.
 //!
-//! The result is committed, so that a user's build needs neither protoc nor a generator. Invariant: what is committed
-//! is exactly what this file would write now; the test at the end holds it to that.
+//! The output is committed, so that building Sinew needs neither protoc nor a generator. Invariant: the committed files
+//! are exactly what the generator would write; a test checks this.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ const PROTOS: [&str; 15] = [
     "v3lockpb/lock.proto",
 ];
 
-/// Where the committed descriptor set lies, beside the generated modules.
+/// The file name of the committed descriptor set, next to the generated modules.
 const DESCRIPTOR_FILE: &str = "descriptor.bin";
 
 /// Field names that would come out garbled in Rust (`peer_ur_ls`). Only the generator sees the new name: the wire knows
@@ -59,7 +59,7 @@ pub fn run(check: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// The wanted files by name.
+/// Generates the files, by name.
 fn generate() -> Result<BTreeMap<String, Vec<u8>>, String> {
     let include = root().join("proto");
     let mut compiler = protox::Compiler::new([&include]).map_err(|error| error.to_string())?;
@@ -96,7 +96,7 @@ fn compare(directory: &Path, wanted: &BTreeMap<String, Vec<u8>>) -> Result<(), S
     if stale.is_empty() {
         return Ok(());
     }
-    Err(format!("crates/api/src/gen is not what proto/ says ({}); run cargo xtask codegen", stale.join(", ")))
+    Err(format!("crates/api/src/gen is out of date with proto/ ({}); run cargo xtask codegen", stale.join(", ")))
 }
 
 /// Applies [`RENAMED_FIELDS`].
@@ -138,14 +138,14 @@ fn names_in(directory: &Path) -> Result<Vec<String>, String> {
 /// The top of the source tree.
 fn root() -> PathBuf {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
-    manifest.parent().expect("xtask lies one level below the top").to_path_buf()
+    manifest.parent().expect("xtask is in the workspace root").to_path_buf()
 }
 
 fn at(path: &Path, error: &std::io::Error) -> String {
     format!("{}: {error}", path.display())
 }
 
-/// A directory that disappears with the value.
+/// A temporary directory that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -162,7 +162,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // Best effort: a leftover in the temporary directory harms nobody.
+        // Best effort: a leftover temporary directory is harmless.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
@@ -200,6 +200,6 @@ mod tests {
         let message = compare(&scratch.0, &wanted).expect_err("differs");
         assert!(message.ends_with("(a.rs); run cargo xtask codegen"), "{message}");
         wanted.clear();
-        assert!(compare(&scratch.0, &wanted).is_err(), "a file too many must be noticed");
+        assert!(compare(&scratch.0, &wanted).is_err(), "an extra file must be detected");
     }
 }

@@ -1,12 +1,11 @@
-//! `cargo xtask conformance`: other people's clients against three real nodes, under each consensus protocol, and the
-//! answers compared with those of a real etcd.
+//! `cargo xtask conformance`: runs third-party clients against three real nodes under each consensus protocol, and
+//! compares the responses with those of a real etcd.
 //!
-//! Installs pinned clients and etcd below `target/conformance` (nothing is left on the machine), and for each client
-//! runs its script from `tests/conformance` once on a fresh cluster of etcd and then on ours, under three protocols.
-//! Under one the cluster speaks TLS and serves only a user, under another its keys are spread over partitions; the
-//! answers must be the same, revisions apart.
-//! A script checks what it gets and writes it down; what it writes must be what it wrote about etcd. What cannot be
-//! installed fails the run and says so: a conformance check that quietly tests less is worse than none.
+//! Pinned versions of the clients and of etcd are installed in `target/conformance`, and nowhere else. Each client's
+//! script in `tests/conformance` runs once against a fresh etcd cluster, and then against Sinew under three protocols.
+//! One of these runs uses TLS and authentication, and another uses partitions; the responses must be the same, except
+//! for revisions. A script checks its responses and writes them to a transcript, which must match the one from etcd. A
+//! client that cannot be installed fails the run, so that the check never silently tests less.
 
 mod cluster;
 mod compare;
@@ -43,17 +42,17 @@ const CLIENTS: &[Client] = &[
     Client { name: "etcd-client", install: install_etcd_client, drive: drive_etcd_client },
 ];
 
-/// Whose answers are the right ones.
+/// The reference implementation.
 const REFERENCE: &str = "etcd";
-/// The client whose program our own tool is compared with, and what that comparison is called.
+/// The client that Sinew's command-line tool is compared with, and the name of that comparison.
 const TOOL: &str = "etcdctl-3.5";
 const OWN_TOOL: &str = "sinew";
-/// What `sinew serve --consensus` takes, for each client: the first two have something of their own, the others take
-/// turns.
+/// The values of `sinew serve --consensus` for each client. Every client runs the first two, and clients alternate in
+/// the third.
 const PROTOCOLS: [[&str; 3]; 2] = [[SECURED, PARTITIONED, "raft"], [SECURED, PARTITIONED, "paxos-raft"]];
-/// The one under which clients need certificates and a user.
+/// The protocol that is tested with TLS and authentication.
 const SECURED: &str = "multi-paxos";
-/// The one under which the keys are spread over partitions.
+/// The protocol that is tested with partitions.
 const PARTITIONED: &str = "zab";
 /// Where Debian's package has the Go toolchain.
 const GO_ROOT: &str = "usr/lib/go-1.19";
@@ -61,12 +60,12 @@ const GO_ROOT: &str = "usr/lib/go-1.19";
 /// Runs every client, or the one called `only`.
 ///
 /// # Errors
-/// A name nobody knows, a client that cannot be installed, a cluster that does not start, a script that fails.
+/// The name is unknown, a client cannot be installed, a cluster does not start, or a script fails.
 pub fn run(root: &Path, only: Option<&str>) -> Result<(), String> {
     let chosen: Vec<&Client> = CLIENTS.iter().filter(|client| only.is_none_or(|name| name == client.name)).collect();
     let known: Vec<&str> = CLIENTS.iter().map(|client| client.name).chain([jobs::NAME, faults::NAME]).collect();
     if let Some(name) = only.filter(|name| !known.contains(name)) {
-        return Err(format!("no client called {name}: choose one of {}", known.join(", ")));
+        return Err(format!("unknown client {name}: choose one of {}", known.join(", ")));
     }
     let work = target(root).join("conformance");
     let binary = build(root)?;
@@ -96,27 +95,27 @@ pub fn run(root: &Path, only: Option<&str>) -> Result<(), String> {
         if !chosen.iter().any(|chosen| chosen.name == client.name) {
             continue;
         }
-        let expected = told(client, &work, &scripts, &reference, None)?;
+        let expected = run_script(client, &work, &scripts, &reference, None)?;
         for &protocol in protocols {
-            let found = told(client, &work, &scripts, &binary, Some(protocol))?;
+            let found = run_script(client, &work, &scripts, &binary, Some(protocol))?;
             let compared = match protocol {
                 PARTITIONED => known.compare(client.name, &without_revisions(&expected), &without_revisions(&found)),
                 _ => known.compare(client.name, &expected, &found),
             };
             match compared {
-                Ok(lines) => say(&format!("    {lines} lines as etcd says them")),
+                Ok(lines) => say(&format!("    {lines} lines match etcd")),
                 Err(diff) => differences.push_str(&format!("--- etcd, {0}\n+++ {protocol}, {0}\n{diff}", client.name)),
             }
         }
     }
     if !differences.is_empty() {
-        return Err(format!("{differences}answers differ from etcd's"));
+        return Err(format!("{differences}responses differ from etcd's"));
     }
     let mut names: Vec<&str> = chosen.iter().map(|client| client.name).collect();
     if names.contains(&TOOL) {
         names.push(OWN_TOOL);
     }
-    known.outlived(&names)
+    known.check_all_occurred(&names)
 }
 
 /// Installs what is called `name` below `work`, once.
@@ -132,9 +131,15 @@ fn install(name: &str, work: &Path, put: fn(&Path) -> Result<(), String>) -> Res
     fs::write(&ready, "").map_err(|cause| format!("writing {}: {cause}", ready.display()))
 }
 
-/// Runs the script of `client` on a cluster of its own, so that what one client leaves behind cannot help or hurt the
-/// next; `protocol` is none for etcd. Returns the transcript.
-fn told(client: &Client, work: &Path, scripts: &Path, binary: &Path, protocol: Option<&str>) -> Result<String, String> {
+/// Runs the script of `client` on a fresh cluster, so that clients cannot affect each other, and returns the
+/// transcript. `protocol` is `None` for etcd.
+fn run_script(
+    client: &Client,
+    work: &Path,
+    scripts: &Path,
+    binary: &Path,
+    protocol: Option<&str>,
+) -> Result<String, String> {
     let how = match protocol {
         Some(SECURED) => " over TLS, with a user",
         Some(PARTITIONED) => " with 16 partitions",
@@ -155,17 +160,16 @@ fn told(client: &Client, work: &Path, scripts: &Path, binary: &Path, protocol: O
         command.env("SINEW", binary);
     }
     run_command(&mut command).map_err(|cause| {
-        // etcd's own words fill pages and nobody here can act on them.
+        // etcd's logs are long and not actionable here.
         let logs = if protocol.is_some() { cluster.logs() } else { String::new() };
         format!("{} failed: {cause}\n{logs}", client.name)
     })?;
-    let told = fs::read_to_string(&transcript).map_err(|cause| format!("reading {}: {cause}", transcript.display()))?;
-    // The members' URLs are in some answers.
-    Ok(if security.is_some() { told.replace("https://127.0.0.1", "http://127.0.0.1") } else { told })
+    let text = fs::read_to_string(&transcript).map_err(|cause| format!("reading {}: {cause}", transcript.display()))?;
+    // Some responses contain the members' URLs.
+    Ok(if security.is_some() { text.replace("https://127.0.0.1", "http://127.0.0.1") } else { text })
 }
 
-/// Runs our own tool in the place of etcdctl, both on clusters of etcd: what it prints is compared. Returns the
-/// differences.
+/// Runs etcdctl and Sinew's command-line tool against etcd clusters, and returns the differences in their output.
 fn compare_tools(
     work: &Path,
     scripts: &Path,
@@ -174,9 +178,9 @@ fn compare_tools(
     known: &mut KnownDifferences,
 ) -> Result<String, String> {
     let theirs = etcd_program(&work.join(TOOL), "etcdctl")?;
-    // Under that name it is nothing else.
+    // Under this name, the binary acts only as etcdctl.
     let ours = work.join("etcdctl-of-sinew/etcdctl");
-    let folder = ours.parent().ok_or("a file has a folder")?;
+    let folder = ours.parent().ok_or("the path has no parent directory")?;
     fs::create_dir_all(folder).map_err(|cause| format!("creating {}: {cause}", folder.display()))?;
     fs::copy(binary, &ours).map_err(|cause| format!("copying {}: {cause}", binary.display()))?;
     let mut printed = Vec::new();
@@ -192,7 +196,7 @@ fn compare_tools(
         printed.push(fs::read_to_string(&transcript).map_err(|cause| format!("{}: {cause}", transcript.display()))?);
     }
     match known.compare(OWN_TOOL, &printed[0], &printed[1]) {
-        Ok(lines) => say(&format!("    {lines} lines as etcdctl prints them")),
+        Ok(lines) => say(&format!("    {lines} lines match etcdctl")),
         Err(diff) => return Ok(format!("--- etcdctl\n+++ sinew\n{diff}")),
     }
     Ok(String::new())
@@ -258,7 +262,7 @@ fn etcd_program(folder: &Path, name: &str) -> Result<PathBuf, String> {
 
 fn drive_new_etcdctl(folder: &Path, scripts: &Path) -> Command {
     let mut command = Command::new("bash");
-    let program = etcd_program(folder, "etcdctl").expect("its installation looked for etcd beside it");
+    let program = etcd_program(folder, "etcdctl").expect("it is installed together with etcd");
     command.arg(scripts.join("etcdctl.sh")).env("ETCDCTL", program);
     command
 }
@@ -311,7 +315,7 @@ fn install_clientv3(folder: &Path) -> Result<(), String> {
         let listed = String::from_utf8_lossy(&simulated.stdout);
         let names = listed.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next());
         let names: Vec<String> = names.filter(|name| name.starts_with("golang-")).map(str::to_owned).collect();
-        if names.is_empty() { Err("apt-get knows no packages of Go".to_owned()) } else { Ok(names) }
+        if names.is_empty() { Err("apt-get lists no Go packages".to_owned()) } else { Ok(names) }
     })
 }
 

@@ -1,8 +1,8 @@
-//! `cargo xtask dist`: packages of the program for people who have no Rust, below `target/dist`.
+//! `cargo xtask dist`: builds binary packages in `target/dist`.
 //!
-//! A Debian package, an archive for every other Linux, and the debugging symbols of both in a third file. All that
-//! describes the command line (manual pages, completions) is asked of the program itself. Nothing is needed but Rust:
-//! no `dpkg-deb`, no `strip`. The files that are packed as they are lie in `packaging/`.
+//! It produces a Debian package, a tarball for other Linux distributions, and an archive of the debug symbols for both.
+//! The binary itself generates the manual pages and shell completions. Only Rust is required, not `dpkg-deb` or
+//! `strip`. Files that are packaged unchanged are in `packaging/`.
 
 mod archive;
 mod debian;
@@ -17,7 +17,7 @@ use crate::{cargo, say, target};
 use archive::{Item, tar_gz};
 use elf::Architecture;
 
-/// The pages below `docs/` for somebody who has only the package.
+/// The pages of `docs/` that are included in the packages.
 const GUIDES: &[&str] = &[
     "backup",
     "compatibility",
@@ -39,27 +39,27 @@ const GUIDES: &[&str] = &[
 enum Program {
     /// A fresh build for users.
     Release,
-    /// The build that developers have anyway: to try the packages, not to give them to anybody.
+    /// The debug build, for testing the packages rather than distributing them.
     Debug,
     /// A build from elsewhere, for example for another architecture.
     Given(PathBuf),
 }
 
-/// One package's worth of facts.
+/// The metadata of a package.
 struct Release {
     version: String,
     architecture: Architecture,
-    /// Of the commit, so that the same sources give the same bytes: seconds since 1970, and as mail has it.
+    /// The commit time, for reproducible output: as Unix time and in RFC 2822 format.
     seconds: u64,
     date: String,
 }
 
-/// Makes the packages that the words ask for.
+/// Builds the packages that the arguments select.
 ///
 /// # Errors
-/// Words nobody understands, a program that is missing or for an unknown processor, a tool or a disk that fails.
-pub fn run(root: &Path, words: &[&str]) -> Result<(), String> {
-    let program = parse(words)?;
+/// The arguments are invalid, the binary is missing or has an unsupported architecture, or a tool or I/O fails.
+pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
+    let program = parse(arguments)?;
     let binary = match &program {
         Program::Release => {
             cargo(root, &["build", "--locked", "--profile", "profiling", "--package", "sinew"], &[])?;
@@ -79,8 +79,8 @@ pub fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     let scratch = folder.join("scratch");
     fs::create_dir_all(&scratch).map_err(|cause| format!("creating {}: {cause}", scratch.display()))?;
     let (stripped, symbols) = elf::split(&binary, &scratch)?;
-    let speaker = if release.architecture.is_here() { binary } else { debug_build(root)? };
-    let pages = Pages::ask(&speaker, &scratch.join("manual"))?;
+    let generator = if release.architecture.is_native() { binary } else { debug_build(root)? };
+    let pages = Pages::generate(&generator, &scratch.join("manual"))?;
     let licences = licences::of_libraries(root)?;
     fs::remove_dir_all(&scratch).map_err(|cause| format!("removing {}: {cause}", scratch.display()))?;
 
@@ -88,14 +88,14 @@ pub fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     let stem = format!("sinew-{version}-linux-{architecture}");
     let package = debian::package(root, &release, &stripped, &pages, &licences)?;
     write(&folder.join(format!("sinew_{version}_{architecture}.deb")), &package)?;
-    let items = everywhere(root, &stem, stripped, &pages, licences)?;
+    let items = tarball_items(root, &stem, stripped, &pages, licences)?;
     write(&folder.join(format!("{stem}.tar.gz")), &tar_gz(&items, release.seconds)?)?;
     let symbols = [Item::file(elf::SYMBOLS, symbols)];
     write(&folder.join(format!("{stem}-symbols.tar.gz")), &tar_gz(&symbols, release.seconds)?)
 }
 
-fn parse(words: &[&str]) -> Result<Program, String> {
-    match words {
+fn parse(arguments: &[&str]) -> Result<Program, String> {
+    match arguments {
         [] => Ok(Program::Release),
         ["--debug"] => Ok(Program::Debug),
         ["--binary", path] => Ok(Program::Given(path.into())),
@@ -103,7 +103,7 @@ fn parse(words: &[&str]) -> Result<Program, String> {
     }
 }
 
-/// What the program says about its command line.
+/// The manual pages and shell completions.
 struct Pages {
     /// Names of files and their text.
     manual: Vec<(String, Vec<u8>)>,
@@ -113,17 +113,17 @@ struct Pages {
 }
 
 impl Pages {
-    fn ask(program: &Path, folder: &Path) -> Result<Self, String> {
-        let said = |words: &[&str]| {
-            let output = Command::new(program).args(words).output();
+    fn generate(program: &Path, folder: &Path) -> Result<Self, String> {
+        let output_of = |arguments: &[&str]| {
+            let output = Command::new(program).args(arguments).output();
             let output = output.map_err(|cause| format!("{} could not be started: {cause}", program.display()))?;
             if output.status.success() {
                 return Ok(output.stdout);
             }
-            let complaint = String::from_utf8_lossy(&output.stderr);
-            Err(format!("{} {}: {complaint}", program.display(), words.join(" ")))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            Err(format!("{} {}: {stderr}", program.display(), arguments.join(" ")))
         };
-        said(&["manual", &folder.to_string_lossy()])?;
+        output_of(&["manual", &folder.to_string_lossy()])?;
         let entries = fs::read_dir(folder).map_err(|cause| format!("reading {}: {cause}", folder.display()))?;
         let mut manual = Vec::new();
         for entry in entries {
@@ -131,13 +131,13 @@ impl Pages {
             manual.push((entry.file_name().to_string_lossy().into_owned(), read(&entry.path())?));
         }
         manual.sort();
-        let completion = |shell| said(&["completion", shell]);
+        let completion = |shell| output_of(&["completion", shell]);
         Ok(Self { manual, bash: completion("bash")?, zsh: completion("zsh")?, fish: completion("fish")? })
     }
 }
 
-/// The archive for machines without `dpkg`: everything in one folder, to be put where one likes.
-fn everywhere(
+/// The contents of the tarball: everything in one relocatable directory.
+fn tarball_items(
     root: &Path,
     stem: &str,
     program: Vec<u8>,
@@ -163,7 +163,8 @@ fn everywhere(
     Ok(items)
 }
 
-/// Nearly always there; it also speaks for a program that does not run here and has the same command line.
+/// Builds the debug binary, which is usually up to date. It also generates the pages for a binary of another
+/// architecture.
 fn debug_build(root: &Path) -> Result<PathBuf, String> {
     cargo(root, &["build", "--locked", "--package", "sinew"], &[])?;
     Ok(target(root).join("debug/sinew"))
@@ -173,8 +174,8 @@ fn commit_time(root: &Path) -> Result<(u64, String), String> {
     let output = Command::new("git").args(["log", "-1", "--format=%ct %cD"]).current_dir(root).output();
     let output = output.map_err(|cause| format!("git could not be started: {cause}"))?;
     let line = String::from_utf8_lossy(&output.stdout);
-    let (seconds, date) = line.trim().split_once(' ').ok_or("no commit here: packages carry its date")?;
-    Ok((seconds.parse().map_err(|cause| format!("git said {line}: {cause}"))?, date.to_owned()))
+    let (seconds, date) = line.trim().split_once(' ').ok_or("no git commit found: packages need the commit date")?;
+    Ok((seconds.parse().map_err(|cause| format!("unexpected git output {line}: {cause}"))?, date.to_owned()))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {

@@ -1,7 +1,6 @@
-//! Developer tasks, also called by the black-box suite so that plain `cargo test` covers the cheap ones.
+//! Developer tasks. The black-box suite also calls the cheap ones, so that plain `cargo test` covers them.
 //!
-//! Everything here runs on a machine with Rust only, except `conformance`, which installs the outside clients it
-//! drives below `target/`.
+//! All tasks need only Rust, except `conformance`, which installs third-party clients in `target/`.
 
 #[cfg(feature = "codegen")]
 pub mod codegen;
@@ -22,7 +21,7 @@ use std::process::Command;
 #[must_use]
 pub fn root() -> PathBuf {
     let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    here.parent().expect("xtask lies in the workspace").to_path_buf()
+    here.parent().expect("xtask is in the workspace root").to_path_buf()
 }
 
 /// Cargo's target directory for the workspace at `root`.
@@ -46,7 +45,7 @@ pub fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> R
 }
 
 /// Prints a line to standard error.
-#[expect(clippy::print_stderr, reason = "a developer tool talks to its user on standard error")]
+#[expect(clippy::print_stderr, reason = "a command-line tool reports on standard error")]
 pub fn say(line: &str) {
     eprintln!("{line}");
 }

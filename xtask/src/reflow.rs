@@ -1,6 +1,6 @@
-//! Over-long comment lines, which rustfmt leaves alone: the words that do not fit move to the next line.
+//! Wraps over-long comment lines, which rustfmt leaves alone.
 //!
-//! Only plain paragraphs of `//`, `///` and `//!` are touched; tables, lists, code and pictures stay as they are drawn.
+//! Only plain paragraphs of `//`, `///` and `//!` are wrapped; tables, lists, code and diagrams are left unchanged.
 
 /// Columns of a line, the same number as in `rustfmt.toml`.
 const WIDTH_MAX: usize = 120;

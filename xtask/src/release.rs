@@ -1,7 +1,7 @@
-//! `cargo xtask release COMMIT`: the program as it was at a commit, to test upgrades from it.
+//! `cargo xtask release COMMIT`: builds the binary of an earlier commit, for upgrade tests.
 //!
-//! It is built in the build folder that is there, so that other people's crates are compiled once. The crates of the
-//! workspace get another version: cargo would take those of today for those of the commit otherwise.
+//! The build uses the existing target directory, so that dependencies are compiled only once. The workspace crates get
+//! a different version, because cargo would otherwise confuse them with the current ones.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::{say, target};
 /// The version of the crates built here. No release has it.
 const VERSION: &str = "0.0.0";
 
-/// Builds the program as of `commit`, unless it was built before; where it is.
+/// Builds the binary at `commit` unless it already exists, and returns its path.
 ///
 /// # Errors
 /// The commit is not in the history that was cloned, or does not build.
@@ -31,7 +31,7 @@ pub fn build(root: &Path, commit: &str) -> Result<PathBuf, String> {
     // An upgrade runs neither, and they take long to optimise.
     cargo.args(["sim", "check"].map(|name| format!("--config=profile.dev.package.{name}.opt-level=0")));
     run(&mut cargo, "the build")?;
-    // The next build of today's program takes the place of this one.
+    // The next build of the current sources overwrites this binary.
     fs::copy(target(root).join("debug/sinew"), &program).map_err(|error| format!("{}: {error}", program.display()))?;
     Ok(program)
 }
@@ -45,7 +45,7 @@ fn unpack(root: &Path, commit: &str, source: &Path) -> Result<(), String> {
     let archived = archive.wait().map_err(|error| format!("git: {error}"))?;
     match archived.success() {
         true => unpacked,
-        false => Err(format!("git archive {commit}: {archived}; a shallow clone lacks it")),
+        false => Err(format!("git archive {commit}: {archived}; the commit may be missing from a shallow clone")),
     }
 }
 

@@ -1,7 +1,7 @@
-//! `cargo xtask soak`: clusters in the simulator for some minutes, then every planted defect.
+//! `cargo xtask soak`: simulates clusters for a number of minutes, then tests every planted defect.
 //!
-//! With `--ci` the amount is fixed and ends in a few minutes: seeds of clusters and of the kernel alone, and ten
-//! planted defects in turn. A seed that fails is printed, made small, and ends the task with an error.
+//! With `--ci` the workload is fixed and takes a few minutes: seeds for clusters and for the kernel alone, and a
+//! rotating selection of ten planted defects. A failing seed is printed and minimized, and fails the task.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,16 +18,16 @@ const CI_KERNEL_SEEDS: &str = "100000..100334";
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Amount {
     Minutes(u64),
-    /// The word says which planted defects are in turn; none is the commit.
+    /// The string selects the planted defects; the default is the commit hash.
     Ci(Option<String>),
 }
 
-/// Runs what the words ask for.
+/// Runs the soak test that the arguments select.
 ///
 /// # Errors
-/// Words nobody understands, a build that fails, a check that does.
-pub fn run(root: &Path, words: &[&str]) -> Result<(), String> {
-    let amount = parse(words)?;
+/// The arguments are invalid, the build fails, or a check fails.
+pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
+    let amount = parse(arguments)?;
     let build = ["build", "--profile", "planted", "--package", "sim", "--features", "planted", "--example", "soak"];
     cargo(root, &build, &[])?;
     match amount {
@@ -47,8 +47,8 @@ pub fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     }
 }
 
-fn parse(words: &[&str]) -> Result<Amount, String> {
-    match words {
+fn parse(arguments: &[&str]) -> Result<Amount, String> {
+    match arguments {
         ["--minutes", minutes] => {
             minutes.parse().map(Amount::Minutes).map_err(|cause| format!("--minutes {minutes}: {cause}"))
         }
@@ -58,17 +58,17 @@ fn parse(words: &[&str]) -> Result<Amount, String> {
     }
 }
 
-fn soak(root: &Path, words: &[&str]) -> Result<(), String> {
+fn soak(root: &Path, arguments: &[&str]) -> Result<(), String> {
     let run = ["run", "--quiet", "--profile", "planted", "--package", "sim", "--features", "planted"];
-    cargo(root, &[&run[..], &["--example", "soak", "--"], words].concat(), &[])
+    cargo(root, &[&run[..], &["--example", "soak", "--"], arguments].concat(), &[])
 }
 
-/// The commit's name: each one has other defects planted.
+/// The commit hash, so that each commit tests different planted defects.
 fn commit(root: &Path) -> Result<String, String> {
     let output = Command::new("git").args(["rev-parse", "HEAD"]).current_dir(root).output();
-    let output = output.map_err(|cause| format!("git could not be started: {cause}; give --turn WORD"))?;
+    let output = output.map_err(|cause| format!("git could not be started: {cause}; pass --turn WORD"))?;
     let name = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    if name.is_empty() { Err("no commit here: give --turn WORD".to_owned()) } else { Ok(name) }
+    if name.is_empty() { Err("no git commit found: pass --turn WORD".to_owned()) } else { Ok(name) }
 }
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_understood_or_refused() {
+    fn arguments_are_parsed_or_rejected() {
         assert_eq!(parse(&["--minutes", "5"]), Ok(Amount::Minutes(5)));
         assert_eq!(parse(&["--ci", "--turn", "monday"]), Ok(Amount::Ci(Some("monday".to_owned()))));
         for wrong in [&["--minutes"][..], &["--minutes", "a few"], &["--cii"], &[]] {

@@ -1,10 +1,10 @@
-//! `cargo xtask verify` and `cargo xtask fix`: the whole gate in one command. Verify never writes; fix does.
+//! `cargo xtask verify` runs all checks without changing any file; `cargo xtask fix` applies the automatic fixes.
 
 use std::path::Path;
 
 use crate::{codegen, say, tidy};
 
-/// Format, lints, house rules, fresh generated code, tests. Stops at the first that fails.
+/// Checks formatting, lints, repository rules and generated code, then runs the tests. Stops at the first failure.
 ///
 /// # Errors
 /// Which step failed.
@@ -12,7 +12,7 @@ pub fn verify(root: &Path) -> Result<(), String> {
     cargo(root, &["fmt", "--all", "--check"])?;
     cargo(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
     step("tidy", || tidy::run(root))?;
-    step("codegen is fresh", || codegen::run(true))?;
+    step("generated code is up to date", || codegen::run(true))?;
     cargo(root, &["test", "--workspace"])
 }
 

@@ -1,7 +1,7 @@
-//! The allocator of every library measured: mimalloc, as in the server, with a count in front.
+//! The allocator for all measured libraries: mimalloc, as in the server, wrapped in an allocation counter.
 //!
-//! Invariant: counts are exact as long as one thread runs, which is all this benchmark has. The count is a load and a
-//! store, not an atomic addition: it must not be what is measured.
+//! Invariant: counts are exact with a single thread, which is all that this benchmark uses. Counting is a load and a
+//! store rather than an atomic addition, so that it does not distort the measurement.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,7 +11,7 @@ use mimalloc::MiMalloc;
 static COUNT: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Counts, then asks mimalloc.
+/// Counts allocations and delegates to mimalloc.
 pub struct Counting;
 
 /// Allocations so far.
@@ -31,28 +31,28 @@ fn note(bytes: usize) {
     BYTES.store(BYTES.load(Relaxed) + bytes as u64, Relaxed);
 }
 
-// SAFETY: everything is mimalloc's answer, unchanged.
+// SAFETY: every method returns mimalloc's result unchanged.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { MiMalloc.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, place: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         note(size);
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { MiMalloc.realloc(place, layout, size) }
     }
 
     unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { MiMalloc.dealloc(place, layout) }
     }
 }

@@ -1,7 +1,7 @@
-//! What is asked of every library, and what they share: the payloads, the network and the state machine.
+//! The interface that every library's adapter implements, and their shared payloads, network and state machine.
 //!
-//! Invariant: all of them do the same work. Each payload is a fresh vector with its number in front; each of the three
-//! state machines checks that it is handed every number once and in order.
+//! Invariant: all libraries do the same work. Each payload is a new vector that starts with its sequence number, and
+//! each of the three state machines checks that it receives every number once and in order.
 
 use std::collections::VecDeque;
 
@@ -43,13 +43,13 @@ impl Ledger {
     /// Takes the next payload.
     pub fn take(&mut self, payload: &[u8]) {
         let number = payload.first_chunk().map(|head| u64::from_le_bytes(*head));
-        assert!(number == Some(self.count), "payload {number:?} was handed out in the place of {}", self.count);
+        assert!(number == Some(self.count), "payload {number:?} was delivered instead of {}", self.count);
         assert!(payload.len() == PAYLOAD_BYTES, "a payload of {} bytes", payload.len());
         self.count += 1;
     }
 }
 
-/// Messages under way, as values. Nothing is lost and nothing overtakes.
+/// Messages in flight, unserialized. None is lost or reordered.
 pub struct Network<M> {
     inboxes: [VecDeque<M>; REPLICAS],
 }

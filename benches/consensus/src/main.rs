@@ -1,9 +1,9 @@
-//! The consensus kernel beside other libraries: three replicas in one thread, no disk, no network, nothing but the cost
-//! of agreeing.
+//! Benchmarks the consensus kernel against other libraries: three replicas on one thread, without disk or network, so
+//! that only the cost of consensus is measured.
 //!
-//! Invariant: all contenders do the same work (`cluster`) in the same process, with the same allocator and profile, in
-//! alternating rounds. What is measured is the CPU time of the one thread, since other processes share the machine; no
-//! contender ever waits.
+//! Invariant: all libraries do the same work (`cluster`) in the same process, with the same allocator and profile, in
+//! alternating rounds. The metric is the thread's CPU time, because other processes share the machine; no library ever
+//! blocks.
 
 mod alloc;
 mod cluster;
@@ -25,7 +25,7 @@ static ALLOCATOR: Counting = Counting;
 
 /// Proposals that are made at once.
 const BATCHES: [u64; 3] = [1, 10, 100];
-/// Entries before the clock starts.
+/// Warm-up entries before the measurement starts.
 const WARM_UP: u64 = 5_000;
 
 const USAGE: &str = "consensus-bench [--rounds N] [--entries N] [--batch N] [--only NAME]";
@@ -98,14 +98,14 @@ fn main() {
 fn options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
     let mut options = Options { rounds: 9, entries: None, batch: None, only: None };
     while let Some(word) = words.next() {
-        let value = words.next().ok_or_else(|| format!("{word} wants a value"))?;
-        let number = || value.parse::<u64>().ok().filter(|n| *n > 0).ok_or_else(|| format!("{value} is no count"));
+        let value = words.next().ok_or_else(|| format!("{word} requires a value"))?;
+        let number = || value.parse::<u64>().ok().filter(|n| *n > 0).ok_or_else(|| format!("{value} is not a positive integer"));
         match word.as_str() {
             "--rounds" => options.rounds = number()? as usize,
             "--entries" => options.entries = Some(number()?),
             "--batch" => options.batch = Some(number()?),
             "--only" => options.only = Some(value),
-            _ => return Err(format!("{word} is unknown")),
+            _ => return Err(format!("unknown option {word}")),
         }
     }
     Ok(options)

@@ -1,5 +1,5 @@
-//! `omnipaxos` 0.2.4 over a log in a `Vec`. Its own batching is set to the size of the batches that are proposed: the
-//! leader sends, and a follower writes, exactly once per batch.
+//! Adapter for `omnipaxos` 0.2.4 with a log in a `Vec`. Its batch size is set to the size of the proposed batches, so
+//! the leader sends, and a follower writes, exactly once per batch.
 
 use bytes::Bytes;
 use omnipaxos::ballot_leader_election::Ballot;
@@ -74,7 +74,7 @@ fn host(pid: u64, batch: usize) -> Host {
 
 impl Cluster for Omni {
     fn propose(&mut self, payload: Vec<u8>) {
-        self.hosts[0].node.append(Payload(payload.into())).expect("the leader takes proposals");
+        self.hosts[0].node.append(Payload(payload.into())).expect("the leader accepts proposals");
     }
 
     fn drive(&mut self) {
@@ -91,7 +91,7 @@ impl Cluster for Omni {
 
     fn trim(&mut self) {
         let to = self.hosts[0].handed.saturating_sub(TRIM_KEEPS as usize);
-        self.hosts[0].node.trim(Some(to)).expect("decided entries can go");
+        self.hosts[0].node.trim(Some(to)).expect("decided entries can be trimmed");
         self.drive();
     }
 
@@ -211,7 +211,7 @@ impl Storage<Payload> for Memory {
     }
 
     fn set_snapshot(&mut self, snapshot: Option<NoSnapshot>) -> StorageResult<()> {
-        assert!(snapshot.is_none(), "nobody makes snapshots");
+        assert!(snapshot.is_none(), "the benchmark takes no snapshots");
         Ok(())
     }
 

@@ -1,5 +1,6 @@
-//! `openraft` 0.9 on a current-thread tokio runtime: its tasks are the replicas, a call of a method is the network. A
-//! batch is so many `client_write`s at once. It purges its log itself after a snapshot, in the rhythm of the others.
+//! Adapter for `openraft` 0.9 on a current-thread tokio runtime: its tasks are the replicas, and method calls are the
+//! network. A batch is that many concurrent `client_write`s. It purges its own log after a snapshot, at the same
+//! interval as the other libraries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -83,7 +84,7 @@ impl Cluster for Open {
         let leader = &self.nodes[0];
         let writes = self.proposed.drain(..).map(|payload| leader.client_write(payload));
         for done in self.runtime.block_on(join_all(writes)) {
-            done.expect("the leader takes proposals");
+            done.expect("the leader accepts proposals");
         }
     }
 
@@ -100,11 +101,11 @@ impl Cluster for Open {
     }
 }
 
-/// All nodes, once they are there.
+/// All nodes, once they have started.
 #[derive(Clone, Default)]
 struct Network(Arc<OnceLock<Vec<Raft<Types>>>>);
 
-/// The way to one node.
+/// The connection to one node.
 struct Peer {
     network: Network,
     target: u64,
@@ -139,7 +140,7 @@ impl RaftNetwork<Types> for Peer {
         _request: InstallSnapshotRequest<Types>,
         _option: RPCOption,
     ) -> Rpc<InstallSnapshotResponse<u64>, InstallSnapshotError> {
-        panic!("nobody is behind the log")
+        panic!("no replica needs a snapshot")
     }
 
     async fn vote(&mut self, request: VoteRequest<u64>, _option: RPCOption) -> Rpc<VoteResponse<u64>> {
@@ -161,12 +162,12 @@ struct LogState_ {
 
 impl Log {
     fn lock(&self) -> MutexGuard<'_, LogState_> {
-        self.0.lock().expect("nobody panics with the lock")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
 impl LogState_ {
-    /// Where index `index` stands, or would stand.
+    /// The position of `index` in the log, whether or not the entry exists.
     fn place(&self, index: u64) -> usize {
         let first = self.purged.map_or(0, |purged| purged.index + 1);
         (index.saturating_sub(first) as usize).min(self.entries.len())
@@ -253,7 +254,7 @@ struct MachineState {
 
 impl Machine {
     fn lock(&self) -> MutexGuard<'_, MachineState> {
-        self.0.lock().expect("nobody panics with the lock")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -302,7 +303,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Stored<Box<Cursor<Vec<u8>>>> {
-        panic!("nobody is behind the log")
+        panic!("no replica needs a snapshot")
     }
 
     async fn install_snapshot(
@@ -310,7 +311,7 @@ impl RaftStateMachine<Types> for Machine {
         _meta: &SnapshotMeta<u64, BasicNode>,
         _snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Stored<()> {
-        panic!("nobody is behind the log")
+        panic!("no replica needs a snapshot")
     }
 
     async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot<Types>>> {

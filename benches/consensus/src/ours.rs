@@ -1,5 +1,5 @@
-//! Our kernel. The host does what `kernel::ready` asks for; its disk forgets the records and answers at once, since the
-//! kernel keeps in memory what it needs again.
+//! Adapter for Sinew's kernel. The host executes what `kernel::ready` requests. Its disk discards the records and
+//! responds immediately, because the kernel keeps the entries that it needs in memory.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl Ours {
         cluster
     }
 
-    /// Ends turns of a replica until it wants nothing more: the answers of disk and state machine may start another.
+    /// Runs turns of a replica until it is idle. Responses from the disk and the state machine may start another turn.
     fn turn(&mut self, at: usize) {
         let Host { replica, lsn, ready, ledger } = &mut self.hosts[at];
         let mut is_answered = true;
@@ -79,13 +79,13 @@ fn host(protocol: Protocol, member: Member, members: &[Member], now: Instant) ->
     };
     let mark = Mark { membership: Membership::initial(members).into(), ..Mark::default() };
     let recovered = Recovered { mark, ..Recovered::default() };
-    let replica = Replica::new(config, recovered, now).expect("a fresh replica is sound");
+    let replica = Replica::new(config, recovered, now).expect("a fresh replica is valid");
     Host { replica, lsn: Lsn(0), ready: Ready::default(), ledger: Ledger::default() }
 }
 
 impl Cluster for Ours {
     fn propose(&mut self, payload: Vec<u8>) {
-        self.hosts[0].replica.propose(self.now, payload.into()).expect("the leader takes proposals");
+        self.hosts[0].replica.propose(self.now, payload.into()).expect("the leader accepts proposals");
     }
 
     fn drive(&mut self) {

@@ -1,6 +1,6 @@
-//! `raft` 0.7 (raft-rs), driven as its example with several nodes does: `MemStorage`, `ready`, persisted messages,
-//! `advance`, `advance_apply`. Appends are batched (`batch_append`, as TiKV sets it): without, each proposal is a
-//! message of its own.
+//! Adapter for `raft` 0.7 (raft-rs), driven like its multi-node example: `MemStorage`, `ready`, persisted messages,
+//! `advance`, `advance_apply`. Appends are batched (`batch_append`, as in TiKV); otherwise each proposal would be a
+//! separate message.
 
 use raft::eraftpb::{ConfState, Entry, EntryType, Message};
 use raft::storage::MemStorage;
@@ -72,7 +72,7 @@ fn turn(node: &mut RawNode<MemStorage>, ledger: &mut Ledger, network: &mut Netwo
         }
     };
     let mut ready = node.ready();
-    assert!(ready.snapshot().is_empty(), "nobody is behind the log");
+    assert!(ready.snapshot().is_empty(), "no replica needs a snapshot");
     send(ready.take_messages());
     hand_out(ready.take_committed_entries());
     store.wl().append(ready.entries()).expect("the log has no gap");
@@ -91,7 +91,7 @@ fn turn(node: &mut RawNode<MemStorage>, ledger: &mut Ledger, network: &mut Netwo
 
 impl Cluster for RaftRs {
     fn propose(&mut self, payload: Vec<u8>) {
-        self.hosts[0].node.propose(Vec::new(), payload).expect("the leader takes proposals");
+        self.hosts[0].node.propose(Vec::new(), payload).expect("the leader accepts proposals");
     }
 
     fn drive(&mut self) {
@@ -109,7 +109,7 @@ impl Cluster for RaftRs {
     fn trim(&mut self) {
         for host in &mut self.hosts {
             let to = host.node.raft.raft_log.applied.saturating_sub(TRIM_KEEPS);
-            host.node.raft.raft_log.store.wl().compact(to).expect("applied entries can go");
+            host.node.raft.raft_log.store.wl().compact(to).expect("applied entries can be trimmed");
         }
     }
 

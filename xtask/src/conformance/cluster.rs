@@ -1,5 +1,5 @@
-//! Three real nodes for the outside clients: started, waited for, killed. The black-box suite has a harness of its own,
-//! which can do more; this one needs no asynchronous runtime and waits with plain HTTP.
+//! Starts and stops a three-node cluster for the conformance clients. Unlike the more capable harness of the black-box
+//! suite, it needs no async runtime and polls for readiness over plain HTTP.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -12,14 +12,14 @@ use super::security::Security;
 
 /// How long three nodes may take to elect a leader on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two looks.
+/// The interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A running cluster; dropping it kills the nodes.
 pub(super) struct Cluster {
     nodes: Vec<Child>,
     clients: Vec<u16>,
-    /// Where each says in plain HTTP whether it is healthy.
+    /// Each node's plain HTTP port for health checks.
     health: Vec<u16>,
     /// Free ports that no node uses.
     unused: Vec<u16>,
@@ -56,7 +56,7 @@ impl Cluster {
             let output = File::create(&log).map_err(|cause| format!("creating {}: {cause}", log.display()))?;
             let errors = output.try_clone().map_err(|cause| format!("sharing {}: {cause}", log.display()))?;
             let mut command = Command::new(binary);
-            // The reference implementation takes the same flags without the verb.
+            // The reference implementation takes the same flags without the subcommand.
             if let Some(protocol) = protocol {
                 command.args(["serve", "--consensus", protocol]);
                 if protocol == super::PARTITIONED {
@@ -77,7 +77,7 @@ impl Cluster {
         }
         cluster.wait_ready()?;
         if let Some(security) = security {
-            security.turn_on_users(&cluster.endpoints())?;
+            security.enable_authentication(&cluster.endpoints())?;
         }
         Ok(cluster)
     }
@@ -112,7 +112,7 @@ impl Cluster {
             while !is_healthy(self.health[at]) {
                 let exited = self.nodes[at].try_wait().map_err(|cause| cause.to_string())?;
                 if let Some(status) = exited {
-                    return Err(format!("node{at} stopped at once ({status})\n{}", self.logs()));
+                    return Err(format!("node{at} exited during startup ({status})\n{}", self.logs()));
                 }
                 if Instant::now() > deadline {
                     return Err(format!("node{at} is not healthy after {READY_TIMEOUT:?}\n{}", self.logs()));
@@ -127,7 +127,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            // Already gone is what we want.
+            // An error means that the process has already exited.
             let _ = node.kill();
             let _ = node.wait();
         }
@@ -140,14 +140,14 @@ fn is_healthy(port: u16) -> bool {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     };
-    ask().is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
+    ask().is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
 }
 
-/// Ports nobody listens on now. All are bound at once, so that they differ.
+/// Unused ports. All are bound at once, so that they differ.
 fn free_ports(count: usize) -> Result<Vec<u16>, String> {
     let bind = |_| TcpListener::bind(("127.0.0.1", 0)).map_err(|cause| format!("no free port: {cause}"));
     let listeners = (0..count).map(bind).collect::<Result<Vec<_>, _>>()?;

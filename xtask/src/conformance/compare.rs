@@ -1,9 +1,9 @@
-//! What a client was told by the server under test, compared with what etcd told the same client.
+//! Compares a client's transcript from Sinew with its transcript from etcd.
 //!
-//! Each script writes a transcript: `== step`, then the answer as its client shows it. Both clusters are fresh and the
-//! scripts do the same in the same order, so the transcripts are equal line by line, revisions included, once that is
-//! masked which no two clusters share. What differs on purpose stands in a file, block by block, with the reason.
-//! A block that no longer occurs is an error too: an excuse must not outlive what it excuses.
+//! Each script writes `== step`, followed by the response as its client prints it. Both clusters are fresh and the
+//! scripts are deterministic, so the transcripts are equal line by line, including revisions, once cluster-specific
+//! values are masked. Intentional differences are listed in a file, one block each, with the reason. A listed
+//! difference that does not occur is also an error, so that the list cannot go stale.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -20,8 +20,8 @@ const MASKED: [&str; 9] = [
     "took",
     "remaining",
 ];
-/// Steps, by a part of their name, whose answers have more numbers that differ from run to run. A member answers these
-/// calls with the revision that it has applied, which may lag behind the client's last write; and time runs.
+/// Steps, matched by substring, whose responses contain further numbers that vary between runs: the member responds
+/// with its applied revision, which may lag behind the client's last write, and the remaining TTL decreases.
 const MASKED_IN_STEPS: [(&str, &[&str]); 5] = [
     ("LeaseTimeToLive", &["revision", "ttl"]),
     ("lease timetolive", &["revision"]),
@@ -47,19 +47,19 @@ struct Hunk {
     after: Vec<String>,
 }
 
-/// A difference that is meant.
+/// An intentional difference.
 #[derive(Debug, PartialEq, Eq)]
-struct Known {
+struct KnownDifference {
     client: String,
     reference: Vec<String>,
     ours: Vec<String>,
 }
 
-/// The file of differences that are meant.
+/// The list of intentional differences.
 #[derive(Debug, Default)]
 pub(super) struct KnownDifferences {
-    blocks: Vec<Known>,
-    met: BTreeSet<usize>,
+    blocks: Vec<KnownDifference>,
+    occurred: BTreeSet<usize>,
 }
 
 impl KnownDifferences {
@@ -80,19 +80,21 @@ impl KnownDifferences {
             };
             let (clients, reasons) = (part("client "), part("because "));
             let (reference, ours) = (part("- "), part("+ "));
-            let [client] = clients.as_slice() else { return Err(format!("one client a block: {block:?}")) };
+            let [client] = clients.as_slice() else {
+                return Err(format!("a block must name exactly one client: {block:?}"));
+            };
             if reasons.iter().all(|reason| reason.trim().is_empty()) {
                 return Err(format!("a difference without a reason: {block:?}"));
             }
             if clients.len() + reasons.len() + reference.len() + ours.len() != block.len() {
-                return Err(format!("a line that begins like no other: {block:?}"));
+                return Err(format!("a line has an unknown prefix: {block:?}"));
             }
-            blocks.push(Known { client: client.clone(), reference, ours });
+            blocks.push(KnownDifference { client: client.clone(), reference, ours });
         }
-        Ok(Self { blocks, met: BTreeSet::new() })
+        Ok(Self { blocks, occurred: BTreeSet::new() })
     }
 
-    /// Compares what `client` was told.
+    /// Compares the transcripts of `client`, and returns the number of lines.
     ///
     /// # Errors
     /// The differences that are in no block, as a diff.
@@ -103,10 +105,11 @@ impl KnownDifferences {
         let (reference, ours) = (masked(reference), masked(ours));
         let mut unknown = Vec::new();
         for hunk in hunks(&reference, &ours) {
-            let same =
-                |known: &Known| known.client == client && known.reference == hunk.reference && known.ours == hunk.ours;
+            let same = |known: &KnownDifference| {
+                known.client == client && known.reference == hunk.reference && known.ours == hunk.ours
+            };
             match self.blocks.iter().position(same) {
-                Some(at) => drop(self.met.insert(at)),
+                Some(at) => drop(self.occurred.insert(at)),
                 None => unknown.push(hunk),
             }
         }
@@ -115,20 +118,24 @@ impl KnownDifferences {
         }
         let mut shown: String = unknown.iter().take(SHOWN_MAX).map(show).collect();
         if unknown.len() > SHOWN_MAX {
-            writeln!(shown, "and {} more", unknown.len() - SHOWN_MAX).expect("a String takes everything");
+            writeln!(shown, "and {} more", unknown.len() - SHOWN_MAX).expect("writing to a String cannot fail");
         }
         Err(shown)
     }
 
-    /// Blocks of `clients` that no comparison has met.
-    pub(super) fn outlived(&self, clients: &[&str]) -> Result<(), String> {
-        let outlived = self
+    /// Fails if a listed difference of `clients` did not occur in any comparison.
+    pub(super) fn check_all_occurred(&self, clients: &[&str]) -> Result<(), String> {
+        let stale = self
             .blocks
             .iter()
             .enumerate()
-            .filter(|(at, known)| !self.met.contains(at) && clients.contains(&known.client.as_str()));
-        let lines: Vec<String> = outlived.map(|(_, known)| format!("{known:?}")).collect();
-        if lines.is_empty() { Ok(()) } else { Err(format!("excused, but did not occur:\n{}", lines.join("\n"))) }
+            .filter(|(at, known)| !self.occurred.contains(at) && clients.contains(&known.client.as_str()));
+        let lines: Vec<String> = stale.map(|(_, known)| format!("{known:?}")).collect();
+        if lines.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("listed as known differences, but did not occur:\n{}", lines.join("\n")))
+        }
     }
 }
 
@@ -136,7 +143,7 @@ fn show(hunk: &Hunk) -> String {
     let mut out = format!("@@ {}\n", hunk.step);
     let marks = [(' ', &hunk.before), ('-', &hunk.reference), ('+', &hunk.ours), (' ', &hunk.after)];
     for (mark, line) in marks.iter().flat_map(|(mark, lines)| lines.iter().map(move |line| (mark, line))) {
-        writeln!(out, "{mark} {line}").expect("a String takes everything");
+        writeln!(out, "{mark} {line}").expect("writing to a String cannot fail");
     }
     out
 }
@@ -258,9 +265,10 @@ mod tests {
 
     #[test]
     fn with_partitions_revisions_are_masked_and_other_numbers_stay() {
-        let told = "== get --rev=7\n{\"mod_revision\": 12, \"version\": 3, \"Revision\": 0}\n5\n== revisions\n[4, 9]\n";
+        let transcript =
+            "== get --rev=7\n{\"mod_revision\": 12, \"version\": 3, \"Revision\": 0}\n5\n== revisions\n[4, 9]\n";
         let left = "== get --rev=R\n{\"mod_revision\": R, \"version\": 3, \"Revision\": 0}\n5\n== revisions\n[R, R]\n";
-        assert_eq!(without_revisions(told).replace("<revision>", "R"), left);
+        assert_eq!(without_revisions(transcript).replace("<revision>", "R"), left);
     }
 
     #[test]
@@ -284,9 +292,12 @@ mod tests {
 
     #[test]
     fn a_member_may_lag_in_its_answers_about_leases_and_in_no_others() {
-        let told = |step: &str, revision: u8, ttl: i8| format!("== {step}\nheader:<revision:{revision}> TTL:{ttl}\n");
+        let transcript =
+            |step: &str, revision: u8, ttl: i8| format!("== {step}\nheader:<revision:{revision}> TTL:{ttl}\n");
         let same = |step, revision, ttl| {
-            KnownDifferences::default().compare("go", &told(step, 17, 59), &told(step, revision, ttl)).is_ok()
+            KnownDifferences::default()
+                .compare("go", &transcript(step, 17, 59), &transcript(step, revision, ttl))
+                .is_ok()
         };
         assert!(same("/etcdserverpb.Lease/LeaseTimeToLive", 16, 58));
         assert!(!same("/etcdserverpb.Lease/LeaseTimeToLive", 17, -1));
@@ -313,11 +324,11 @@ mod tests {
         let file = "# why\n\nclient ctl\n- 3.5.1\n+ 3.7.0\nbecause we speak a newer API\n";
         let ours = REFERENCE.replace("3.5.1", "3.7.0");
         let mut known = KnownDifferences::parse(file).expect("a good file");
-        assert!(known.outlived(&["ctl"]).is_err(), "nothing has been compared yet");
-        assert!(known.outlived(&["other"]).is_ok(), "was not asked to run");
+        assert!(known.check_all_occurred(&["ctl"]).is_err(), "nothing has been compared yet");
+        assert!(known.check_all_occurred(&["other"]).is_ok(), "was not asked to run");
         assert!(known.compare("other", REFERENCE, &ours).is_err());
         assert_eq!(known.compare("ctl", REFERENCE, &ours), Ok(7));
-        assert!(known.outlived(&["ctl"]).is_ok());
+        assert!(known.check_all_occurred(&["ctl"]).is_ok());
         assert!(known.compare("ctl", REFERENCE, &ours.replace("3.7.0", "3.8.0")).is_err());
     }
 

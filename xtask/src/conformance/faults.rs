@@ -1,5 +1,5 @@
-//! etcd's Go client under faults: it writes while followers are paused and while the leader is killed, and no call may
-//! be applied twice. The program causes the faults itself, since it sees when each has had its effect.
+//! Tests etcd's Go client under faults: it writes while followers are paused and the leader is killed, and no call may
+//! be applied twice. The Go program injects the faults itself, because it can observe when each has taken effect.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Jobs in another language: the examples of `docs/jobs.md` in Python, on a cluster of ours. etcd has nothing like
-//! them, so there is nothing to compare: the job itself says whether every task counted once.
+//! Runs the Python examples of `docs/jobs.md` against a Sinew cluster. etcd has no jobs, so there is nothing to compare
+//! with; the test verifies that every task was counted exactly once.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -13,10 +13,10 @@ use crate::say;
 /// What it is called on the command line.
 pub(super) const NAME: &str = "jobs";
 
-/// Tasks, more than two workers have room for.
+/// The number of tasks: more than two workers can hold at once.
 const TASKS: usize = 500;
 
-/// The same worker, which says when it holds a task and does not finish it.
+/// The example worker, patched to report that it holds a task and never finish it.
 const VICTIM: &str = "import sys, time, jobs_worker
 jobs_worker.work = lambda payload: (print('held', flush=True), time.sleep(600))
 jobs_worker.serve(sys.argv[1], 'words', {})";
@@ -43,9 +43,9 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     let tasks = folder.join("tasks.txt");
     let lines: String = (0..TASKS).map(|at| format!("{}\n", "word ".repeat(at % 7 + 1))).collect();
     fs::write(&tasks, lines).map_err(|cause| format!("writing {}: {cause}", tasks.display()))?;
-    let sinew = |words: &[&str]| {
+    let sinew = |arguments: &[&str]| {
         let mut command = Command::new(binary);
-        command.args(["job", "--endpoints", &endpoints]).args(words);
+        command.args(["job", "--endpoints", &endpoints]).args(arguments);
         command
     };
     let script = |name: &str, endpoints: &str| {
@@ -58,11 +58,11 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     let mut submitter = script("jobs_submit.py", first);
     let submitter = submitter.arg(&tasks).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut submitter = submitter.map_err(|cause| format!("starting the submitter: {cause}"))?;
-    // It says when the tasks are there, and waits for their end.
-    let mut said = String::new();
-    let heard = submitter.stderr.take().map(|errors| BufReader::new(errors).read_line(&mut said));
-    if !matches!(heard, Some(Ok(_))) || said.trim() != format!("submitted {TASKS}") {
-        return Err(format!("a program in Python could not submit a job: {said}"));
+    // The submitter reports when all tasks are submitted, then waits for the results.
+    let mut first_line = String::new();
+    let read = submitter.stderr.take().map(|errors| BufReader::new(errors).read_line(&mut first_line));
+    if !matches!(read, Some(Ok(_))) || first_line.trim() != format!("submitted {TASKS}") {
+        return Err(format!("a program in Python could not submit a job: {first_line}"));
     }
     let mut victim = Command::new(&python);
     victim.args(["-B", "-c", VICTIM, first]).current_dir(root.join("tests/conformance"));
@@ -89,6 +89,6 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     let expected: String = (0..TASKS).map(|at| format!("{}\n", at % 7 + 1)).collect();
     match submitted.status.success() && String::from_utf8_lossy(&submitted.stdout) == expected {
         true => Ok(()),
-        false => Err("the results of the workers are not what one process would count".to_owned()),
+        false => Err("the workers' results differ from the expected word counts".to_owned()),
     }
 }

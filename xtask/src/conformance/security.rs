@@ -1,6 +1,6 @@
-//! Certificates and a user for a cluster that serves nobody without them.
+//! Certificates and a user for a cluster that requires TLS and authentication.
 //!
-//! Clients find both in etcdctl's environment variables, and every script works without them as well.
+//! Clients read both from etcdctl's environment variables. Every script also works without them.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 
 use super::run_command;
 
-/// Name and password of the user who may do everything.
+/// The name and password of the root user.
 const USER: &str = "root:conformance";
 
-/// What members and clients need to know each other.
+/// The certificates of members and clients.
 pub(super) struct Security {
     binary: PathBuf,
     folder: PathBuf,
@@ -37,7 +37,7 @@ impl Security {
         flags
     }
 
-    /// What clients are told by their surroundings.
+    /// The environment variables for clients.
     pub(super) fn environment(&self) -> Vec<(&'static str, OsString)> {
         let mut variables = self.certificates();
         variables.push(("ETCDCTL_USER", USER.into()));
@@ -53,21 +53,21 @@ impl Security {
         ]
     }
 
-    /// From now on nobody is served who is no user.
-    pub(super) fn turn_on_users(&self, endpoints: &str) -> Result<(), String> {
+    /// Adds the root user and enables authentication.
+    pub(super) fn enable_authentication(&self, endpoints: &str) -> Result<(), String> {
         for words in [&["user", "add", USER][..], &["auth", "enable"]] {
             let mut command = Command::new(&self.binary);
             command.args(words).args(["--endpoints", endpoints]).envs(self.certificates()).stdout(Stdio::null());
             run_command(&mut command)?;
         }
-        // Whoever asks without a name must be refused, or nothing of this would be tested.
-        let mut stranger = Command::new(&self.binary);
-        stranger.args(["get", "a", "--endpoints", endpoints]).envs(self.certificates());
-        let output = stranger.output().map_err(|cause| format!("{stranger:?} could not be started: {cause}"))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        if said.contains("etcdserver: user name is empty") {
+        // An anonymous request must be rejected, or the run would not test authentication.
+        let mut anonymous = Command::new(&self.binary);
+        anonymous.args(["get", "a", "--endpoints", endpoints]).envs(self.certificates());
+        let output = anonymous.output().map_err(|cause| format!("{anonymous:?} could not be started: {cause}"))?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        if stderr.contains("etcdserver: user name is empty") {
             return Ok(());
         }
-        Err(format!("a client without a user should be refused, and was told: {said}"))
+        Err(format!("an anonymous client should be rejected, but received: {stderr}"))
     }
 }

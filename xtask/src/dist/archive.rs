@@ -1,4 +1,4 @@
-//! Files on their way into an archive. The same files and date give the same bytes.
+//! Builds reproducible tar.gz archives: the same files and date give the same bytes.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -15,18 +15,18 @@ pub(super) struct Item {
 }
 
 impl Item {
-    /// A file that is read.
+    /// A regular file.
     pub(super) fn file(path: impl Into<PathBuf>, bytes: Vec<u8>) -> Self {
         Self { path: path.into(), mode: 0o644, bytes }
     }
 
-    /// A file that is run.
+    /// An executable file.
     pub(super) fn program(path: impl Into<PathBuf>, bytes: Vec<u8>) -> Self {
         Self { path: path.into(), mode: 0o755, bytes }
     }
 }
 
-/// All of `items` with the folders they lie in, owned by root, as of `seconds`.
+/// Archives `items` and their parent directories, owned by root, with modification time `seconds`.
 pub(super) fn tar_gz(items: &[Item], seconds: u64) -> Result<Vec<u8>, String> {
     let pack = || {
         let mut builder = Builder::new(Vec::new());
@@ -43,7 +43,7 @@ pub(super) fn tar_gz(items: &[Item], seconds: u64) -> Result<Vec<u8>, String> {
     gzip(&pack().map_err(|cause| format!("packing: {cause}"))?)
 }
 
-/// Packed without name and date.
+/// Compresses with gzip, without a file name or timestamp.
 pub(super) fn gzip(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let mut packer = GzBuilder::new().write(Vec::new(), Compression::best());
     packer.write_all(bytes).and_then(|()| packer.finish()).map_err(|cause| format!("packing: {cause}"))
@@ -51,11 +51,12 @@ pub(super) fn gzip(bytes: &[u8]) -> Result<Vec<u8>, String> {
 
 fn header(path: &Path, kind: EntryType, mode: u32, size: usize, seconds: u64) -> io::Result<Header> {
     let mut header = Header::new_gnu();
-    // Tools for Debian packages look for names that begin like this, and the library would take it away.
+    // Debian's tools expect names that start with `./`, which the `tar` crate would strip.
     let name = format!("./{}", path.display());
-    let room = &mut header.as_old_mut().name;
-    let place = room.get_mut(..name.len()).ok_or_else(|| io::Error::other(format!("{name} is too long a name")))?;
-    place.copy_from_slice(name.as_bytes());
+    let field = &mut header.as_old_mut().name;
+    let prefix =
+        field.get_mut(..name.len()).ok_or_else(|| io::Error::other(format!("the file name {name} is too long")))?;
+    prefix.copy_from_slice(name.as_bytes());
     header.set_entry_type(kind);
     header.set_mode(mode);
     header.set_size(size as u64);

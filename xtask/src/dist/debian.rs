@@ -1,6 +1,6 @@
-//! A Debian package: an `ar` archive of a version, the words for `dpkg` and the files.
+//! Builds a Debian package: an `ar` archive of the format version, the control files and the data.
 //!
-//! What happens at installation, upgrade and removal stands in `packaging/debian`.
+//! The maintainer scripts for installation, upgrade and removal are in `packaging/debian`.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -8,12 +8,12 @@ use std::path::Path;
 use super::archive::{Item, gzip, tar_gz};
 use super::{GUIDES, Pages, Release, elf, read};
 
-/// Who answers for a package, unless `DEBFULLNAME` and `DEBEMAIL` say who does, as with Debian's own tools.
+/// The default maintainer. `DEBFULLNAME` and `DEBEMAIL` override it, as with Debian's own tools.
 const MAINTAINER: (&str, &str) = ("The authors of Sinew", "sinew@localhost");
 
 const DESCRIPTION: &str = "strongly consistent key-value store that speaks the etcd v3 API
- Sinew keeps small and important data on several machines: configuration,
- locks, leases, who leads. Every acknowledged write is on the disks of a
+ Sinew replicates small, critical data across machines: configuration,
+ locks, leases, elections. Every acknowledged write is on the disks of a
  majority. Any etcd v3 client works unchanged; server, client and tools
  are one program.";
 
@@ -79,7 +79,7 @@ fn control(release: &Release, program: &[u8], items: &[Item]) -> Result<String, 
     ))
 }
 
-/// In Debian's own form; what changed stands in the other one.
+/// A changelog in Debian's format that refers to the upstream changelog.
 fn changelog(release: &Release) -> String {
     let (version, date) = (&release.version, &release.date);
     let (first, last) =
@@ -88,8 +88,8 @@ fn changelog(release: &Release) -> String {
 }
 
 fn maintainer() -> String {
-    let said = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
-    format!("{} <{}>", said("DEBFULLNAME", MAINTAINER.0), said("DEBEMAIL", MAINTAINER.1))
+    let variable = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
+    format!("{} <{}>", variable("DEBFULLNAME", MAINTAINER.0), variable("DEBEMAIL", MAINTAINER.1))
 }
 
 /// Adds one file to an `ar` archive: a header of sixty columns, then the bytes, filled up to an even number.

@@ -1,4 +1,4 @@
-//! What a program says about itself, and its parting from its debugging symbols.
+//! Reads the architecture and the required glibc version from an ELF binary, and splits off its debug symbols.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 /// The file that debuggers and the program's own backtraces look for beside the program.
 pub(super) const SYMBOLS: &str = "sinew.debug";
 
-/// For which processors there are packages.
+/// The supported architectures.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Architecture {
     Amd64,
@@ -18,7 +18,7 @@ impl Architecture {
     pub(super) fn of(program: &[u8]) -> Result<Self, String> {
         // The class says 64 bits, the data little-endian; two bytes at 18 name the machine.
         if program.get(..6) != Some(b"\x7fELF\x02\x01") {
-            return Err("no program for Linux on 64 bits".to_owned());
+            return Err("not a 64-bit little-endian ELF binary".to_owned());
         }
         match program.get(18..20) {
             Some([0x3e, 0]) => Ok(Self::Amd64),
@@ -36,7 +36,7 @@ impl Architecture {
     }
 
     /// Whether such a program runs on this machine.
-    pub(super) fn is_here(self) -> bool {
+    pub(super) fn is_native(self) -> bool {
         let name = match self {
             Self::Amd64 => "x86_64",
             Self::Arm64 => "aarch64",
@@ -53,11 +53,11 @@ pub(super) fn c_library(program: &[u8]) -> Result<String, String> {
             let digits: Vec<u8> = program[at + MARK.len()..].iter().copied().take_while(u8::is_ascii_digit).collect();
             std::str::from_utf8(&digits).ok()?.parse::<u32>().ok()
         });
-    let newest = versions.max().ok_or("the program names no version of the C library")?;
+    let newest = versions.max().ok_or("the binary references no glibc version")?;
     Ok(format!("2.{newest}"))
 }
 
-/// The program without what only debuggers read, and what they read.
+/// Returns the stripped binary and its debug symbols.
 pub(super) fn split(program: &Path, scratch: &Path) -> Result<(Vec<u8>, Vec<u8>), String> {
     let (stripped, symbols) = (scratch.join("sinew"), scratch.join(SYMBOLS));
     objcopy(&["--only-keep-debug".as_ref(), program, &symbols])?;
@@ -66,7 +66,7 @@ pub(super) fn split(program: &Path, scratch: &Path) -> Result<(Vec<u8>, Vec<u8>)
     Ok((super::read(&stripped)?, super::read(&symbols)?))
 }
 
-/// The one that comes with Rust, which knows every architecture; else the one that comes with the C linker.
+/// Runs Rust's `rust-objcopy`, which supports every architecture, or else the system's `objcopy`.
 fn objcopy(arguments: &[&Path]) -> Result<(), String> {
     let libraries = rustc(&["--print", "target-libdir"])?;
     let own = libraries.with_file_name("bin").join("rust-objcopy");

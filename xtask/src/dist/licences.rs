@@ -1,4 +1,4 @@
-//! The licences of the libraries inside the program: most ask that their text goes with every copy.
+//! Collects the licences of the libraries linked into the binary. Most require their text to accompany every copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// How files begin that must be passed on.
+/// The name prefixes of licence files.
 const NAMES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "NOTICE", "COPYRIGHT"];
 
 /// The text of every licence, each once, below the libraries that it is about.
@@ -20,24 +20,24 @@ pub(super) fn of_libraries(root: &Path) -> Result<Vec<u8>, String> {
     for package in packages {
         let text = |field: &str| package[field].as_str().unwrap_or_default();
         let name = format!("{} v{}", text("name"), text("version"));
-        // What lies in this workspace has no source.
+        // Workspace crates have no `source`.
         if package["source"].is_null() || !linked.contains(&name) {
             continue;
         }
-        let folder = Path::new(text("manifest_path")).parent().ok_or("a manifest lies in a folder")?;
+        let folder = Path::new(text("manifest_path")).parent().ok_or("a manifest path has no parent directory")?;
         let found = texts_in(folder)?;
         let licence = text("license");
         if found.is_empty() {
-            let words = format!("{licence}: the library comes without the text.\n");
-            texts.entry(words).or_default().push(name.clone());
+            let licence_text = format!("{licence}: the library does not include the licence text.\n");
+            texts.entry(licence_text).or_default().push(name.clone());
         }
-        for words in found {
-            texts.entry(words).or_default().push(format!("{name} ({licence})"));
+        for licence_text in found {
+            texts.entry(licence_text).or_default().push(format!("{name} ({licence})"));
         }
     }
     let mut page = String::new();
-    for (words, names) in texts {
-        page.push_str(&format!("{}\n\n{}\n\n{}\n\n", names.join("\n"), words.trim_end(), "=".repeat(80)));
+    for (licence_text, names) in texts {
+        page.push_str(&format!("{}\n\n{}\n\n{}\n\n", names.join("\n"), licence_text.trim_end(), "=".repeat(80)));
     }
     Ok(page.into_bytes())
 }

@@ -1,7 +1,7 @@
-//! Only the storage layer and a simulator's disk may say that something is durable.
+//! Rule: only the storage layer and simulated disks may attest that data is durable.
 //!
-//! `Synced::attest` is what stands between a promise and a lie: called anywhere else it would let an acknowledgement
-//! leave the node before its bytes are on stable storage. Tests of any crate may call it.
+//! Calling `Synced::attest` anywhere else would let an acknowledgement leave the node before its data is on stable
+//! storage. Tests in any crate may call it.
 
 use super::Violation;
 use super::source::{SourceFile, whole_words};

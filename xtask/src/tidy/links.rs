@@ -1,7 +1,7 @@
-//! Links between our own pages lead somewhere.
+//! Rule: links between the repository's pages must resolve.
 //!
-//! Checks relative links of Markdown files, with the anchor's heading where one is named. Links to other hosts are not
-//! followed: a check that needs the network would fail for reasons that are not ours.
+//! Checks relative links in Markdown files, including their anchors. Links to other hosts are not followed, because a
+//! check that needs the network would be flaky.
 
 use std::fs;
 use std::path::Path;
@@ -23,7 +23,7 @@ pub fn check(root: &Path, path: &Path, text: &str) -> Vec<Violation> {
     violations
 }
 
-/// What stands between `](` and `)` in a line.
+/// The link targets in a line: the text between `](` and `)`.
 fn targets(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target)
 }

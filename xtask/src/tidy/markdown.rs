@@ -1,6 +1,6 @@
-//! A Markdown page as the checks see it: without its blocks and spans of code, and with the anchors of its headings.
+//! Prepares Markdown for the checks: removes code blocks and code spans, and computes heading anchors.
 //!
-//! What is taken out leaves its lines behind, so that a line of the result is a line of the page.
+//! Removal keeps the line breaks, so line numbers in the result match the page.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub fn without_blocks(page: &str) -> String {
     kept
 }
 
-/// The text without what stands between backticks. A span may go on in the next line, but ends with its paragraph.
+/// The text without code spans. A span may continue on the next line, but ends with its paragraph.
 #[must_use]
 pub fn without_spans(text: &str) -> String {
     let mut inside = false;

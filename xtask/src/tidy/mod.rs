@@ -1,8 +1,8 @@
-//! `cargo xtask tidy`: the rules of the house that a compiler does not know, checked from the sources.
+//! `cargo xtask tidy`: checks the repository rules that the compiler cannot.
 //!
-//! Each rule is one file with one `check` function over prepared input and a test in which a planted violation makes
-//! it fail. A rule reports every violation it finds, with file and line; nothing here writes or needs the network.
-//! Runs as a test as well (`tests/main.rs`), so that plain `cargo test` covers it.
+//! Each rule is one file, with a `check` function over prepared input and a test with a planted violation. A rule
+//! reports every violation with its file and line; none writes files or uses the network. The check also runs as a test
+//! (`tests/main.rs`), so plain `cargo test` covers it.
 
 pub mod arrows;
 pub mod attest;
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 use source::SourceFile;
 
-/// A rule that does not hold somewhere.
+/// A violation of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// File, relative to the root.

@@ -1,7 +1,7 @@
-//! Files and folders that our pages name in backticks exist.
+//! Rule: files and directories that a page names in backticks must exist.
 //!
-//! A path is read from the root of the repository, or from any folder on the way from there to the page: the pages of a
-//! crate may speak of its own `tests/`. A module may be named without the ending of its file, `tests/crash`.
+//! A path is resolved from the repository root or from any directory between the root and the page, so a crate's pages
+//! may refer to its own `tests/`. A module may be named without its extension, as in `tests/crash`.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::markdown::without_blocks;
 /// Whatever starts like this is taken for a path of this repository.
 const FOLDERS: &[&str] = &["crates/", "tests/", "docs/", "xtask/", "benches/", "packaging/", "proto/"];
 
-/// A path with one of these stands for many.
+/// A path that contains one of these is a pattern.
 const PLACEHOLDERS: &[char] = &['<', '*', '…', '{'];
 
 /// Every path that the page `path` names and that does not exist below `root`.

@@ -1,4 +1,5 @@
-//! The paths that a source file names: `use std::{fs, net}` names `std::fs` and `std::net`, as written-out code does.
+//! Extracts the Rust paths that a source file names, expanding `use` trees: `use std::{fs, net}` names `std::fs` and
+//! `std::net`.
 
 use super::source::{SourceFile, is_word, whole_words};
 
@@ -8,7 +9,7 @@ pub fn paths(file: &SourceFile, roots: &[&str]) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for root in roots {
         for at in whole_words(&file.code, root) {
-            // `a::rand` is somebody's module, not the crate; a field or a function of that name has no `::` after it.
+            // `a::rand` is another module, not the crate; a field or a function of that name has no `::` after it.
             if file.code[..at].ends_with("::") || !file.code[at + root.len()..].starts_with("::") {
                 continue;
             }

@@ -1,7 +1,7 @@
-//! The purity line: below it no clock, file, socket, thread, environment or randomness, outside tests.
+//! Rule: crates below the purity line use no clock, file, socket, thread, environment or randomness, except in tests.
 //!
-//! Reads the paths that a file names. The bans by type in each pure crate's `clippy.toml` find what hides behind a name
-//! of our own.
+//! This checks the paths that a file names. The type bans in each pure crate's `clippy.toml` catch uses through
+//! aliases.
 
 use super::Violation;
 use super::paths::paths;
@@ -13,12 +13,12 @@ pub const PURE_CRATES: &[&str] = &["base", "kernel", "mvcc", "node", "placement"
 /// What they must not name, and what to do instead.
 const BANNED: &[(&str, &str)] = &[
     ("std::time::Instant", "time is an input (base::Instant)"),
-    ("std::time::SystemTime", "wall-clock time decides nothing in the core"),
+    ("std::time::SystemTime", "the core must not depend on wall-clock time"),
     ("std::fs", "files belong to the storage crate"),
     ("std::net", "sockets belong to the server crate"),
     ("std::os", "the operating system belongs to storage and server"),
     ("std::thread", "the host owns the threads"),
-    ("std::env", "configuration is parsed at the edge and handed in"),
+    ("std::env", "configuration is parsed by the binary and passed in"),
     ("std::process", "return a Fault; the host decides how to stop"),
     ("rand", "randomness is an input (base::Prng from the host's seed)"),
     ("getrandom", "randomness is an input (base::Prng from the host's seed)"),

@@ -1,4 +1,4 @@
-//! The shape of a file: a header, lines that fit, a length that fits, nothing left unfinished.
+//! Rule: every source file has a header, respects the limits on line width and file length, and has no unfinished code.
 
 use super::Violation;
 use super::source::{SourceFile, is_generated, whole_words};
@@ -6,11 +6,11 @@ use super::source::{SourceFile, is_generated, whole_words};
 /// Columns of a line, the same number as in `rustfmt.toml`.
 const WIDTH_MAX: usize = 120;
 
-/// Lines of a file. A ratchet: it may be lowered, never raised. A good file has 100 to 400; one that wants more hides
-/// a second noun.
+/// The maximum number of lines in a file. It may be lowered, but never raised. A good file has 100 to 400 lines; a
+/// longer one usually has more than one responsibility.
 const LINES_MAX: usize = 750;
 
-/// Macros that mean "later".
+/// Macros that mark unfinished code.
 const UNFINISHED: &[&str] = &["todo", "unimplemented", "dbg"];
 
 /// Every way in which `file` is out of shape. Generated code has the shape its generator gives it.
@@ -21,12 +21,12 @@ pub fn check(file: &SourceFile) -> Vec<Violation> {
         return violations;
     }
     if !opens_with_header(file) {
-        let message = "open the file with `//!`: what it is, the one invariant worth remembering, where it sits";
+        let message = "start the file with a `//!` header: its purpose, its main invariant, and how it fits in";
         violations.push(Violation::new(&file.path, 1, message));
     }
     let count = file.text.lines().count();
     if count > LINES_MAX {
-        let message = format!("{count} lines, at most {LINES_MAX}: find the second noun and give it a file");
+        let message = format!("{count} lines, at most {LINES_MAX}: split the file by responsibility");
         violations.push(Violation::new(&file.path, 0, message));
     }
     for ((at, line), code) in file.text.lines().enumerate().zip(file.code.lines()) {
@@ -35,25 +35,29 @@ pub fn check(file: &SourceFile) -> Vec<Violation> {
             violations.push(Violation::new(&file.path, at + 1, format!("{width} columns, at most {WIDTH_MAX}")));
         }
         if line.ends_with([' ', '\t']) {
-            violations.push(Violation::new(&file.path, at + 1, "blanks at the end of the line"));
+            violations.push(Violation::new(&file.path, at + 1, "trailing whitespace"));
         }
     }
     for name in UNFINISHED {
         for at in whole_words(&file.code, name).filter(|at| file.code[at + name.len()..].starts_with('!')) {
-            violations.push(Violation::new(&file.path, file.line_at(at), format!("{name}! is left over: finish it")));
+            violations.push(Violation::new(
+                &file.path,
+                file.line_at(at),
+                format!("{name}! marks unfinished code: remove it"),
+            ));
         }
     }
     violations
 }
 
-/// Whether a literal stands in a line: a text that somebody will read or compare is not broken for the width's sake.
-/// `code` is the line with comments and literals blanked.
+/// Whether a line contains a literal. Such lines may exceed the width, so that messages stay in one piece. `code` is
+/// the line with comments and literals blanked.
 fn holds_literal(line: &str, code: &str) -> bool {
     let is_comment = line.trim_start().starts_with("//");
     !is_comment && line != code
 }
 
-/// Attributes of the whole file may stand before the header (generated code has them).
+/// Attributes of the whole file may precede the header (generated code has them).
 fn opens_with_header(file: &SourceFile) -> bool {
     let first = file.text.lines().find(|line| {
         let plain_comment = line.starts_with("//") && !line.starts_with("//!");
@@ -78,8 +82,8 @@ mod tests {
 
     #[test]
     fn a_file_without_a_header_is_found() {
-        assert!(messages("use a::b;\n//! Too late.\n")[0].contains("open the file with"));
-        assert!(messages("")[0].contains("open the file with"));
+        assert!(messages("use a::b;\n//! Too late.\n")[0].contains("start the file with"));
+        assert!(messages("")[0].contains("start the file with"));
     }
 
     #[test]
@@ -87,7 +91,7 @@ mod tests {
         assert_eq!(messages(&format!("//! {}\n", "x".repeat(117))), ["121 columns, at most 120"]);
         assert_eq!(messages(&format!("//! A.\nlet a = {};\n", "x".repeat(120))), ["129 columns, at most 120"]);
         assert!(messages(&format!("//! A.\nlet a = \"{}\";\n", "x".repeat(120))).is_empty(), "a text is not broken");
-        assert_eq!(messages("//! a\nfn b() {} \n"), ["blanks at the end of the line"]);
+        assert_eq!(messages("//! a\nfn b() {} \n"), ["trailing whitespace"]);
     }
 
     #[test]

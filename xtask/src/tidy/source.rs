@@ -1,7 +1,7 @@
-//! One source file as the checks see it: its text, and the same text with comments, strings and characters blanked.
+//! Prepares a source file for the checks: its text, and a copy with comments and literals blanked.
 //!
-//! The blanked copy has the same length and the same lines, so that a position in one is a position in the other.
-//! A check that looks for code reads the copy and cannot be fooled by a comment that talks about the code.
+//! The copy has the same length and line breaks, so positions are the same in both. Checks that look for code read the
+//! copy, so that comments cannot trigger them.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 pub struct SourceFile {
     /// Path relative to the root of the workspace.
     pub path: PathBuf,
-    /// What stands in the file.
+    /// The file's contents.
     pub text: String,
     /// The text with comments and literals blanked; newlines stay.
     pub code: String,
@@ -66,13 +66,13 @@ pub fn is_generated(path: &Path) -> bool {
     path.iter().any(|part| part == "generated" || part == "gen")
 }
 
-/// Whether a byte can stand inside an identifier.
+/// Whether a byte can be part of an identifier.
 #[must_use]
 pub fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-/// The positions at which `word` stands in `code` as a whole word.
+/// The positions at which `word` occurs in `code` as a whole word.
 pub fn whole_words<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     let bytes = code.as_bytes();
     code.match_indices(word).map(|(at, _)| at).filter(move |&at| {

@@ -1,7 +1,7 @@
-//! Words that must not stand anywhere: paths of the machine somebody built on, hosts of package registries.
+//! Rule: no file may contain machine-specific paths or the hosts of package registries.
 //!
-//! The project stands alone. A path of one machine is wrong on every other, and a registry's host belongs into the
-//! configuration of the package client, not into a repository.
+//! A path from one machine is wrong on every other, and a registry's host belongs in the package client's
+//! configuration.
 
 use std::path::Path;
 
@@ -30,7 +30,7 @@ pub fn check(path: &Path, text: &str) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (at, line) in text.lines().enumerate() {
         for word in words.iter().filter(|word| line.contains(word.as_str())) {
-            let message = format!("`{word}` names one machine or a registry: say it without");
+            let message = format!("`{word}` is a machine-specific path or a registry host: remove it");
             violations.push(Violation::new(path, at + 1, message));
         }
     }
