@@ -26,7 +26,6 @@ pub mod log_place;
 pub mod peers;
 mod private;
 pub mod recovery_swap;
-mod sha256;
 pub mod snapshot;
 pub mod snapshot_file;
 pub mod starts;

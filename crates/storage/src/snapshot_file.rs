@@ -11,8 +11,8 @@ use std::io::Read;
 
 use base::{Fault, limits};
 use bytes::Bytes;
+use sha2::{Digest, Sha256};
 
-use crate::sha256::{DIGEST_BYTES, Sha256};
 use crate::snapshot::{Chunk, decode};
 
 /// The first bytes of a file.
@@ -20,6 +20,8 @@ pub const SNAPSHOT_FILE_MAGIC: &[u8; 8] = b"SINEWSN2";
 /// A chunk with one row of the largest size is not larger than this.
 const CHUNK_BYTES_MAX: usize = 2 * limits::PEER_FRAME_BYTES_MAX;
 
+/// The length of a SHA-256 digest.
+const DIGEST_BYTES: usize = 32;
 /// What stands before the digest is a multiple of this: etcdctl's test for a whole file, from the pages of etcd's.
 const PAGE_BYTES: usize = 512;
 
@@ -51,7 +53,7 @@ impl SnapshotFrames {
         }
         self.digest.update(&out);
         if chunk.last {
-            out.extend_from_slice(&self.digest.clone().finish());
+            out.extend_from_slice(&self.digest.clone().finalize());
         }
         out.into()
     }
@@ -124,12 +126,12 @@ impl<R: Read> SnapshotFile<R> {
     fn end(&mut self) -> Result<(), Fault> {
         let mut zeros = vec![0; padding(self.length)];
         let whole = self.fill(&mut zeros)? == zeros.len();
-        let expected = self.digest.clone().finish();
+        let expected = self.digest.clone().finalize();
         let mut digest = [0; DIGEST_BYTES];
         if !whole || self.fill(&mut digest)? < DIGEST_BYTES {
             return Err(self.damaged("the file is cut short"));
         }
-        if digest != expected || zeros.iter().any(|byte| *byte != 0) {
+        if digest[..] != expected[..] || zeros.iter().any(|byte| *byte != 0) {
             return Err(self.damaged("its SHA-256 is another"));
         }
         if self.fill(&mut [0])? > 0 {
@@ -220,9 +222,7 @@ mod tests {
             let whole = file(values);
             assert_eq!(whole.len() % 512, 32, "{values} values");
             let (content, digest) = whole.split_at(whole.len() - 32);
-            let mut expected = Sha256::new();
-            expected.update(content);
-            assert_eq!(expected.finish(), *digest, "{values} values");
+            assert_eq!(Sha256::digest(content)[..], *digest, "{values} values");
         }
     }
 }
