@@ -8,6 +8,8 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -104,7 +106,7 @@ impl Serialize for Bytes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match std::str::from_utf8(&self.0) {
             Ok(text) => serializer.serialize_str(text),
-            Err(_) => Form::Binary(Binary { base64: encode(&self.0) }).serialize(serializer),
+            Err(_) => Form::Binary(Binary { base64: STANDARD.encode(&self.0) }).serialize(serializer),
         }
     }
 }
@@ -115,53 +117,12 @@ impl<'de> Deserialize<'de> for Bytes {
             .map_err(|_| D::Error::custom("bytes are a string, or {\"base64\": \"...\"} when they are not UTF-8"))?;
         match form {
             Form::Text(text) => Ok(Self::from(&*text)),
-            Form::Binary(binary) => decode(&binary.base64)
+            Form::Binary(binary) => STANDARD
+                .decode(&binary.base64)
                 .map(Self::from)
-                .ok_or_else(|| D::Error::custom(format!("`{}` is not base64 (RFC 4648, padded)", binary.base64))),
+                .map_err(|_| D::Error::custom(format!("`{}` is not base64 (RFC 4648, padded)", binary.base64))),
         }
     }
-}
-
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-/// Base64 as in RFC 4648 section 4, with padding.
-fn encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let at = |index: usize| u32::from(chunk.get(index).copied().unwrap_or(0));
-        let bits = at(0) << 16 | at(1) << 8 | at(2);
-        for digit in 0..4 {
-            let is_padding = digit > chunk.len();
-            let index = (bits >> (18 - 6 * digit)) as usize & 63;
-            text.push(if is_padding { '=' } else { char::from(ALPHABET[index]) });
-        }
-    }
-    text
-}
-
-fn decode(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    if !digits.len().is_multiple_of(4) {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(digits.len() / 4 * 3);
-    for (at, chunk) in digits.chunks(4).enumerate() {
-        let is_last = (at + 1) * 4 == digits.len();
-        let padding = if is_last { chunk.iter().rev().take_while(|digit| **digit == b'=').count() } else { 0 };
-        let mut bits = 0u32;
-        for digit in &chunk[..4 - padding.min(2)] {
-            bits = bits << 6 | ALPHABET.iter().position(|letter| letter == digit)? as u32;
-        }
-        bits <<= 6 * padding.min(2);
-        let whole = bits.to_be_bytes();
-        let (kept, dropped) = whole[1..].split_at(3 - padding.min(2));
-        // One text for one value: what padding hides must be zero.
-        if dropped.iter().any(|byte| *byte != 0) {
-            return None;
-        }
-        bytes.extend_from_slice(kept);
-    }
-    Some(bytes)
 }
 
 #[cfg(test)]
@@ -173,11 +134,11 @@ mod tests {
         for (plain, text) in
             [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg=="), ("foobar", "Zm9vYmFy")]
         {
-            assert_eq!(encode(plain.as_bytes()), text);
-            assert_eq!(decode(text).as_deref(), Some(plain.as_bytes()));
+            assert_eq!(STANDARD.encode(plain.as_bytes()), text);
+            assert_eq!(STANDARD.decode(text).as_deref(), Ok(plain.as_bytes()));
         }
         for wrong in ["Zg", "Zg=", "Z===", "====", "Zh==", "Zg==Zg==", "Zm9*", "Zm9v\n"] {
-            assert_eq!(decode(wrong), None, "{wrong}");
+            assert!(serde_json::from_value::<Bytes>(serde_json::json!({"base64": wrong})).is_err(), "{wrong}");
         }
     }
 
