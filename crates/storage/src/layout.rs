@@ -22,10 +22,11 @@ use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base::{ClusterId, ClusterVersion, Fault, GroupId, NodeId, ReplicaId};
 use kernel::Protocol;
+use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
 
 use crate::disk::{Disk, OsDisk, SyncMode, create_directories, io_fault, read_file, replace_file};
@@ -219,7 +220,7 @@ impl DataDir {
     /// # Errors
     /// [`Fault::Io`].
     pub fn raise_format(&self, level: ClusterVersion) -> Result<(), Fault> {
-        let mut format = self.format.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut format = self.format.lock();
         if level > *format {
             self.store(&self.identity, self.finished, level)?;
             *format = level;
@@ -228,7 +229,7 @@ impl DataDir {
     }
 
     fn format(&self) -> ClusterVersion {
-        *self.format.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.format.lock()
     }
 
     fn store(&self, identity: &Identity, finished: bool, format: ClusterVersion) -> Result<(), Fault> {

@@ -6,8 +6,9 @@
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::NoServerSessionStorage;
@@ -110,11 +111,11 @@ impl Tls {
     /// Reads the files again if they have changed. This blocks.
     pub fn refresh(&self) -> Refreshed {
         let looked = stamps(&self.settings, self.own.as_ref());
-        if self.state.read().unwrap_or_else(PoisonError::into_inner).looked == looked {
+        if self.state.read().looked == looked {
             return Refreshed::Unchanged;
         }
         let read = Material::read(&self.settings, self.own.as_ref());
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         state.looked = looked;
         match read {
             Ok(material) => {
@@ -186,7 +187,7 @@ impl Tls {
     }
 
     fn current(&self) -> Arc<Material> {
-        Arc::clone(&self.state.read().unwrap_or_else(PoisonError::into_inner).current)
+        Arc::clone(&self.state.read().current)
     }
 
     fn accepting(&self, protocols: &[&[u8]]) -> Result<(ServerConfig, Arc<Shown>), String> {

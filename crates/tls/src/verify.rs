@@ -3,8 +3,9 @@
 //! One of these is made for each connection, so that it can keep the certificate that it refused: the library's error
 //! does not name it, and the log must.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -23,11 +24,11 @@ pub(crate) struct Shown(Mutex<Option<Facts>>);
 
 impl Shown {
     fn note(&self, certificate: &CertificateDer<'_>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Facts::read(certificate).ok();
+        *self.0.lock() = Facts::read(certificate).ok();
     }
 
     pub(crate) fn take(&self) -> Option<Facts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

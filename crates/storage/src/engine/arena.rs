@@ -6,8 +6,9 @@
 //! From the allocator they would be mapped and zeroed anew each time, and stay resident for a while after they were
 //! freed.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 /// The first chunk; each further one is twice as large, so that a small buffer takes little.
 const CHUNK_BYTES_MIN: usize = 4 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -41,8 +42,7 @@ impl SpareChunks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
-        // A panic cannot leave the list half changed.
-        self.chunks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.chunks.lock()
     }
 
     fn take(&self) -> Vec<u8> {

@@ -18,13 +18,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use lsm_tree::SeqNo;
 use mvcc::space::kind;
 use mvcc::{ATTACHMENT_ROWS, HISTORY_ROWS};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::arena::{Arena, Piece, SpareChunks};
 use super::sorted_keys::{Entry, SortedKeys};
@@ -185,13 +186,12 @@ impl Buffer {
 
     /// The rows, with those of some runs in order.
     fn rows(&self, runs: RangeInclusive<Run>) -> RwLockReadGuard<'_, Rows> {
-        // A thread that panicked with the lock held brings the process down (release builds abort).
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         if rows.is_settled(&runs) {
             return rows;
         }
         drop(rows);
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.write();
         rows.settle(runs);
         RwLockWriteGuard::downgrade(rows)
     }
@@ -200,7 +200,7 @@ impl Buffer {
     pub(super) fn write(&self, rows: &[(Bytes, Option<Bytes>)], seqno: SeqNo) {
         let mut bytes = 0;
         for rows in rows.chunks(WRITE_ROWS) {
-            let mut ours = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+            let mut ours = self.rows.write();
             for (key, value) in rows {
                 ours.put(key, value.as_deref(), seqno);
             }

@@ -6,10 +6,11 @@
 //! the buffers, so they are replaced in the same step that removes flushed buffers.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, RwLockReadGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lsm_tree::{InternalValue, SeqNo, Slice, ValueType};
+use parking_lot::RwLockReadGuard;
 
 use super::buffer::{Buffer, Rows};
 use super::resident::ResidentRows;

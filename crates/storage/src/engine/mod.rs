@@ -47,13 +47,14 @@ mod view;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
 use base::Fault;
 use bytes::Bytes;
 use kernel::Mark;
 use mvcc::Space;
 use mvcc::engine::{Batch, Engine, View};
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::disk::{OsDisk, SyncMode, is_full};
 use config::Caches;
@@ -184,7 +185,7 @@ impl LsmEngine {
     }
 
     fn store(&self) -> Arc<Store> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 
     /// All upkeep in one call: [`Self::flush_sealed`], then [`Self::compact`]. For callers that can wait, or have one
@@ -213,7 +214,7 @@ impl LsmEngine {
     /// # Errors
     /// [`Fault::Io`], for good: see above.
     pub fn compact(&self) -> Result<bool, Fault> {
-        let _one = self.upkeep.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.upkeep.lock();
         self.store().compact()
     }
 
@@ -223,7 +224,7 @@ impl LsmEngine {
     /// # Errors
     /// [`Fault::Io`], for good: see above.
     pub fn compact_fully(&self) -> Result<(), Fault> {
-        let _one = self.upkeep.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.upkeep.lock();
         self.flush_all()?;
         self.store().compact_fully()
     }
@@ -296,7 +297,7 @@ impl LsmEngine {
     /// # Errors
     /// [`Fault::Io`].
     pub fn builder(&self, space: Space) -> Result<EngineBuilder, Fault> {
-        let _one = self.making.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.making.lock();
         let mut number = self.store().number() + 1;
         while pointer::tree_path(&self.root, number).exists() {
             number += 1;
@@ -339,8 +340,9 @@ impl LsmEngine {
 
     /// Waits until no rows are being replaced.
     fn alone(&self) -> MutexGuard<'_, Option<Space>> {
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        self.replaced.wait_while(writer, |replacing| replacing.is_some()).unwrap_or_else(PoisonError::into_inner)
+        let mut writer = self.writer.lock();
+        self.replaced.wait_while(&mut writer, |replacing| replacing.is_some());
+        writer
     }
 
     /// Puts rows in the place of those of one group, while others write.
@@ -353,14 +355,14 @@ impl LsmEngine {
         *writer = Some(space);
         drop(writer);
         let done = self.store().replace(space, new);
-        *self.writer.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.writer.lock() = None;
         self.replaced.notify_all();
         done
     }
 
     /// Puts a tree in the place of the current one. To be called with the writers' lock.
     fn switch_to(&self, store: Store) -> Result<(), Fault> {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         assert!(store.number() > current.number(), "a builder of another engine, or an old one");
         assert!(store.root() == self.root, "a builder of another engine");
         pointer::write(&OsDisk::new(&self.root, SyncMode::Durable), store.number())?;
@@ -388,9 +390,9 @@ impl Engine for LsmEngine {
     }
 
     fn write(&self, batch: Batch) -> Result<(), Fault> {
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         let waits = |replacing: &mut Option<Space>| replacing.is_some_and(|space| has_rows_of(&batch, space));
-        let writer = self.replaced.wait_while(writer, waits).unwrap_or_else(PoisonError::into_inner);
+        self.replaced.wait_while(&mut writer, waits);
         let store = self.store();
         store.write(batch)?;
         drop(writer);

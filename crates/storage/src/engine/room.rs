@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 use base::Fault;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tracing::debug;
 
 use super::early_writeback::{TABLES, numbers};
@@ -78,24 +78,24 @@ impl Room {
     /// # Errors
     /// The last failure, if it is too early to try again.
     pub(super) fn enter(&self, work: Work) -> Result<RwLockReadGuard<'_, ()>, Fault> {
-        let failures = lock(&self.failures);
+        let failures = self.failures.lock();
         if let Some(failure) = &failures[work as usize]
             && (failure.at.elapsed() < failure.rest || !self.remove_unfinished())
         {
             return Err(failure.fault.clone());
         }
         drop(failures);
-        Ok(self.writing.read().unwrap_or_else(PoisonError::into_inner))
+        Ok(self.writing.read())
     }
 
     /// The work has succeeded.
     pub(super) fn done(&self, work: Work) {
-        lock(&self.failures)[work as usize] = None;
+        self.failures.lock()[work as usize] = None;
     }
 
     /// The tree has these tables, or is about to get them. To be called with the guard.
     pub(super) fn learn(&self, tables: impl Iterator<Item = u64>) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         known.extend(tables);
         if known.len() > KNOWN_MAX {
             let existing: BTreeSet<u64> = numbers(&self.tables).collect();
@@ -105,7 +105,7 @@ impl Room {
 
     /// The tree did not get these tables.
     pub(super) fn forget(&self, tables: impl Iterator<Item = u64>) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         for number in tables {
             known.remove(&number);
         }
@@ -114,7 +114,7 @@ impl Room {
     /// The work has failed for want of space. To be called without the guard.
     pub(super) fn failed(&self, work: Work, fault: &Fault) {
         debug!(?work, %fault, "no room for this now");
-        let mut failures = lock(&self.failures);
+        let mut failures = self.failures.lock();
         let last = &mut failures[work as usize];
         let rest = match last {
             Some(last) if work == Work::Compaction => (last.rest * 2).min(COMPACTION_REST_MAX),
@@ -128,13 +128,13 @@ impl Room {
 
     /// Whether the upkeep that writers may have to wait for has no room on the disk.
     pub(super) fn is_short(&self) -> bool {
-        let failures = lock(&self.failures);
+        let failures = self.failures.lock();
         [Work::Flush, Work::Compaction].iter().any(|work| failures[*work as usize].is_some())
     }
 
     /// Whether flushes have no room on the disk.
     pub(super) fn refuses_flushes(&self) -> bool {
-        lock(&self.failures)[Work::Flush as usize].is_some()
+        self.failures.lock()[Work::Flush as usize].is_some()
     }
 
     /// Removes what failed work has left behind. Answers false if that has to wait for other work.
@@ -142,12 +142,8 @@ impl Room {
         if !self.has_unfinished.load(Ordering::Acquire) {
             return true;
         }
-        let _alone = match self.writing.try_write() {
-            Ok(alone) => alone,
-            Err(TryLockError::Poisoned(alone)) => alone.into_inner(),
-            Err(TryLockError::WouldBlock) => return false,
-        };
-        let known = lock(&self.known);
+        let Some(_exclusive) = self.writing.try_write() else { return false };
+        let known = self.known.lock();
         for number in numbers(&self.tables).filter(|number| !known.contains(number)) {
             let path = self.tables.join(number.to_string());
             // A cache of open files may still hold it, so removing the name alone would free nothing. What cannot be
@@ -186,11 +182,6 @@ pub(super) fn free_beyond(path: &Path) -> Option<u64> {
     // Where this fails, writing fails as well, and says so.
     let space = FreeSpace::at(path).ok().flatten()?;
     Some(space.free_bytes.saturating_sub(LEFT_BYTES.min(space.total_bytes / LEFT_PART)))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // Nothing here is ever half changed.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

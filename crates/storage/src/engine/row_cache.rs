@@ -10,12 +10,12 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use lsm_tree::SeqNo;
 use mvcc::space::kind;
 use mvcc::{ATTACHMENT_ROWS, EVENT_ROWS, HISTORY_ROWS};
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
 const SHARDS: usize = 16;
@@ -87,8 +87,8 @@ impl RowCache {
     }
 
     fn shard(&self, hash: Hash) -> MutexGuard<'_, Shard> {
-        // A panic cannot leave an entry half written. The map uses the other bits.
-        self.shards[(hash >> 48) as usize % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+        // The map uses the other bits.
+        self.shards[(hash >> 48) as usize % SHARDS].lock()
     }
 
     /// The row in the snapshot `seqno`, which sees batches below that number; `None` if the tree must be asked.
@@ -123,7 +123,7 @@ impl RowCache {
     /// The tree gets other rows that do not come from a write. No snapshot below `published` may fill the cache again.
     pub(super) fn forget_all(&self, published: SeqNo) {
         for shard in &self.shards {
-            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shard = shard.lock();
             let last_write = shard.last_write.max(published.saturating_sub(1));
             *shard = Shard { last_write, ..Shard::default() };
         }
@@ -251,7 +251,7 @@ mod tests {
             cache.found(&number.to_be_bytes(), 5, Some(&V1));
             assert_eq!(cache.get(b"warm", 5), Some(Some(V1)));
         }
-        let entries: usize = cache.shards.iter().map(|s| s.lock().unwrap()).map(|s| s.young.len() + s.old.len()).sum();
+        let entries: usize = cache.shards.iter().map(|s| s.lock()).map(|s| s.young.len() + s.old.len()).sum();
         assert!(entries < SHARDS * 2 * 4096 / ENTRY_OVERHEAD_BYTES + 1, "{entries} entries");
     }
 

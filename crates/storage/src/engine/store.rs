@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base::Fault;
@@ -19,6 +19,7 @@ use bytes::Bytes;
 use lsm_tree::{AbstractTree, Guard, InternalValue, SeqNo, SequenceNumberCounter, Table, Tree};
 use mvcc::Space;
 use mvcc::engine::{Batch, Scan, View};
+use parking_lot::Mutex;
 
 use super::arena::SpareChunks;
 use super::buffer::Buffer;
@@ -92,12 +93,6 @@ pub(super) struct Store {
 
 /// Encoded marks of replicated groups.
 type Marks = BTreeMap<Space, Bytes>;
-
-// A thread that panicked with a lock held brings the process down (release builds abort); in tests the data behind the
-// locks is replaced field by field and stays usable.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl Store {
     /// Makes an empty tree. A leftover of the same number is removed.
@@ -194,14 +189,14 @@ impl Store {
                 key.len()
             )));
         }
-        let _writer = lock(&self.writer);
+        let _writer = self.writer.lock();
         let active = Arc::clone(&self.layers().active);
         let seqno = self.seqno.next();
         for (key, value) in &batch.rows {
             self.row_cache.written(key, seqno, value.as_ref());
         }
         active.write(&batch.rows, seqno);
-        let mut snapshots = lock(&self.snapshots);
+        let mut snapshots = self.snapshots.lock();
         if active.bytes() >= self.options.memtable_bytes {
             self.seal_locked(&mut snapshots);
         }
@@ -210,13 +205,13 @@ impl Store {
     }
 
     fn layers(&self) -> Arc<Layers> {
-        Arc::clone(&lock(&self.snapshots).layers)
+        Arc::clone(&self.snapshots.lock().layers)
     }
 
     /// Seals the active buffer, between batches.
     pub(super) fn seal(&self) {
-        let _writer = lock(&self.writer);
-        self.seal_locked(&mut lock(&self.snapshots));
+        let _writer = self.writer.lock();
+        self.seal_locked(&mut self.snapshots.lock());
     }
 
     fn seal_locked(&self, snapshots: &mut Snapshots) {
@@ -264,7 +259,7 @@ impl Store {
 
     /// Writes sealed buffers to level 0, durably and all at once. Answers whether there were any.
     pub(super) fn flush(&self) -> Result<bool, Fault> {
-        let _one = lock(&self.flusher);
+        let _one = self.flusher.lock();
         self.keep_up(Work::Flush, || self.flush_once())
     }
 
@@ -352,16 +347,16 @@ impl Store {
     /// Makes tables with rows of a replicated group part of the tree, and of what views see.
     fn put_in_force(&self, space: Space, tables: &[Table]) -> Result<(), Fault> {
         // Whoever flushes counts on it that nobody else adds rows to the tree.
-        let flusher = lock(&self.flusher);
+        let flusher = self.flusher.lock();
         // No batch may be published before the caches are empty: the next view would see the tables and old rows.
-        let writer = lock(&self.writer);
+        let writer = self.writer.lock();
         self.register("install", tables)?;
         let mark = self.tree.get(space.placed(MARK_KEY), SeqNo::MAX).map_err(|error| self.fault("read", &error))?;
         match mark {
-            Some(mark) => lock(&self.persisted).insert(space, copy(&mark)),
-            None => lock(&self.persisted).remove(&space),
+            Some(mark) => self.persisted.lock().insert(space, copy(&mark)),
+            None => self.persisted.lock().remove(&space),
         };
-        let mut snapshots = lock(&self.snapshots);
+        let mut snapshots = self.snapshots.lock();
         snapshots.published = self.seqno.get();
         self.row_cache.forget_all(snapshots.published);
         snapshots.layers = Arc::new(snapshots.layers.without(0, ResidentRows::none()));
@@ -402,7 +397,7 @@ impl Store {
             loaded = true;
         }
         if loaded {
-            let mut snapshots = lock(&self.snapshots);
+            let mut snapshots = self.snapshots.lock();
             snapshots.layers = Arc::new(snapshots.layers.without(0, residents));
         }
         Ok(())
@@ -420,12 +415,12 @@ impl Store {
         let rows = newest_first(flushed);
         for (key, _, mark) in MARK_TAGS.iter().flat_map(|tag| newest_rows(&rows, &(*tag..=*tag))) {
             if let (Some(space), Some(mark)) = (Space::with_mark(key), mark) {
-                lock(&self.persisted).insert(space, Bytes::copy_from_slice(mark));
+                self.persisted.lock().insert(space, Bytes::copy_from_slice(mark));
             }
         }
         drop(rows);
-        let _writer = lock(&self.writer);
-        let mut snapshots = lock(&self.snapshots);
+        let _writer = self.writer.lock();
+        let mut snapshots = self.snapshots.lock();
         // No batch is under way: every number drawn so far belongs to something complete, and that of the version with
         // the new tables is among them.
         snapshots.published = self.seqno.get();
@@ -435,8 +430,8 @@ impl Store {
     /// Lets new views see the newest version of the tree, so that older ones, and the files they hold, can go.
     fn settle_versions(&self) -> Result<(), Fault> {
         self.room.learn(self.tree.current_version().iter_tables().map(Table::id));
-        let writer = lock(&self.writer);
-        lock(&self.snapshots).published = self.seqno.get();
+        let writer = self.writer.lock();
+        self.snapshots.lock().published = self.seqno.get();
         drop(writer);
         self.remove_versions()
     }
@@ -480,13 +475,13 @@ impl Store {
 
     /// Row versions that no view at or above this number needs may be dropped.
     fn watermark(&self) -> SeqNo {
-        let snapshots = lock(&self.snapshots);
+        let snapshots = self.snapshots.lock();
         snapshots.open.keys().next().copied().unwrap_or(snapshots.published)
     }
 
     /// Registers a view: its number, and the buffers to look at.
     pub(super) fn open_snapshot(&self) -> (SeqNo, Arc<Layers>) {
-        let mut snapshots = lock(&self.snapshots);
+        let mut snapshots = self.snapshots.lock();
         let seqno = snapshots.published;
         *snapshots.open.entry(seqno).or_default() += 1;
         (seqno, Arc::clone(&snapshots.layers))
@@ -494,7 +489,7 @@ impl Store {
 
     /// Gives a view's number back.
     pub(super) fn close_snapshot(&self, seqno: SeqNo) {
-        let mut snapshots = lock(&self.snapshots);
+        let mut snapshots = self.snapshots.lock();
         let count = snapshots.open.get_mut(&seqno).expect("the snapshot was opened");
         *count -= 1;
         if *count == 0 {
@@ -503,15 +498,15 @@ impl Store {
     }
 
     pub(super) fn groups(&self) -> Vec<Space> {
-        lock(&self.persisted).keys().copied().collect()
+        self.persisted.lock().keys().copied().collect()
     }
 
     pub(super) fn persisted_mark(&self, space: Space) -> Option<Bytes> {
-        lock(&self.persisted).get(&space).cloned()
+        self.persisted.lock().get(&space).cloned()
     }
 
     fn sealed_count(&self) -> usize {
-        lock(&self.snapshots).layers.sealed.len()
+        self.snapshots.lock().layers.sealed.len()
     }
 
     pub(super) fn has_sealed(&self) -> bool {
@@ -552,7 +547,7 @@ impl Store {
             memtable_bytes: self.buffered_bytes.load(Ordering::Relaxed),
             pinned_bytes: pinned as u64,
             resident_bytes: self.layers().resident.bytes(),
-            views: lock(&self.snapshots).open.values().sum::<usize>() as u64,
+            views: self.snapshots.lock().open.values().sum::<usize>() as u64,
         }
     }
 }

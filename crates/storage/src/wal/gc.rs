@@ -10,7 +10,7 @@
 //! log-structured file system (Rosenblum and Ousterhout, 1991).
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use base::{Fault, GroupId};
 use kernel::Entry;
@@ -431,14 +431,14 @@ impl Wal {
 
     fn restage(&mut self, group: GroupId, entry: &Entry) -> Result<(), Fault> {
         let change = Change::Entry { index: entry.index, stamp: entry.stamp, origin: entry.origin };
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         self.staging.put(&index, group, change, Some(entry))
     }
 
     /// Stages something that is known already. The segment is free only after the next frame, and on a full disk nobody
     /// may be able to write one before it is.
     fn restage_a_promise(&mut self) -> Result<(), Fault> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         match index.groups.iter().next() {
             Some((group, log)) => self.staging.put(&index, *group, Change::HardState(log.hard), None),
             None => Ok(()),
@@ -447,7 +447,7 @@ impl Wal {
 
     /// Stages the promises and bases that a segment holds the newest record of.
     fn rewrite_states(&mut self, oldest: u32) -> Result<(), Fault> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         for (group, log) in &index.groups {
             if log.hard_segment == oldest {
                 self.staging.put(&index, *group, Change::HardState(log.hard), None)?;

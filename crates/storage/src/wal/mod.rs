@@ -29,10 +29,11 @@ mod segment;
 mod tests;
 mod writer;
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use base::{Defect, Fault, GroupId, Lsn, Synced};
 use kernel::Record;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::disk::{BLOCK_BYTES, Disk, is_full};
 use frame::frame_span;
@@ -169,7 +170,7 @@ impl Wal {
     }
 
     fn stage(&mut self, batch: &[(GroupId, Vec<Record>)]) -> Result<(), Fault> {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         for (group, records) in batch {
             for record in records {
                 match record {
@@ -204,7 +205,7 @@ impl Wal {
     /// If the log is poisoned.
     pub fn forget(&mut self, group: GroupId) -> Result<(), Fault> {
         self.check()?;
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         self.staging.put(&index, group, Change::Forget, None)
     }
 
@@ -253,7 +254,7 @@ impl Wal {
         }
         self.counters.flush += 1;
         let index = Arc::clone(&self.index);
-        let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
+        let mut index = index.write();
         self.staging.finish(&mut index, &locations);
         self.spares.flushed(&mut index);
         Ok(())
@@ -326,10 +327,10 @@ impl Wal {
     // Lock poisoning: a thread that panicked while holding the lock brings the process down; the index it leaves is
     // never half changed, since changes happen only in `finish` and `apply`, which do not panic on their own account.
     fn read_index(&self) -> RwLockReadGuard<'_, LogIndex> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner)
+        self.index.read()
     }
 
     fn write_index(&self) -> RwLockWriteGuard<'_, LogIndex> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
+        self.index.write()
     }
 }

@@ -1,10 +1,11 @@
 //! Reads entries back, from any thread, while the log is being written. Every record's checksum is verified again.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use base::{Fault, GroupId, Index};
 use bytes::Bytes;
 use kernel::{Entry, Position};
+use parking_lot::RwLock;
 
 use super::index::{Location, LogIndex};
 use super::record::{damaged, decode_record};
@@ -69,14 +70,14 @@ impl WalReader {
     /// Index of the last durable entry of a group.
     #[must_use]
     pub fn last(&self, group: GroupId) -> Option<Index> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).groups.get(&group).map(super::index::GroupLog::last)
+        self.index.read().groups.get(&group).map(super::index::GroupLog::last)
     }
 
     /// Decides under the lock what to read; the files are read without it. The segments stay open as long as they are
     /// held here, and are not reused.
     fn locate(&self, group: GroupId, from: Index, until: Index, bytes_max: usize) -> Result<Vec<Piece>, Position> {
         // A thread that panicked while holding the lock brings the process down; until then the index is as it was.
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         let Some(log) = index.groups.get(&group) else { return Ok(Vec::new()) };
         if from <= log.base.index {
             return Err(log.base);

@@ -11,10 +11,11 @@
 //! The tail is wiped before anything is appended, so that frames of a flush that was never acknowledged cannot appear
 //! behind later ones.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use base::{Defect, Fault, GroupId, Lsn};
 use kernel::{Mark, Position, Recovered};
+use parking_lot::RwLock;
 
 use super::gc::Spares;
 use super::planted::{self, Bug};
@@ -84,7 +85,7 @@ pub(super) fn lost(group: GroupId, detail: &str) -> Fault {
 fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered, Fault> {
     let position = mark.position;
     let index = Arc::clone(&wal.index);
-    let index = index.read().unwrap_or_else(PoisonError::into_inner);
+    let index = index.read();
     let Some(log) = index.groups.get(&group) else {
         if position.index.0 > 0 {
             let detail = format!("nothing is left of it, but entries up to {} are applied", position.index);

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base::{Fault, Prng};
 use bytes::Bytes;
 use mvcc::engine::{Batch, Engine, View};
+use parking_lot::Mutex;
 use storage::engine::{EngineOptions, LsmEngine, Pressure};
 
 use crate::engine_basic::TINY;
@@ -182,7 +182,7 @@ struct Halves<'a> {
 
 impl Engine for Halves<'_> {
     fn view(&self) -> Box<dyn View> {
-        self.half.lock().expect("lock").take().unwrap_or_else(|| self.engine.view())
+        self.half.lock().take().unwrap_or_else(|| self.engine.view())
     }
 
     fn write(&self, mut batch: Batch) -> Result<(), Fault> {
@@ -190,7 +190,7 @@ impl Engine for Halves<'_> {
         self.engine.write(batch)?;
         let half = self.engine.view();
         self.engine.write(Batch { rows: rest })?;
-        *self.half.lock().expect("lock") = Some(half);
+        *self.half.lock() = Some(half);
         Ok(())
     }
 }

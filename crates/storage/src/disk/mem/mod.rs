@@ -12,9 +12,10 @@ mod state;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::{Fault, Prng};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{BLOCK_BYTES, DISK_FULL, Disk, File};
 use inode::Inode;
@@ -64,8 +65,7 @@ impl MemDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A test that panicked while holding the lock has failed already; the model itself stays consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// An independent copy of the disk as it is now; pages are shared until written.
