@@ -12,12 +12,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use base::planted::{Defect, planted};
 use base::{Fault, GroupId};
 use kernel::Entry;
 
 use super::frame::frame_span;
 use super::index::LogIndex;
-use super::planted::{self, Bug};
 use super::reader::Loaded;
 use super::record::Change;
 use super::segment::{DIR, FIRST_FRAME, Segment, segment_name, spare_name, write_header};
@@ -264,7 +264,7 @@ impl Wal {
         let number = self.active.segment.number + 1;
         write_header(&*spare.file, self.identity, number, spare.filled)?;
         self.disk.rename(&spare.name, &segment_name(number))?;
-        if !planted::is(Bug::NoDirectorySync) {
+        if !planted(Defect::DirectoryUnsynced) {
             self.disk.sync_dir(DIR)?;
         }
         let segment = Segment { number, file: spare.file, incarnation: self.identity.incarnation };
@@ -344,7 +344,7 @@ impl Wal {
                 self.disk.rename(&name, &spare)?;
                 // The name must be gone before the contents change, or a crash could leave a numbered segment with
                 // the header of another.
-                if !planted::is(Bug::NoDirectorySync) {
+                if !planted(Defect::DirectoryUnsynced) {
                     self.disk.sync_dir(DIR)?;
                 }
                 self.spares.add_ready(spare, segment.file, size);
@@ -386,7 +386,7 @@ impl Wal {
         if live > 0 && !self.rewrite_entries(oldest)? {
             return Ok(true);
         }
-        if !planted::is(Bug::NothingKept) {
+        if !planted(Defect::LiveRecordsDropped) {
             self.rewrite_states(oldest)?;
         }
         if self.spares.full.is_some() && self.staging.is_empty() {

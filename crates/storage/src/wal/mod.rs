@@ -19,7 +19,6 @@
 mod frame;
 mod gc;
 mod index;
-mod planted;
 mod reader;
 mod record;
 mod recovery;
@@ -31,7 +30,8 @@ mod writer;
 
 use std::sync::Arc;
 
-use base::{Defect, Fault, GroupId, Lsn, Synced};
+use base::planted::{Defect, planted};
+use base::{Fault, GroupId, Lsn, Synced};
 use kernel::Record;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -39,7 +39,6 @@ use crate::disk::{BLOCK_BYTES, Disk, is_full};
 use frame::frame_span;
 use gc::Spares;
 use index::LogIndex;
-use planted::Bug;
 use record::{Change, HardState};
 use segment::FIRST_FRAME;
 use writer::{Active, Counters, Staging, frame_bytes_max};
@@ -235,7 +234,7 @@ impl Wal {
                 // Everything in the old segment is durable before the new one gets its first frame: recovery relies
                 // on it when it takes a gap before a later segment for damage.
                 match self.rotate() {
-                    Err(fault) if is_full(&fault) && base::planted::planted(Defect::HalfBatch) => break,
+                    Err(fault) if is_full(&fault) && planted(Defect::HalfBatch) => break,
                     rotated => rotated?,
                 }
                 continue;
@@ -244,7 +243,7 @@ impl Wal {
             let bytes = self.staging.bytes_of(&placed);
             self.active.segment.file.write_at(self.active.offset, bytes)?;
             let durable = self.active.segment.file.sync_data();
-            if !planted::is(Bug::SyncErrorIgnored) {
+            if !planted(Defect::SyncRetried) {
                 durable?;
             }
             self.active.offset += bytes.len() as u64;

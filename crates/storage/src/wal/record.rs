@@ -7,11 +7,10 @@
 //! anywhere but where it was written never verifies: neither one that a drive wrote to the wrong sector nor one that an
 //! earlier use of the same file left behind.
 
+use base::planted::{Defect, planted};
 use base::{Ballot, Fault, GroupId, Index, NodeId, Reader, codec};
 use bytes::Bytes;
 use kernel::{Entry, EntryKind, Position};
-
-use super::planted::{self, Bug};
 
 /// Bytes in front of a record's body.
 pub(crate) const RECORD_HEADER_BYTES: usize = 9;
@@ -37,7 +36,7 @@ impl Address {
     /// The checksum of `parts` at this address.
     pub(crate) fn checksum(&self, bytes: &[u8]) -> u32 {
         let mut place = [0; 24];
-        if planted::is(Bug::NoAddress) {
+        if planted(Defect::AddressUnchecked) {
             return crc32c::crc32c_append(crc32c::crc32c(&place), bytes);
         }
         place[..8].copy_from_slice(&self.incarnation.to_le_bytes());
@@ -164,7 +163,7 @@ pub(crate) fn decode_record(bytes: &Bytes, address: Address) -> Result<Decoded, 
     if total > bytes.len() {
         return Err(format!("a record of {total} bytes does not fit in {}", bytes.len()));
     }
-    if word(0) != address.checksum(&bytes[4..total]) && !planted::is(Bug::RecordUnchecked) {
+    if word(0) != address.checksum(&bytes[4..total]) && !planted(Defect::ChecksumSkipped) {
         return Err("the record's checksum does not match".to_owned());
     }
     parse(bytes[8], bytes.slice(RECORD_HEADER_BYTES..total), total).map_err(|error| error.to_string())

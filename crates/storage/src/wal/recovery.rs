@@ -13,12 +13,12 @@
 
 use std::sync::Arc;
 
-use base::{Defect, Fault, GroupId, Lsn};
+use base::planted::{Defect, planted};
+use base::{Fault, GroupId, Lsn};
 use kernel::{Mark, Position, Recovered};
 use parking_lot::RwLock;
 
 use super::gc::Spares;
-use super::planted::{self, Bug};
 use super::reader::Loaded;
 use super::record::{Change, damaged};
 use super::scan::{Place, Scan, WINDOW_BYTES, Window};
@@ -97,8 +97,7 @@ fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered,
         let detail = format!("it starts after {}, but only {} is applied", log.base.index, position.index);
         return Err(lost(group, &detail));
     }
-    let (mark, position) = match log.stamp(position.index.prev()).filter(|_| base::planted::planted(Defect::ApplyTwice))
-    {
+    let (mark, position) = match log.stamp(position.index.prev()).filter(|_| planted(Defect::ApplyTwice)) {
         Some(stamp) => {
             let position = Position { index: position.index.prev(), stamp };
             (Mark { position, ..mark }, position)
@@ -259,7 +258,7 @@ fn wipe(segment: &Arc<Segment>, size: u64, from: u64) -> Result<bool, Fault> {
             found.push(at);
         }
     }
-    if planted::is(Bug::TailNotWiped) {
+    if planted(Defect::TailNotWiped) {
         return Ok(false);
     }
     for at in &found {

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
+use base::planted::{Defect, planted};
 use base::{Fault, GroupId};
 use bytes::Bytes;
 
 use super::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use super::index::{Location, LogIndex};
-use super::planted::{self, Bug};
 use super::record::{Change, damaged, decode_record};
 use super::recovery::lost;
 use super::segment::{FIRST_FRAME, Segment, segment_name};
@@ -185,7 +185,7 @@ impl Scan {
                 // The first frame of a segment is written when everything before it is durable.
                 let opens = position > 0 && at == FIRST_FRAME && u64::from(meant) == at;
                 let skips = opens && sequence.is_some_and(|next| header.sequence != next);
-                if (header.flush > expected || skips) && !planted::is(Bug::DamageIsTail) {
+                if (header.flush > expected || skips) && !planted(Defect::DamageTruncated) {
                     let place = window.segment.place(&*self.disk);
                     let (segment, hole) = match &self.stop {
                         Some((segment, hole)) if offset == FIRST_FRAME => (&**segment, *hole),

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use base::{Defect, Fault, GroupId, Index};
+use base::planted::{Defect, planted};
+use base::{Fault, GroupId, Index};
 use kernel::Entry;
 
 use super::frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, frame_span};
@@ -241,7 +242,7 @@ impl Staging {
 
     /// The flush is durable: shows it in the index and forgets it.
     pub(crate) fn finish(&mut self, index: &mut LogIndex, locations: &[Location]) {
-        let whole = locations.len() == self.records.len() || base::planted::planted(Defect::HalfBatch);
+        let whole = locations.len() == self.records.len() || planted(Defect::HalfBatch);
         assert!(whole, "a record without a place");
         for (record, at) in self.records.iter().zip(locations) {
             index.apply(record.group, &record.change, *at).expect("continuity was asserted when it was staged");

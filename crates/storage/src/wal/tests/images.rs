@@ -1,13 +1,13 @@
 //! Every kind of damage at every place of a small log. Recovery must give the whole state, refuse, or, if only the last
 //! flush is damaged, give the state before it.
 
+use base::Defect;
 use base::{Fault, GroupId, Index};
 use kernel::Record;
 
 use super::model::Model;
-use super::{IDENTITY, SMALL, ballot, entry, open, position};
+use super::{IDENTITY, SMALL, ballot, entry, open, position, with_defect};
 use crate::disk::{Disk, MemDisk, WriteFault};
-use crate::wal::planted::{self, Bug};
 use crate::wal::segment::{FIRST_FRAME, segment_name};
 use crate::wal::{Loaded, Wal, WalIdentity, WalOptions};
 
@@ -121,7 +121,7 @@ fn a_flipped_bit_is_refused_or_harmless_or_at_the_tail() {
 
 #[test]
 fn damage_taken_for_a_tail_is_noticed() {
-    assert!(planted::with(Bug::DamageIsTail, || flips(&image())).is_err());
+    assert!(with_defect(Defect::DamageTruncated, || flips(&image())).is_err());
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_stale_record_in_the_place_of_a_newer_one_is_refused() {
 
 #[test]
 fn without_addresses_a_stale_record_would_be_served() {
-    let served = planted::with(Bug::NoAddress, read_stale_copy);
+    let served = with_defect(Defect::AddressUnchecked, read_stale_copy);
     assert_eq!(served, Ok(Loaded::Entries(vec![entry(1, 1, 300)])));
 }
 
@@ -199,7 +199,7 @@ fn a_rotten_record_is_refused_when_it_is_read() {
 
 #[test]
 fn without_its_checksum_a_rotten_record_would_be_served() {
-    let served = planted::with(Bug::RecordUnchecked, read_rotten_record);
+    let served = with_defect(Defect::ChecksumSkipped, read_rotten_record);
     let Ok(Loaded::Entries(entries)) = served else { panic!("{served:?}") };
     assert!(entries.len() == 1 && entries[0] != entry(1, 1, 300), "the damage shows");
 }

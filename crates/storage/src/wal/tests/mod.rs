@@ -5,6 +5,7 @@ mod images;
 mod model;
 mod random;
 
+use base::planted::{Defect, plant};
 use std::sync::Arc;
 
 use base::{Ballot, ClusterId, Index, NodeId};
@@ -37,4 +38,12 @@ fn position(index: u64, round: u64) -> Position {
 
 fn open(disk: &MemDisk) -> (Wal, super::RecoveredLog) {
     Wal::open(Arc::new(disk.clone()) as Arc<dyn Disk>, IDENTITY, SMALL).expect("open")
+}
+
+/// Runs `work` with the defect planted on this thread.
+fn with_defect<R>(defect: Defect, work: impl FnOnce() -> R) -> R {
+    plant(Some(defect));
+    let result = work();
+    plant(None);
+    result
 }

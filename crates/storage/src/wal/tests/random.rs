@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::Defect;
 use base::{Fault, GroupId, Index, Prng};
 use kernel::{Entry, Position, Record};
 use proptest::prelude::*;
 
 use super::model::{Group, Model};
-use super::{IDENTITY, SMALL, ballot, entry};
+use super::{IDENTITY, SMALL, ballot, entry, with_defect};
 use crate::disk::{Disk, File, MemDisk, WriteFault};
-use crate::wal::planted::{self, Bug};
 use crate::wal::{RecoveredLog, Wal};
 
 /// Which disk the log gets.
@@ -325,9 +325,9 @@ fn a_disk_that_forgets_names_is_caught() {
 }
 
 #[test]
-fn planted_bugs_are_caught() {
-    for bug in [Bug::TailNotWiped, Bug::SyncErrorIgnored, Bug::NoDirectorySync, Bug::NothingKept] {
-        assert!(planted::with(bug, || first_failure(DiskKind::Honest, 300)).is_some(), "{bug:?} was not noticed");
+fn planted_defects_are_caught() {
+    for defect in [Defect::TailNotWiped, Defect::SyncRetried, Defect::DirectoryUnsynced, Defect::LiveRecordsDropped] {
+        assert!(with_defect(defect, || first_failure(DiskKind::Honest, 300)).is_some(), "{defect:?} was not noticed");
     }
 }
 
