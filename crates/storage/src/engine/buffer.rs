@@ -361,7 +361,7 @@ mod tests {
         let all = [row(1, Some(1)), history(3, Some(2)), history(5, None), history(6, Some(2)), history(7, Some(1))];
         let buffer = write();
         assert_eq!(buffer.get(b"c000001", 9), Some(row(1, Some(1)).1));
-        assert!(!buffer.rows.read().unwrap().is_settled(&(0..=Run::MAX)), "nobody has asked for them");
+        assert!(!buffer.rows.read().is_settled(&(0..=Run::MAX)), "nobody has asked for them");
         assert_eq!(buffer.get(key(5).as_bytes(), 7), Some(None));
         assert_eq!(buffer.get(key(5).as_bytes(), 6), Some(row(0, Some(1)).1));
         assert_eq!(rows(&buffer, 7), all);
@@ -384,7 +384,7 @@ mod tests {
         let written = [row(b"H\0\x01b"), row(b"H\0\x01a"), row(b"H\0\x02b"), row(b"H\0\x02a")];
         buffer.write(&written, 5);
         assert_eq!(buffer.get(b"H\0\x01a", 9), Some(Some(Bytes::new())));
-        let is_settled = |key| buffer.rows.read().unwrap().keys[&run_of(key)].is_settled();
+        let is_settled = |key| buffer.rows.read().keys[&run_of(key)].is_settled();
         assert!(is_settled(b"H\0\x01") && !is_settled(b"H\0\x02"));
         let [a, b, c, d] = written;
         assert_eq!(rows(&buffer, 9), [b, a, d, c]);

@@ -132,7 +132,7 @@ fn a_buffer_that_leaves_too_early_is_noticed() {
         if registered {
             store.write_tables(&store.layers().sealed).expect("write tables");
         }
-        let mut snapshots = lock(&store.snapshots);
+        let mut snapshots = store.snapshots.lock();
         snapshots.layers = Arc::new(snapshots.layers.without(1, snapshots.layers.resident.clone()));
         drop(snapshots);
         view(&store, &model, &mut views);
