@@ -1,8 +1,8 @@
-//! What to do with a node whose data cannot be used.
+//! Advice for the operator of a node whose data is unusable.
 //!
-//! Invariant: nobody is sent to an empty directory without being told when that costs data.
+//! Invariant: a message that recommends an empty data directory also says when that loses data.
 
-/// Ends a sentence about damage.
+/// The advice appended to a corruption error.
 pub(crate) const REPLACE: &str = "while most of the other members run, remove this node from the cluster and add it again with an empty data \
      directory: it gets the data from them. If they are lost, keep this directory, and go on with the data of another \
      member (`sinew recover`) or with a snapshot (`sinew snapshot restore`)";

@@ -1,6 +1,6 @@
-//! Notices that a data directory was deleted, moved or replaced while its node runs.
+//! Detects that a data directory was deleted, moved or replaced while its node is running.
 //!
-//! Open files outlive their names, so writes and syncs go on without an error, into a log that no start will ever find.
+//! Open files outlive their names, so writes and syncs keep succeeding, into a log that a restart cannot find.
 
 use std::fs;
 use std::io;
@@ -12,17 +12,17 @@ use base::Fault;
 use crate::disk::io_fault;
 use crate::layout::DataDir;
 
-/// Where the directories of a data directory were when they were opened.
+/// The identity of a data directory and its subdirectories at the time they were opened.
 #[derive(Debug)]
 pub struct DirWatch {
     data_dir: PathBuf,
-    /// Each path with the device and the number of what it names.
+    /// Each path with its device and inode number.
     known: Vec<(PathBuf, (u64, u64))>,
     log: PathBuf,
 }
 
 impl DirWatch {
-    /// Of a directory whose log and engine are open.
+    /// Starts watching a directory whose log and engine are open.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -35,16 +35,16 @@ impl DirWatch {
         Ok(Self { data_dir, known, log })
     }
 
-    /// Looks whether everything is still in its place.
+    /// Checks that every path still refers to the same directory.
     ///
     /// # Errors
-    /// [`Fault::Refused`] if it is not: the node must not promise anything any more.
+    /// [`Fault::Refused`] if one does not: the node must stop acknowledging anything.
     pub fn verify(&self) -> Result<(), Fault> {
         for (path, before) in &self.known {
             match identity(path) {
                 Ok(now) if now != *before => return Err(self.lost(path, "is another directory now")),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(self.lost(path, "is gone")),
-                // An error of the disk tells nothing about the directory, and the next write meets it as well.
+                // An I/O error says nothing about the directory, and the next write will report it.
                 Ok(_) | Err(_) => {}
             }
         }

@@ -1,4 +1,4 @@
-//! The initial members of the cluster, as given when the data directory was made.
+//! The initial members of the cluster, as given when the data directory was created.
 //!
 //! The log of a cluster lists its members only from the first change of membership on. Until then every member reads
 //! the others and their addresses from this file, so that no later start needs the flags of the first one.
@@ -18,14 +18,14 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 /// The file `MEMBERS` of a data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FirstMembers {
-    /// The token of the cluster that the member founded; none if it joined a running one.
+    /// The token of the cluster that the member bootstrapped; `None` if it joined a running one.
     pub token: Option<String>,
     /// All members, this one too.
     pub members: Vec<MemberRecord>,
 }
 
 impl FirstMembers {
-    /// Reads the file. Directories made before there was one have none.
+    /// Reads the file. Directories created by older releases have none.
     ///
     /// # Errors
     /// [`Fault::Corrupt`] if the file is not what was written; [`Fault::Io`].

@@ -1,7 +1,7 @@
-//! A file that keeps some of the room on a file system for bad times.
+//! The reserve file, which sets disk space aside for recovering from a full disk.
 //!
 //! Freeing space takes space: the engine writes new tables before it removes old ones, and a delete goes through the
-//! log. When other programs, or this one, have filled the disk, [`ReserveFile::release`] gives back enough for that.
+//! log. When this or another program has filled the disk, [`ReserveFile::release`] frees enough for that.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -18,7 +18,7 @@ const RESERVE: &str = "RESERVE";
 /// `st_blocks` counts in this unit, whatever the file system uses.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// The fault of a write that is not even tried, because it would fill the disk that holds `path`.
+/// The fault for a write that is not attempted because it would fill the disk that holds `path`.
 pub(crate) fn no_room(operation: &'static str, path: &Path, free_bytes: u64, needed_bytes: u64) -> Fault {
     let place = path.display();
     Fault::Io {
@@ -31,11 +31,11 @@ pub(crate) fn no_room(operation: &'static str, path: &Path, free_bytes: u64, nee
     }
 }
 
-/// What a start needs, because it replaces small files.
+/// The space needed at startup, which replaces small files.
 const START_BYTES: u64 = 512 << 10;
-/// The same, and one segment of the smallest size for a log that has no room left.
+/// [`START_BYTES`] plus one segment of the minimum size, for a log that has run out of space.
 const LOG_AND_START_BYTES: u64 = 12 << 20;
-/// What stays in the reserve when the disk is full: also enough for the engine to write down that much was deleted.
+/// What stays reserved when the disk is full: also enough for the engine to persist a large delete.
 const LAST_BYTES: u64 = 16 << 20;
 
 /// The file `RESERVE` of a data directory: it has no content, but takes space.
@@ -51,16 +51,17 @@ impl ReserveFile {
         Self { path: data_dir.join(RESERVE) }
     }
 
-    /// The bytes that it takes now. Its blocks may hold more than content, and those of a copy less.
+    /// The disk space that the file occupies. Its blocks may exceed its length, and those of a copy may fall short of
+    /// it.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         fs::metadata(&self.path).map_or(0, |found| found.len().min(found.blocks() * STAT_BLOCK_BYTES))
     }
 
-    /// Takes `bytes` from the disk. Answers false where files cannot be given space in advance.
+    /// Reserves `bytes` on the disk. Returns `false` if the file system does not support preallocation.
     ///
     /// # Errors
-    /// [`Fault::Io`]; nothing is taken then.
+    /// [`Fault::Io`]; nothing is reserved then.
     pub fn take(&self, bytes: u64) -> Result<bool, Fault> {
         let fail = |error: &io::Error| io_fault("reserve space in", &self.path, error);
         let file = OpenOptions::new().create(true).truncate(true).write(true).open(&self.path);
@@ -75,8 +76,8 @@ impl ReserveFile {
         }
     }
 
-    /// Gives all but a last piece back of a reserve that has `whole` bytes when there is room, or takes what a start
-    /// needs if there is nothing left.
+    /// Releases all but the last portion of a reserve whose full size is `whole` bytes. If nothing is left, reserves
+    /// the space needed at startup.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -84,11 +85,11 @@ impl ReserveFile {
         if self.bytes() == 0 {
             return self.take(START_BYTES).map(|_| ());
         }
-        // A small one is needed for clearing up.
+        // A small reserve is needed for freeing space.
         self.shrink_to(if whole >= 2 * LAST_BYTES { LAST_BYTES } else { START_BYTES })
     }
 
-    /// Gives back what a start needs, if the disk is too full for one.
+    /// Releases the space needed at startup, if the disk is too full to start.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -103,7 +104,7 @@ impl ReserveFile {
         }
     }
 
-    /// Gives back what is kept for the engine.
+    /// Releases the portion reserved for the engine.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -111,7 +112,7 @@ impl ReserveFile {
         self.shrink_to(LOG_AND_START_BYTES)
     }
 
-    /// Gives back what is kept for the log. Answers whether there was anything.
+    /// Releases the portion reserved for the log. Returns whether there was any.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -132,7 +133,7 @@ impl ReserveFile {
         file.and_then(|file| file.set_len(bytes)).map_err(|error| io_fault("shrink", &self.path, &error))
     }
 
-    /// Gives the space back.
+    /// Releases the whole reserve.
     ///
     /// # Errors
     /// [`Fault::Io`].

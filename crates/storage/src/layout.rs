@@ -1,22 +1,22 @@
-//! The data directory: its layout, its identity, and the lock that gives it to one process.
+//! The data directory: its layout, its identity, and the lock that gives one process exclusive use of it.
 //!
 //! ```text
-//! LOCK       held with flock for the life of the process; its content means nothing
-//! IDENTITY   who the directory belongs to, see [`Identity`]; text, replaced atomically, with a checksum
-//! MEMBERS    the members that the node was told of first, see [`crate::first_members`]
-//! PEERS      which data the other nodes spoke from, see [`crate::peers`]
+//! LOCK       held with flock for the life of the process; its content is unused
+//! IDENTITY   the owner of the directory, see [`Identity`]; text, replaced atomically, with a checksum
+//! MEMBERS    the initial members, see [`crate::first_members`]
+//! PEERS      the incarnations of the other nodes, see [`crate::peers`]
 //! STARTS     the latest starts of this member, see [`crate::starts`]
 //! RESERVE    space set aside for a full disk, see [`crate::free_space`]
 //! wal/       the write-ahead log, or a link to it, see [`crate::log_place`]
-//! engine/    the state machine's rows      snapshot/  free for transfers
-//! fixtures/  certificates that the member makes for itself, before anything else is here
+//! engine/    the state machine's rows      snapshot/  scratch space for transfers
+//! fixtures/  certificates that the member generates for itself, before any other file exists
 //! ```
-//! A directory belongs to one node of one cluster for ever: its log holds that node's promises. Creation ends with
+//! A directory belongs to one node of one cluster permanently: its log holds that node's promises. Creation ends with
 //! [`DataDir::finish_creation`], after log and engine exist. Before that the node has promised nothing, and the next
-//! start begins again; after that a missing log is damage.
+//! start repeats the creation; after that a missing log is corruption.
 //!
-//! The format of a directory is the cluster [`ClusterVersion`] that it has reached: a release that does not know the level, and
-//! would go on by older rules, refuses the directory.
+//! The format of a directory is the [`ClusterVersion`] that it has reached. A release that does not know that version,
+//! and would apply older rules, refuses to open the directory.
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
@@ -34,13 +34,13 @@ use crate::private;
 use crate::wal::WalIdentity;
 
 const LOCK: &str = "LOCK";
-/// What a new file system has.
+/// The only entry of a new file system.
 const LOST_AND_FOUND: &str = "lost+found";
 const IDENTITY: &str = "IDENTITY";
-/// Called as in etcd. Asking for a place in a running cluster already takes a certificate.
+/// Named as in etcd. It may exist first, because joining a running cluster already requires a certificate.
 const CERTIFICATES: &str = "fixtures";
 const IDENTITY_BYTES_MAX: usize = 1 << 20;
-/// Begins the line about partitions.
+/// The prefix of the line that describes the partitioning.
 const PARTITIONS: &str = "partitions ";
 const DIRECTORIES: [&str; 3] = ["wal", "engine", "snapshot"];
 
@@ -51,10 +51,10 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
-    /// The node's name, for people.
+    /// The node's human-readable name.
     pub name: String,
-    /// A random number drawn when the directory is made, see [`WalIdentity`]. Of an expected identity it is used only
-    /// then.
+    /// A random number generated when the directory is created, see [`WalIdentity`]. In an expected identity it is used
+    /// only for creation.
     pub incarnation: u64,
     /// What the members of a cluster with several partitions agree on: one line, whose meaning is the caller's.
     pub partitioning: Option<String>,
@@ -74,7 +74,7 @@ impl Identity {
         of(self) == of(other) && self.replicas == other.replicas
     }
 
-    /// The first release would serve one of several partitions, as if it were all.
+    /// The first release would serve one of several partitions as if it were the whole key space.
     const fn first_format(&self) -> ClusterVersion {
         if self.partitioning.is_some() { ClusterVersion::PARTITIONS } else { ClusterVersion::FIRST }
     }
@@ -113,7 +113,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory of the node `expected`, or makes it if it does not exist or is empty.
+    /// Opens the directory of the node `expected`, or creates it if it does not exist or is empty.
     ///
     /// # Errors
     /// [`Fault::Refused`] if another process has the directory, or it belongs to another cluster, node, replica or
@@ -140,7 +140,7 @@ impl DataDir {
                 check(&path, &found, expected)?;
                 (found, finished, format)
             } else {
-                // Nothing was promised yet, so the node may be another one by now.
+                // Nothing was promised yet, so the node's identity may have changed.
                 begin_again(&path, &disk, expected)?;
                 (expected.clone(), false, expected.first_format())
             }
@@ -185,14 +185,14 @@ impl DataDir {
         Ok(finished.then_some(identity))
     }
 
-    /// Whether the directory was made just now, or its creation was interrupted: log and engine may be made, and
-    /// [`DataDir::finish_creation`] is due.
+    /// Whether the directory was just created, or its creation was interrupted. If so, the log and engine may be
+    /// created, and [`DataDir::finish_creation`] must be called.
     #[must_use]
     pub const fn is_fresh(&self) -> bool {
         !self.finished
     }
 
-    /// Log and engine exist: from now on they must. To be called before the node says anything to anyone.
+    /// Records that the log and engine exist, and must exist from here on. Call it before the node sends any message.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -204,7 +204,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Notes that a replica was added to this directory, or has left it.
+    /// Records that a replica was added to or removed from this directory.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -215,7 +215,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// The cluster reaches `level`. To be called before anything is stored by its rules; lower levels change nothing.
+    /// Records that the cluster has reached version `level`. Call it before storing anything in that version's format.
+    /// A lower version changes nothing.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -254,7 +255,7 @@ impl DataDir {
         self.path.join("engine")
     }
 
-    /// Directory for snapshots on their way in or out.
+    /// The directory for incoming and outgoing snapshots.
     #[must_use]
     pub fn snapshot(&self) -> PathBuf {
         self.path.join("snapshot")
@@ -267,8 +268,8 @@ impl DataDir {
     }
 }
 
-/// Clears away what an interrupted creation has left of another node. The directories stay: one may be a disk of its
-/// own.
+/// Removes what an interrupted creation for another node left behind. The directories stay, since one may be a mount
+/// point.
 fn begin_again(path: &Path, disk: &OsDisk, expected: &Identity) -> Result<(), Fault> {
     for directory in DIRECTORIES.map(|name| path.join(name)).iter().filter(|directory| directory.exists()) {
         empty(directory).map_err(|error| io_fault("empty", directory, &error))?;
@@ -448,7 +449,7 @@ fn check(path: &Path, found: &Identity, expected: &Identity) -> Result<(), Fault
     Ok(())
 }
 
-/// Whether a directory has nothing in it but what a new file system has.
+/// Whether a directory is empty, apart from `lost+found`.
 pub(crate) fn is_bare(directory: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(directory)? {
         if entry?.file_name() != LOST_AND_FOUND {

@@ -1,13 +1,13 @@
 //! Durable storage of a node: the write-ahead log, the state machine's rows, and the small files around them.
 //!
 //! - [`disk`]: the interface to the disk for the log and small files, with two implementations: the real one, and one
-//!   in memory that fails on command.
+//!   in memory with fault injection.
 //! - [`wal`]: the node's write-ahead log for all its groups. The only production code that attests durability.
 //! - [`engine`]: the state machine's rows in an LSM tree, without a log of its own.
 //! - [`layout`]: the data directory: its identity and its lock.
 //! - [`first_members`]: the initial members of the cluster.
 //! - [`log_place`]: a write-ahead log on a separate disk.
-//! - [`free_space`]: a reserve of room on a disk; [`dir_watch`]: a data directory that disappears.
+//! - [`free_space`]: reserves disk space; [`dir_watch`]: detects a data directory that disappears.
 //! - [`peers`]: recognizes a node that returned with an empty disk.
 //! - [`starts`]: recognizes a node that returned with an old copy of its data.
 //! - [`recovery_swap`]: replaces a member's data with its recovered copy.

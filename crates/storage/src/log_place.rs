@@ -1,8 +1,8 @@
 //! A write-ahead log on a separate disk: `wal` in the data directory is a link to it.
 //!
-//! Invariant: a member starts with the log it had, or not at all. The link stays with the data, so a start without the
-//! flag finds the log, and a start that names another place is refused: with an empty log the node would break its
-//! promises.
+//! Invariant: a member starts with its existing log or not at all. The link stays with the data, so a start without
+//! `--wal-dir` finds the log, and a start that names another directory is refused: with an empty log the node would
+//! break its promises.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -15,7 +15,7 @@ use crate::layout::{DataDir, is_bare};
 
 const LOG: &str = "wal";
 
-/// Refuses a data directory whose log lies on a disk that is not there. To be asked before the directory is opened.
+/// Rejects a data directory whose log is on a disk that is not mounted. Call it before opening the directory.
 ///
 /// # Errors
 /// [`Fault::Refused`].
@@ -35,7 +35,8 @@ pub fn check(data_dir: &Path) -> Result<(), Fault> {
     )))
 }
 
-/// Has the log of `data` lie in `place`: a new one is made there, and one that exists must be there.
+/// Ensures that the log of `data` is stored in `place`: a new log is created there, and an existing one must already be
+/// there.
 ///
 /// # Errors
 /// [`Fault::Refused`] if the log is elsewhere, or `place` holds something else; [`Fault::Io`].
@@ -71,7 +72,7 @@ pub fn keep_in(data: &DataDir, place: &Path) -> Result<(), Fault> {
             place.display()
         )));
     }
-    // Should this be interrupted, the next start finds no log, as before, and makes the link.
+    // If this is interrupted, the next start again finds no log and creates the link.
     fs::remove_dir(&link).map_err(|error| io_fault("remove", &link, &error))?;
     symlink(&place, &link).map_err(|error| io_fault("link", &link, &error))?;
     sync_name(&link)
@@ -127,7 +128,7 @@ mod tests {
         refused(keep_in(&other, &path("fast/wal")), "not empty");
         keep_in(&other, &path("more/wal")).expect("where it is anyway");
 
-        // The disk is not mounted: first its place is gone, then it is an empty directory.
+        // The disk is not mounted: first the mount point is missing, then it is an empty directory.
         fs::rename(path("fast"), path("unmounted")).expect("moved");
         refused(open(&path("data")).map(drop), "mount the disk");
         fs::create_dir_all(path("fast/wal")).expect("a place to mount at");

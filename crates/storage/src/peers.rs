@@ -1,8 +1,8 @@
-//! Recognizes a node that returned with an empty disk, by the random number of its data directory.
+//! Detects a node that returned with an empty disk, by the incarnation number of its data directory.
 //!
 //! Such a node has lost its promises and must not take part under its old id: it could vote twice in one ballot, or
-//! help a leader into office that lacks what it once acknowledged (Michael et al. 2017). Every data directory gets a
-//! random number when it is made. Each node stores the numbers of the others, durably, before it accepts their
+//! help elect a leader that lacks what it once acknowledged (Michael et al. 2017). Every data directory gets a
+//! random number when it is created. Each node stores the numbers of the others, durably, before it accepts their
 //! messages, and never accepts messages from the same node with another number.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ pub struct KnownPeers {
 }
 
 impl KnownPeers {
-    /// Reads the file; a missing file means that no other node was met yet.
+    /// Reads the file; a missing file means that no other node has connected yet.
     ///
     /// # Errors
     /// [`Fault::Corrupt`] if the file is not what was written; [`Fault::Io`].
@@ -41,17 +41,17 @@ impl KnownPeers {
         Ok(Self { disk, incarnations })
     }
 
-    /// The nodes met so far, and the data they spoke from.
+    /// The known nodes and their incarnations.
     #[must_use]
     pub const fn noted(&self) -> &BTreeMap<NodeId, u64> {
         &self.incarnations
     }
 
-    /// Notes a node's data, durably, and answers what is noted: the first note counts for ever. A node that speaks from
-    /// other data than that has lost its own.
+    /// Durably records a node's incarnation if it has none, and returns the recorded one: the first is permanent. A
+    /// node that presents a different incarnation has lost its data.
     ///
     /// # Errors
-    /// [`Fault::Io`]; the node is not noted then.
+    /// [`Fault::Io`]; nothing is recorded then.
     pub fn note(&mut self, node: NodeId, incarnation: u64) -> Result<u64, Fault> {
         if let Some(noted) = self.incarnations.get(&node) {
             return Ok(if planted(Defect::AmnesiacVotes) { incarnation } else { *noted });

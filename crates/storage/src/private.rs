@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-/// What group and others may do.
+/// The permission bits of group and others.
 const FOREIGN_BITS: u32 = 0o077;
 
-/// Takes from group and others what they may do with the data directory `root` and with everything below the
-/// `directories` in it, which may be links to other disks. Where that is refused, because the volume has another owner
-/// or knows no permissions, the node starts all the same: access was decided by whoever mounted the volume.
+/// Removes group and other permissions from the data directory `root` and from everything below its `directories`,
+/// which may be links to other disks. If that fails because the volume has another owner or does not support
+/// permissions, the node starts anyway: whoever mounted the volume has decided on access.
 pub(crate) fn tighten(root: &Path, directories: &[&str]) {
     let mut refused: Option<(PathBuf, io::Error)> = None;
     let mut note = |path: &Path, result: io::Result<()>| {
@@ -54,7 +54,7 @@ fn close(path: &Path) -> io::Result<()> {
     }
 }
 
-/// All files and directories in a directory; links lead elsewhere and are left alone.
+/// Visits all files and directories in a directory, without following links.
 fn each(directory: &Path, mut act: impl FnMut(PathBuf, bool) -> io::Result<()>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

@@ -1,13 +1,13 @@
-//! Recovered data takes the place of the data that it was made from, in the same directory: that may be a mounted
-//! volume, or lie where this user can make no other.
+//! Replaces a member's data with its recovered copy, inside the same directory: it may be a mounted volume, or its
+//! parent may not be writable.
 //!
 //! ```text
-//! .recovering/            in the making; means nothing, and the next attempt removes it
-//! .recovered-N/           complete: from now on it is the data, and moves up
-//! before-recovery-N/      the data before, whole; nothing here reads it again
+//! .recovering/            incomplete; ignored, and removed by the next attempt
+//! .recovered-N/           complete and authoritative; its contents are moved up
+//! before-recovery-N/      the previous data, complete; never read again
 //! ```
-//! Invariant: one rename decides, and every step after it can be repeated. `IDENTITY` moves out first and in last, so
-//! nobody, older releases included, takes a directory that is half moved for a data directory.
+//! Invariant: one rename commits the swap, and every later step is idempotent. `IDENTITY` moves out first and in last,
+//! so no release mistakes a half-moved directory for a data directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -21,15 +21,15 @@ const MAKING: &str = ".recovering";
 const MADE: &str = ".recovered-";
 const BEFORE: &str = "before-recovery-";
 const IDENTITY: &str = "IDENTITY";
-/// What every data directory has besides.
+/// The entries that every data directory has, apart from its identity.
 const PARTS: [&str; 4] = ["wal", "engine", "snapshot", "MEMBERS"];
-/// What it gets when it is used.
+/// The entries that are created once the directory is in use.
 const LATER: [&str; 2] = ["PEERS", "STARTS"];
 
-/// Where recovered data is to be made: a directory that is not there yet. What an interrupted recovery left is removed.
+/// The path at which to build recovered data. It does not exist yet: leftovers of an interrupted recovery are removed.
 ///
 /// # Errors
-/// [`Fault::Io`]; [`Fault::Refused`] if a part of the data directory is a mounted disk, which cannot be put aside.
+/// [`Fault::Io`]; [`Fault::Refused`] if a part of the data directory is a mount point, which cannot be moved aside.
 pub fn staging_dir(data_dir: &Path) -> Result<PathBuf, Fault> {
     let device = |path: &Path| fs::symlink_metadata(path).map(|found| found.dev());
     for part in PARTS.map(|part| data_dir.join(part)) {
@@ -47,7 +47,7 @@ pub fn staging_dir(data_dir: &Path) -> Result<PathBuf, Fault> {
     Ok(making)
 }
 
-/// Removes what was made and is not wanted.
+/// Removes the staging directory.
 ///
 /// # Errors
 /// [`Fault::Io`].
@@ -58,8 +58,8 @@ pub fn clear(making: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Puts the complete data directory `made`, below the [`staging_dir`] of `data_dir`, in the place of the data there.
-/// Answers where the data before is now.
+/// Replaces the data in `data_dir` with the complete data directory `made`, which is below its [`staging_dir`]. Returns
+/// the new location of the previous data.
 ///
 /// # Errors
 /// [`Fault::Io`]. Call [`resume`] then, now or at any later time.
@@ -74,8 +74,8 @@ pub fn swap_in(data_dir: &Path, made: &Path) -> Result<PathBuf, Fault> {
     Ok(before)
 }
 
-/// Ends what [`swap_in`] began, if it was interrupted. To be called before the directory is read. Answers where the
-/// data before is, if there was anything to do.
+/// Completes an interrupted [`swap_in`]. Call it before reading the directory. Returns the location of the previous
+/// data, if there was a swap to complete.
 ///
 /// # Errors
 /// [`Fault::Io`].
@@ -133,12 +133,12 @@ fn move_up(data_dir: &Path, made: &Path, number: u64) -> Result<PathBuf, Fault> 
 }
 
 fn sync_both(data_dir: &Path, before: &Path) -> Result<(), Fault> {
-    // First where things are now: a name that is lost from both would be lost for good.
+    // Sync the destination first: a name lost from both directories would be lost permanently.
     sync_name(&before.join(IDENTITY))?;
     sync_name(&data_dir.join(IDENTITY))
 }
 
-/// A link whose target is gone is there, too.
+/// A dangling link counts as existing.
 fn is_there(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }

@@ -55,7 +55,7 @@ impl SnapshotReader {
         Self { is_left_out, ..self }
     }
 
-    /// Goes back to the chunk `sequence`, which starts behind the key `after`: the receiver knows both.
+    /// Rewinds to the chunk `sequence`, which starts after the key `after`. The receiver supplies both.
     pub fn resume(&mut self, sequence: u32, after: Option<Bytes>) {
         (self.sequence, self.after, self.done) = (sequence, after, false);
     }
@@ -113,8 +113,7 @@ impl SnapshotWriter {
         Self { builder, next: 0, complete: false }
     }
 
-    /// Takes a chunk; answers whether it was the last one. A chunk that was taken before is ignored: the sender may
-    /// repeat.
+    /// Accepts a chunk and returns whether it was the last. A duplicate is ignored, since the sender may retransmit.
     ///
     /// # Errors
     /// [`Fault::Corrupt`] if the chunk is damaged or not the next one; the builder is unchanged then, and the sender
@@ -133,7 +132,7 @@ impl SnapshotWriter {
         Ok(last)
     }
 
-    /// Where the stream goes on: number of the next chunk, and the last key taken.
+    /// Where the stream continues: the number of the next chunk, and the last key received.
     #[must_use]
     pub fn position(&self) -> (u32, Option<Bytes>) {
         (self.next, self.builder.last().cloned())

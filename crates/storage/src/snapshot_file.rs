@@ -1,8 +1,8 @@
 //! A snapshot file: the chunks of [`crate::snapshot`], each after its length.
 //!
 //! ```text
-//! "SINEWSN2" | length u32 | chunk | length u32 | chunk ...       the last chunk says that it is the last
-//! zeros up to a multiple of 512 | SHA-256 over all before it     so that etcdctl takes the file for a whole one
+//! "SINEWSN2" | length u32 | chunk | length u32 | chunk ...       the last chunk is flagged
+//! zeros up to a multiple of 512 | SHA-256 of the above           so that etcdctl accepts the file as complete
 //! ```
 //! Invariant: a file that was truncated, changed in any byte or extended is never accepted: chunks are numbered and
 //! have checksums, and the file ends with zeros and the digest after the last chunk.
@@ -22,10 +22,11 @@ const CHUNK_BYTES_MAX: usize = 2 * limits::PEER_FRAME_BYTES_MAX;
 
 /// The length of a SHA-256 digest.
 const DIGEST_BYTES: usize = 32;
-/// What stands before the digest is a multiple of this: etcdctl's test for a whole file, from the pages of etcd's.
+/// The length before the digest is a multiple of this. etcdctl tests completeness that way, since etcd's files consist
+/// of pages.
 const PAGE_BYTES: usize = 512;
 
-/// Makes a file of chunks, piece by piece.
+/// Encodes chunks as the successive pieces of a file.
 #[derive(Debug)]
 pub struct SnapshotFrames {
     digest: Sha256,
@@ -59,7 +60,7 @@ impl SnapshotFrames {
     }
 }
 
-/// Bytes that are missing from a whole number of pages.
+/// The bytes needed to pad to a whole number of pages.
 const fn padding(length: usize) -> usize {
     length.next_multiple_of(PAGE_BYTES) - length
 }
@@ -70,7 +71,7 @@ pub struct SnapshotFile<R> {
     place: String,
     next: u32,
     complete: bool,
-    /// Over what was read, and how much that was.
+    /// The digest and length of what was read so far.
     digest: Sha256,
     length: usize,
 }
@@ -140,7 +141,7 @@ impl<R: Read> SnapshotFile<R> {
         Ok(())
     }
 
-    /// Reads until the buffer is full or the file ends; answers with how much there was.
+    /// Reads until the buffer is full or the file ends, and returns the number of bytes read.
     fn fill(&mut self, buffer: &mut [u8]) -> Result<usize, Fault> {
         let mut filled = 0;
         while filled < buffer.len() {

@@ -1,13 +1,13 @@
-//! Recognizes a member that returned with an old copy of its data, by the starts that the copy knows.
+//! Detects a member that returned with an old copy of its data, by the start history in that copy.
 //!
-//! Such a member has forgotten what it acknowledged since the copy was made, and its promises. Every start draws a
-//! random number and stores it, in a list of the latest, before the member says anything to anybody. The others
-//! remember, durably, the latest start that they have met of each member, and listen to it only if its list contains
-//! that one. A member whose list was found too old notes that, and never starts from this data again: otherwise it
-//! could start until the others' memory is older than its list.
+//! Such a member has forgotten its promises and what it acknowledged since the copy was made. Every start generates a
+//! random ID and appends it to a durable list of recent starts before the member sends any message. Each member durably
+//! records the latest start that it has seen of every peer, and accepts a peer only if its list contains that start. A
+//! member whose list was found to be outdated records that, and never starts from this data again: otherwise it could
+//! keep restarting until the start that its peers remember is older than its whole list.
 //!
-//! A member that runs for long adds a start from time to time. What this cannot see is a copy made since the latest
-//! one: its list is the one that the others expect.
+//! A long-running member adds a start periodically. A copy made since the latest start cannot be detected, because its
+//! list is the one that the peers expect.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,7 +21,7 @@ use crate::disk::{Disk, read_file, replace_file};
 const FILE: &str = "STARTS";
 const FORMAT: &str = "sinew-starts 1";
 const FILE_BYTES_MAX: usize = 1 << 20;
-/// So many starts of its own a member remembers.
+/// How many of its own starts a member remembers.
 pub const STARTS_MAX: usize = 64;
 
 /// One start of a member.
@@ -29,7 +29,7 @@ pub const STARTS_MAX: usize = 64;
 pub struct Start {
     /// Starts are counted from 1, over the whole life of the data directory.
     pub number: u64,
-    /// The random number that was drawn.
+    /// The random ID.
     pub id: u64,
 }
 
@@ -38,7 +38,7 @@ pub struct Start {
 pub struct LatestStarts {
     /// The number of the last.
     pub last: u64,
-    /// Their random numbers, the last one last.
+    /// Their random IDs, oldest first.
     pub ids: Vec<u64>,
 }
 
@@ -49,8 +49,8 @@ impl LatestStarts {
         self.ids.last().map(|id| Start { number: self.last, id: *id })
     }
 
-    /// Whether a member with these starts may have had `met`, the latest that others have met of it. What is older than
-    /// the whole list is taken for true.
+    /// Whether these starts are consistent with `met`, the latest start that peers have seen of the member. A start
+    /// older than the whole list is assumed to be.
     #[must_use]
     pub fn follow(&self, met: Start) -> bool {
         let Some(back) = self.last.checked_sub(met.number) else { return false };
@@ -71,7 +71,7 @@ impl LatestStarts {
 struct Noted {
     own: LatestStarts,
     met: BTreeMap<NodeId, Start>,
-    /// Another member has met a later start than those in `own`.
+    /// Another member has seen a later start than those in `own`.
     is_outdated: bool,
 }
 
@@ -82,7 +82,7 @@ pub struct Starts {
 }
 
 impl Starts {
-    /// Reads the file and adds a start to it, durably. To be called at every start, before the member speaks to others.
+    /// Reads the file and durably adds a start. Call it at every start, before the member contacts its peers.
     ///
     /// # Errors
     /// [`Fault::Refused`] if this data was found to be an old copy; [`Fault::Corrupt`] if the file is not what was
@@ -98,7 +98,7 @@ impl Starts {
         Ok(starts)
     }
 
-    /// The data directory, as an operator would look for it.
+    /// The data directory, for messages to the operator.
     #[must_use]
     pub fn place(&self) -> String {
         self.disk.describe("")
@@ -110,7 +110,7 @@ impl Starts {
         &self.noted.own
     }
 
-    /// Adds a start while the member runs: older copies of its data can be told from it from now on.
+    /// Adds a start while the member is running, so that older copies of its data become detectable.
     ///
     /// # Errors
     /// [`Fault::Io`]; nothing has changed then.
@@ -120,11 +120,11 @@ impl Starts {
         self.store(noted)
     }
 
-    /// Takes what another member says of its starts, and notes the last one, durably. Answers a start that it does not
-    /// know, if there is one: then it speaks from an old copy of its data, and must not be listened to.
+    /// Checks the starts that a peer reports, and durably records the last one. Returns a recorded start that the peer
+    /// lacks, if any: the peer then runs on an old copy of its data and must be rejected.
     ///
     /// # Errors
-    /// [`Fault::Io`]; the member must not be listened to then.
+    /// [`Fault::Io`]; the peer must be rejected then.
     pub fn meet(&mut self, node: NodeId, starts: &LatestStarts) -> Result<Option<Start>, Fault> {
         let Some(newest) = starts.newest() else { return Ok(None) };
         let before = self.noted.met.get(&node).copied();
@@ -140,8 +140,8 @@ impl Starts {
         Ok(None)
     }
 
-    /// Another member has met this one at the start `id`. Whether this data does not know it: then it is an old copy,
-    /// which is noted, and there is no start from it any more.
+    /// Whether this data lacks the start `id`, which a peer has seen of this member. If so, it is durably marked as an
+    /// old copy and can never be started again.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -172,7 +172,7 @@ pub fn outdated(place: &str, me: NodeId) -> Fault {
     ))
 }
 
-/// Data of releases that knew no starts has no file.
+/// Data written by older releases has no such file.
 fn read(disk: &dyn Disk) -> Result<Noted, Fault> {
     if !disk.exists(FILE)? {
         return Ok(Noted::default());

@@ -1,5 +1,5 @@
-//! The load of a node: a state machine that applies puts in small batches, flushes and compactions behind it, and
-//! clients that read meanwhile. Times are processor time of the thread, so that neighbours do not count.
+//! Benchmarks the workload of a node: a state machine that applies puts in small batches, background flushes and
+//! compactions, and concurrent readers. Times are per-thread CPU time, so other processes do not affect them.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ const SCAN_ROWS: usize = 50;
 /// Point reads, and one scan, after which the reader pauses.
 const READS: u64 = 10;
 
-/// Processor time of this thread.
+/// CPU time of this thread.
 fn processor() -> Duration {
     let now = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)

@@ -1,8 +1,8 @@
 //! The disk interface of the log and the small files: named files under one root, positioned reads and writes, explicit
 //! syncs. No data is durable before `sync_data`, no name before `sync_dir`.
 //!
-//! Two implementations: [`OsDisk`] on a directory of the operating system, [`MemDisk`] in memory with crashes and
-//! faults on command. Both are run by the same log code.
+//! Two implementations: [`OsDisk`] on a directory of the operating system, [`MemDisk`] in memory with injected crashes
+//! and faults. The same log code runs on both.
 
 mod mem;
 mod os;
@@ -21,7 +21,7 @@ pub use path::{create_directories, sync_name};
 pub use space::FreeSpace;
 pub use unchanged::UnchangedDisk;
 
-/// How a [`Fault::Io`]'s cause starts when the disk has no room left.
+/// How a [`Fault::Io`]'s cause starts when the disk has no space left.
 pub const DISK_FULL: &str = "disk full";
 
 /// The unit in which a disk is assumed to tear, and the log's alignment: no acknowledged byte shares a block with a
@@ -40,7 +40,7 @@ pub trait Disk: Send + Sync {
     /// An existing file, for reading and writing.
     fn open(&self, name: &str) -> Result<Arc<dyn File>, Fault>;
 
-    /// Makes a directory; one that exists is fine. The parent must exist; it is synced.
+    /// Creates a directory; one that exists is fine. The parent must exist; it is synced.
     fn create_dir(&self, name: &str) -> Result<(), Fault>;
 
     /// The names of the files in a directory, without the directory, ascending.
@@ -61,7 +61,7 @@ pub trait Disk: Send + Sync {
     /// Bytes that can still be written to files in a directory; `None` if that is not known.
     fn free_bytes(&self, dir: &str) -> Result<Option<u64>, Fault>;
 
-    /// The name as an operator would look for it.
+    /// The name, for messages to the operator.
     fn describe(&self, name: &str) -> String;
 }
 
@@ -93,7 +93,7 @@ pub trait File: Send + Sync {
     }
 }
 
-/// Whether a fault means that the disk has no room left.
+/// Whether a fault means that the disk has no space left.
 #[must_use]
 pub fn is_full(fault: &Fault) -> bool {
     matches!(fault, Fault::Io { cause, .. } if cause.starts_with(DISK_FULL))

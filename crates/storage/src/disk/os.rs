@@ -45,7 +45,7 @@ impl OsDisk {
     }
 }
 
-/// Translates an operating system error; out of space is marked, since it is the one the operator can mend.
+/// Translates an operating system error. A full disk is marked, since the operator can fix it.
 pub(crate) fn io_fault(operation: &'static str, path: &Path, error: &io::Error) -> Fault {
     let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
     let cause = if full {

@@ -1,4 +1,4 @@
-//! Makes names durable outside a data directory: that of the directory itself, and those of files that users ask for.
+//! Makes directory entries durable outside a data directory: that of the directory itself, and those of output files.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -8,7 +8,7 @@ use base::Fault;
 
 use super::io_fault;
 
-/// Makes a directory and all that are missing above it. Each is durable before the next is made in it: after a power
+/// Creates a directory and all that are missing above it. Each is durable before the next is made in it: after a power
 /// loss a directory of which only the last name was synced would be gone with everything it held.
 ///
 /// # Errors
@@ -22,7 +22,7 @@ fn create(path: &Path, mut sync: impl FnMut(&Path) -> Result<(), Fault>) -> Resu
         path.ancestors().take_while(|level| !level.as_os_str().is_empty() && !level.is_dir()).collect();
     for level in missing.into_iter().rev() {
         match fs::create_dir(level) {
-            // By another node that starts beside this one.
+            // Created concurrently by another node.
             Err(error) if error.kind() == ErrorKind::AlreadyExists && level.is_dir() => {}
             made => made.map_err(|error| io_fault("create directory", level, &error))?,
         }
@@ -38,7 +38,7 @@ fn create(path: &Path, mut sync: impl FnMut(&Path) -> Result<(), Fault>) -> Resu
 pub fn sync_name(path: &Path) -> Result<(), Fault> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match File::open(parent).and_then(|directory| directory.sync_all()) {
-        // A file system that knows no such thing, as some shared folders do: there is nothing to wait for.
+        // Some file systems, such as shared folders, do not support syncing a directory.
         Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
         synced => synced.map_err(|error| io_fault("fsync directory", parent, &error)),
     }

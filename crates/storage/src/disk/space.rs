@@ -1,4 +1,4 @@
-//! How much room a file system has.
+//! Queries the free space of a file system.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use rustix::fs::statvfs;
 
 use super::io_fault;
 
-/// The room on a file system.
+/// The free and total space of a file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FreeSpace {
     /// Bytes that this process may still write.
@@ -17,7 +17,7 @@ pub struct FreeSpace {
 }
 
 impl FreeSpace {
-    /// The room on the file system that holds `path`; `None` if it does not tell, as some network file systems.
+    /// The space on the file system that holds `path`; `None` if it is not reported, as by some network file systems.
     ///
     /// # Errors
     /// [`Fault::Io`], for example if `path` is gone.

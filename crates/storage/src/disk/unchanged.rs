@@ -1,7 +1,7 @@
-//! A disk that is looked at and stays as it is: whatever is written, renamed or removed there goes nowhere.
+//! A disk wrapper that leaves the underlying disk unchanged: writes, renames and removals are discarded.
 //!
-//! The log repairs its end when it is opened, and reads only what it did not repair. Over this disk it can be read
-//! while its files stay the evidence that they are.
+//! The log repairs its tail when it is opened, and reads only what it did not repair. Through this wrapper it can be
+//! read while its files are preserved as evidence.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ pub struct UnchangedDisk(Arc<dyn Disk>);
 struct UnchangedFile(Arc<dyn File>);
 
 impl UnchangedDisk {
-    /// Looks at `disk`.
+    /// Wraps `disk`.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>) -> Self {
         Self(disk)

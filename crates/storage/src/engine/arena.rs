@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 const CHUNK_BYTES_MIN: usize = 4 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// Where some bytes lie in an arena.
+/// The location of some bytes in an arena.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece {
     chunk: u32,
@@ -69,7 +69,7 @@ pub(super) struct Arena {
 }
 
 impl Arena {
-    /// Takes chunks from `spare`, and leaves them there.
+    /// Takes chunks from `spare`, and returns them when dropped.
     pub(super) fn new(spare: &Arc<SpareChunks>) -> Self {
         Self { chunks: Vec::new(), bytes: 0, spare: Arc::clone(spare) }
     }

@@ -38,7 +38,7 @@ const SCAN_ROWS_MAX: usize = 256;
 /// Bytes after which such a piece ends early.
 const SCAN_BYTES: usize = 64 << 10;
 
-/// Kinds of rows that are put in order when they are read.
+/// Kinds of rows that are sorted lazily, on the first read.
 const READ_SELDOM: [u8; 2] = [HISTORY_ROWS, ATTACHMENT_ROWS];
 
 /// Which keys are sorted together: those that begin with the same byte and are of the same replicated group, whose
@@ -237,7 +237,7 @@ impl Drop for Buffer {
 pub(super) struct Cursor<'a> {
     buffer: &'a Buffer,
     seqno: SeqNo,
-    /// What was not copied yet lies between.
+    /// What was not copied yet is between these bounds.
     from: Bound<Bytes>,
     to: Bound<Bytes>,
     /// Rows copied from the lower end, ascending, and from the upper end, descending.

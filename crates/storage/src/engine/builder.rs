@@ -38,7 +38,7 @@ impl Built {
         *self.store
     }
 
-    /// The rows, to be copied. The files go with the last view.
+    /// The rows, to be copied. The files are removed with the last view.
     pub(super) fn into_source(self) -> Arc<Store> {
         Arc::new(*self.store)
     }
@@ -89,7 +89,7 @@ impl EngineBuilder {
         Ok(())
     }
 
-    /// The last key taken, from where a transfer that was interrupted goes on.
+    /// The last key received, after which an interrupted transfer resumes.
     #[must_use]
     pub const fn last(&self) -> Option<&Bytes> {
         self.last.as_ref()

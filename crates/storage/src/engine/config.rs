@@ -22,12 +22,12 @@ const DESCRIPTORS_MAX: usize = 256;
 const FILTER_BITS_PER_ROW: f32 = 10.0;
 /// Size of a table on disk.
 pub(super) const TABLE_BYTES: u64 = 32 << 20;
-/// The same when the disk has little room.
+/// Size of a table when disk space is low.
 const FRUGAL_TABLE_BYTES: u64 = 8 << 20;
 /// Runs in level 0 that start a compaction. A read has to look at all of them.
 const LEVEL0_RUNS: u8 = 8;
-/// The same when current rows and leases are in memory: only reads of the past look at the runs then. Each compaction
-/// rewrites all history there is, so half as many of them are half the work.
+/// Runs in level 0 that start a compaction when current rows and leases are resident, so that only historical reads
+/// search the runs. Each compaction rewrites the entire history, so half as many compactions are half the work.
 const LEVEL0_RUNS_RESIDENT: u8 = 64;
 /// Runs in level 0 that show that compaction falls behind, and that it is far behind.
 pub(super) const LEVEL0_RUNS_HIGH: usize = 80;
@@ -50,7 +50,7 @@ impl Caches {
     }
 }
 
-/// Opens or makes the tree in `path`.
+/// Opens or creates the tree in `path`.
 pub(super) fn open_tree(
     path: &Path,
     options: EngineOptions,
@@ -88,20 +88,20 @@ pub(super) fn strategy(resident: bool) -> Arc<Leveled> {
     Arc::new(Leveled::default().with_l0_threshold(runs).with_table_target_size(TABLE_BYTES))
 }
 
-/// The strategy when the disk has no room for another copy of the tree: more work in all, but no piece needs more than
-/// about a hundred megabytes of room.
+/// The strategy when the disk has no space for another copy of the tree: more work in all, but no piece needs more than
+/// about a hundred megabytes of space.
 pub(super) fn frugal_strategy() -> Arc<Leveled> {
     Arc::new(Leveled::default().with_l0_threshold(LEVEL0_RUNS).with_table_target_size(FRUGAL_TABLE_BYTES))
 }
 
-/// The number of the version in force, as `current` in the tree at `path` names it.
+/// The number of the active version, as named by `current` in the tree at `path`.
 pub(super) fn version_in_force(path: &Path) -> Option<u64> {
     let current = std::fs::read(path.join("current")).ok()?;
     Some(u64::from_le_bytes(current.first_chunk().copied()?))
 }
 
-/// Verifies the file that lists the tree's tables. The tree itself does not: it would be made anew, silently empty, if
-/// `current` were missing, and would believe a damaged list.
+/// Verifies the file that lists the tree's tables. The tree itself does not: it would silently start empty if `current`
+/// were missing, and would trust a corrupt list.
 ///
 /// `current` holds the version's number (u64), the checksum of the file `v<number>` (XXH3, 128 bits) and the kind of
 /// checksum (u8, zero).

@@ -1,4 +1,4 @@
-//! A copy of an engine that may be changed while the original stays as it is.
+//! Copies an engine, so that the copy can be modified without affecting the original.
 
 use std::fs;
 use std::path::Path;

@@ -18,7 +18,7 @@ use super::room::free_beyond;
 
 /// The tree's directory of tables; each file is named by its number.
 pub(super) const TABLES: &str = "tables";
-/// Bytes written between two pieces of advice.
+/// Bytes written between two writeback hints.
 const PIECE_BYTES: usize = 128 << 10;
 /// Pause after each piece in a flush that is not urgent, so that the disk is free for the log in between.
 const REST: Duration = Duration::from_millis(2);
@@ -64,18 +64,18 @@ impl EarlyWriteback {
         }
     }
 
-    /// Looks for tables that are new, and lets go of those that are whole: a compaction may write thousands.
+    /// Opens new tables and closes complete ones: a compaction may write thousands.
     fn find(&mut self) {
         self.before = self.growing.last_key_value().map_or(self.before, |(last, _)| *last);
         self.growing.clear();
         for number in numbers(&self.tables).filter(|number| *number > self.before) {
-            // Gone already: another compaction took it in.
+            // Already removed by another compaction.
             let Ok(file) = File::open(self.tables.join(number.to_string())) else { continue };
             self.growing.entry(number).or_insert((file, 0));
         }
     }
 
-    /// Has what was written since the last time sent to the disk. Answers whether there was anything.
+    /// Starts the writeback of what was written since the last call. Returns whether there was anything.
     fn push(&mut self) -> bool {
         let mut any = false;
         for (file, pushed) in self.growing.values_mut() {
@@ -97,8 +97,8 @@ pub(super) fn numbers(tables: &Path) -> impl Iterator<Item = u64> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Lets the tables of each compaction writeback. The tree shows the rows of a compaction only to compaction filters, so
-/// this is one that keeps every row.
+/// Drives early writeback during compactions. The tree shows the rows of a compaction only to compaction filters, so
+/// this is a filter that keeps every row.
 #[derive(Debug)]
 pub(super) struct CompactionWriteback(pub(super) PathBuf);
 

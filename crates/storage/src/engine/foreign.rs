@@ -9,15 +9,15 @@ use tracing::warn;
 use super::early_writeback::TABLES;
 use crate::disk::io_fault;
 
-/// Where it is put, next to the trees.
+/// The directory that receives such files, next to the trees.
 const ASIDE: &str = "foreign";
 /// The name that an NFS client gives to a file that was removed while it was open: it can be deleted.
 const REMOVED_PREFIX: &str = ".nfs";
 
-/// Clears the tables of the tree at `path`, in the engine's directory `root`, of everything that is none.
+/// Moves everything but tables out of the table directory of the tree at `path`, in the engine's directory `root`.
 pub(super) fn put_aside(root: &Path, path: &Path) -> Result<(), Fault> {
     let tables = path.join(TABLES);
-    // The tree tells better what it means if they are missing.
+    // If the directory is missing, the tree reports a better error.
     let Ok(entries) = std::fs::read_dir(&tables) else { return Ok(()) };
     for entry in entries {
         let entry = entry.map_err(|error| io_fault("list", &tables, &error))?;

@@ -53,9 +53,9 @@ pub(super) fn newest_first(sealed: &[Arc<Buffer>]) -> Vec<RwLockReadGuard<'_, Ro
     sealed.iter().rev().map(|buffer| buffer.all_rows()).collect()
 }
 
-/// What a flush of sealed buffers, newest first, has to write of the rows whose keys begin with one of `tags`: the
-/// newest version of each, in order. Nobody will look for older ones in the table: a snapshot that needs them holds the
-/// buffers.
+/// The rows that a flush of sealed buffers (newest first) writes for keys that begin with one of `tags`: the newest
+/// version of each, in order. Older versions are never read from the table, because a snapshot that needs them holds
+/// the buffers.
 pub(super) fn newest_rows<'a>(
     buffers: &'a [RwLockReadGuard<'_, Rows>],
     tags: &RangeInclusive<u8>,
@@ -73,7 +73,7 @@ pub(super) fn newest_rows<'a>(
     })
 }
 
-/// A row as the tree wants it.
+/// Converts a row to the tree's type.
 pub(super) fn tree_row((key, seqno, value): (&[u8], SeqNo, Option<&[u8]>)) -> InternalValue {
     match value {
         Some(value) => InternalValue::from_components(Slice::new(key), Slice::new(value), seqno, ValueType::Value),

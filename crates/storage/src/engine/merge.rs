@@ -92,7 +92,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// See the head of this file.
+/// Merges sources in key order; for equal keys the newest source wins.
 struct Merge<'a> {
     sources: Vec<Source<'a>>,
 }

@@ -20,11 +20,11 @@
 //! - `layers`: the write buffers in front of a tree. `buffer`: one of them, made of `sorted_keys` and `arena` (bytes).
 //! - `view`: snapshots. `merge`: their scans.
 //! - `row_cache`: the latest value of rows that are read by key. `resident`: all current rows, while the tree is small.
-//! - `room`: what happens when the disk is full.
+//! - `room`: handles a full disk.
 //! - `early_writeback`: tables go to the disk while they are written, not all at once.
 //! - `pointer`: which directory is the current tree.
 //! - `copy`: the same state in another directory.
-//! - `builder`: a second tree, for a snapshot from another node. `replacement`: one group's rows make way for others.
+//! - `builder`: a second tree, for a snapshot from another node. `replacement`: replaces the rows of one group.
 //! - `foreign`: files in the directory that are not ours.
 
 mod arena;
@@ -104,7 +104,7 @@ impl EngineOptions {
 /// Backpressure: whether writers should slow down.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Pressure {
-    /// No.
+    /// No backpressure.
     None,
     /// Flushes or compactions fall behind: propose less.
     High,
@@ -112,7 +112,7 @@ pub enum Pressure {
     Full,
 }
 
-/// Figures for metrics and status.
+/// Statistics for metrics and status.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EngineStats {
     /// Bytes of tables.
@@ -139,10 +139,10 @@ pub struct LsmEngine {
     options: EngineOptions,
     caches: Caches,
     current: RwLock<Arc<Store>>,
-    /// Held by writers for the time of a batch, and while a tree takes the place of another. Names the group whose rows
-    /// are being replaced: batches with rows of that group wait.
+    /// Held by writers for the duration of a batch, and while the tree is replaced. Contains the group whose rows are
+    /// being replaced: batches with rows of that group wait.
     writer: Mutex<Option<Space>>,
-    /// No rows are being replaced any more.
+    /// Notified when a replacement of rows ends.
     replaced: Condvar,
     /// One builder is made at a time.
     making: Mutex<()>,
@@ -151,7 +151,7 @@ pub struct LsmEngine {
 }
 
 impl LsmEngine {
-    /// Opens the engine in the directory `root`, or makes an empty one if there is none. What an interrupted snapshot
+    /// Opens the engine in the directory `root`, or creates an empty one if there is none. What an interrupted snapshot
     /// installation left behind is removed.
     ///
     /// # Errors
@@ -188,41 +188,41 @@ impl LsmEngine {
         Arc::clone(&self.current.read())
     }
 
-    /// All upkeep in one call: [`Self::flush_sealed`], then [`Self::compact`]. For callers that can wait, or have one
-    /// thread only: while a compaction runs nothing is flushed, and writers may have to wait for its end.
+    /// Runs all maintenance: [`Self::flush_sealed`], then [`Self::compact`]. For callers that can wait or have only one
+    /// thread: nothing is flushed during a compaction, and writers may have to wait for it.
     ///
     /// # Errors
-    /// [`Fault::Io`], for good: see above.
+    /// [`Fault::Io`], permanently unless the disk is full.
     pub fn maintain(&self) -> Result<bool, Fault> {
         let flushed = self.flush_sealed()?;
         Ok(self.compact()? || flushed)
     }
 
-    /// Writes sealed buffers to level 0, durably. Answers whether there were any. Takes about as long as the disk
-    /// needs for them; reads, writes and a compaction go on meanwhile. To be called by a thread of its own as soon as
-    /// [`Self::write_stall`] is above [`Pressure::None`], or every few milliseconds.
+    /// Writes sealed buffers to level 0, durably. Returns whether there were any. Takes about as long as the disk
+    /// needs for them; reads, writes and a compaction continue meanwhile. Must be called by a thread of its own as soon
+    /// as [`Self::write_stall`] is above [`Pressure::None`], or every few milliseconds.
     ///
     /// # Errors
-    /// [`Fault::Io`], for good: see above.
+    /// [`Fault::Io`], permanently unless the disk is full.
     pub fn flush_sealed(&self) -> Result<bool, Fault> {
         self.store().flush()
     }
 
-    /// Performs at most one compaction. Answers whether there may be more to do. It can take seconds; reads, writes and
-    /// flushes go on meanwhile.
+    /// Performs at most one compaction. Returns whether there may be more to do. It can take seconds; reads, writes and
+    /// flushes continue meanwhile.
     ///
     /// # Errors
-    /// [`Fault::Io`], for good: see above.
+    /// [`Fault::Io`], permanently unless the disk is full.
     pub fn compact(&self) -> Result<bool, Fault> {
         let _one = self.upkeep.lock();
         self.store().compact()
     }
 
-    /// Makes room: writes everything out and rewrites all tables without what was deleted or replaced. Reads, writes
-    /// and flushes go on meanwhile.
+    /// Reclaims disk space: flushes everything and rewrites all tables without deleted or replaced rows. Reads, writes
+    /// and flushes continue meanwhile.
     ///
     /// # Errors
-    /// [`Fault::Io`], for good: see above.
+    /// [`Fault::Io`], permanently unless the disk is full.
     pub fn compact_fully(&self) -> Result<(), Fault> {
         let _one = self.upkeep.lock();
         self.flush_all()?;
@@ -291,8 +291,8 @@ impl LsmEngine {
         space.view(Box::new(self.store().pinned_view()))
     }
 
-    /// Starts a second engine next to this one, to be filled from a snapshot of a group and put in the place of the
-    /// group's rows. Several groups may have one at a time.
+    /// Creates a second tree next to this one, to be filled from a group's snapshot and to replace the group's rows.
+    /// Several groups may each have one at the same time.
     ///
     /// # Errors
     /// [`Fault::Io`].
@@ -305,12 +305,12 @@ impl LsmEngine {
         Ok(EngineBuilder::new(space, Store::create(&self.root, number, self.options, &self.caches)?))
     }
 
-    /// Puts a finished builder's rows in the place of all rows that their group has, atomically and durably: after a
-    /// crash the engine has either the old rows or the new ones. Views from before keep the old ones.
+    /// Replaces all rows of a group with those of a finished builder, atomically and durably: after a crash the engine
+    /// has either the old rows or the new ones. Existing views keep the old ones.
     ///
-    /// If the engine holds no other group, the new tree takes the place of the old one, whose files are removed once
-    /// the last view of them is gone. Otherwise the differences are written to this tree, which takes as long as the
-    /// group's rows are many. Writers of other groups go on meanwhile, those of this group wait.
+    /// If the engine holds no other group, the new tree replaces the old one, whose files are removed once their last
+    /// view is dropped. Otherwise the differences are written to this tree, in time proportional to the group's rows.
+    /// Writers of other groups continue meanwhile; those of this group wait.
     ///
     /// # Errors
     /// [`Fault::Io`]; nothing has changed then, unless the fault names the pointer file.
@@ -345,7 +345,7 @@ impl LsmEngine {
         writer
     }
 
-    /// Puts rows in the place of those of one group, while others write.
+    /// Replaces the rows of one group while other groups keep writing.
     fn replace(
         &self,
         mut writer: MutexGuard<'_, Option<Space>>,
@@ -360,7 +360,7 @@ impl LsmEngine {
         done
     }
 
-    /// Puts a tree in the place of the current one. To be called with the writers' lock.
+    /// Replaces the current tree. The caller holds the writer lock.
     fn switch_to(&self, store: Store) -> Result<(), Fault> {
         let mut current = self.current.write();
         assert!(store.number() > current.number(), "a builder of another engine, or an old one");
@@ -371,7 +371,7 @@ impl LsmEngine {
         Ok(())
     }
 
-    /// Figures for metrics and status.
+    /// Statistics for metrics and status.
     #[must_use]
     pub fn stats(&self) -> EngineStats {
         self.store().stats()

@@ -27,7 +27,7 @@ fn contents(number: u64) -> String {
     format!("{text} crc {:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
-/// The current tree; `None` if no engine was ever made here, or its making was interrupted.
+/// The current tree; `None` if no engine was ever created here, or its creation was interrupted.
 pub(super) fn read(disk: &OsDisk) -> Result<Option<u64>, Fault> {
     let path = disk.describe(FILE);
     if !disk.exists(FILE)? {

@@ -1,7 +1,7 @@
-//! What has to be written to put a snapshot's rows in the place of those that a replicated group has.
+//! Computes the changes that replace the rows of a replicated group with those of a snapshot.
 //!
-//! Invariant: applied to the old rows, the changes give the new ones. Rows that stay as they are cost nothing, so a
-//! member that lags a little writes little.
+//! Invariant: applying the changes to the old rows yields the new ones. Unchanged rows are not written, so a member
+//! that lags a little writes little.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -10,7 +10,7 @@ use base::Fault;
 use bytes::Bytes;
 use mvcc::engine::Scan;
 
-/// The changes in key order; a row without a value goes.
+/// The changes in key order; a row without a value is deleted.
 pub(super) struct Changes<'a> {
     old: Peekable<Scan<'a>>,
     new: Peekable<Scan<'a>>,

@@ -1,6 +1,6 @@
 //! Resident rows: whole groups of the tree's rows that are held in memory as long as they are small. The groups are the
-//! current rows, those of leases, and those that count keys. Each comes and goes on its own, so that many leases do not
-//! slow down reads of few keys.
+//! current rows, those of leases, and those that count keys. Each is loaded and evicted independently, so that many
+//! leases do not slow down reads of few keys.
 //!
 //! The tree holds recently overwritten rows several times, in level 0 and below, so a scan of fifty neighbours merges
 //! ten sources of fifty rows. Here every row exists once, next to its neighbour.
@@ -29,7 +29,7 @@ pub(super) const GROUPS: [RangeInclusive<u8>; 6] = [
 /// Those with current rows.
 const CURRENT: [usize; 2] = [0, 3];
 
-/// The groups that are held, by the place of their tags in [`GROUPS`].
+/// The resident groups, indexed like [`GROUPS`].
 #[derive(Clone, Debug)]
 pub(super) struct ResidentRows(pub(super) [Option<Arc<ResidentGroup>>; GROUPS.len()]);
 

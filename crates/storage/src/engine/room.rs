@@ -1,7 +1,7 @@
-//! What a tree does when its disk is full: a flush or a compaction fails, leaves nothing behind, and is tried again.
+//! Handles a full disk: a flush or compaction fails, its partial output is removed, and it is retried after a backoff.
 //!
-//! Invariant: a file is removed only if no version of the tree ever had it, and nobody writes a table at that moment.
-//! The tree itself removes what a failed piece of work has written only when it is opened again.
+//! Invariant: a file is removed only if no version of the tree ever contained it, and no table is being written. The
+//! tree itself removes the output of failed work only when it is reopened.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -17,17 +17,17 @@ use super::early_writeback::{TABLES, numbers};
 use crate::disk::FreeSpace;
 use crate::free_space::no_room;
 
-/// After a failure for want of space the same kind of work rests for so long.
+/// How long a kind of work backs off after running out of space.
 const REST: Duration = Duration::from_secs(1);
-/// A compaction that does not fit has written much before it gives up, so each time it rests twice as long, up to this.
+/// A compaction writes a lot before it runs out of space, so its backoff doubles each time, up to this.
 const COMPACTION_REST_MAX: Duration = Duration::from_secs(32);
-/// What a flush needs beside its rows: a list of tables, and what tables have beside rows.
+/// The space that a flush needs in addition to its rows: the list of tables, and table metadata.
 const FLUSH_OVERHEAD_BYTES: u64 = 1 << 20;
-/// What compactions leave to the log, to flushes and to others, in bytes; less on a small disk.
+/// The space that compactions leave free for the log, flushes and other programs; less on a small disk.
 const LEFT_BYTES: u64 = 16 << 20;
-/// The same as a part of the disk.
+/// On a small disk the headroom is its size divided by this.
 const LEFT_PART: u64 = 64;
-/// Numbers of tables that are remembered before those that are gone are forgotten.
+/// How many table numbers are remembered before those of removed tables are pruned.
 const KNOWN_MAX: usize = 4096;
 
 /// Kinds of work that write tables.
@@ -35,23 +35,23 @@ const KNOWN_MAX: usize = 4096;
 pub(super) enum Work {
     Flush,
     Compaction,
-    /// Asked for, and repeated by whoever asks.
+    /// Runs on request; the caller retries.
     FullCompaction,
-    /// The same: the rows of a group are replaced.
+    /// Replaces the rows of a group; the caller retries.
     Replacement,
 }
 
-/// A failure for want of space.
+/// A failure for lack of space.
 struct Failure {
     at: Instant,
     fault: Fault,
     rest: Duration,
 }
 
-/// How a tree gets by with the room on its disk.
+/// Tracks the work of a tree that ran out of disk space.
 pub(super) struct Room {
     tables: PathBuf,
-    /// Held by whoever writes tables, and alone by whoever removes unfinished ones.
+    /// Held shared while tables are written, and exclusively while unfinished ones are removed.
     writing: RwLock<()>,
     /// Tables that some version of the tree has had.
     known: Mutex<BTreeSet<u64>>,
@@ -73,7 +73,7 @@ impl Room {
         }
     }
 
-    /// To be asked before tables are written; the guard is held meanwhile.
+    /// Call this before writing tables, and hold the guard while writing.
     ///
     /// # Errors
     /// The last failure, if it is too early to try again.
@@ -88,12 +88,12 @@ impl Room {
         Ok(self.writing.read())
     }
 
-    /// The work has succeeded.
+    /// Records that the work succeeded.
     pub(super) fn done(&self, work: Work) {
         self.failures.lock()[work as usize] = None;
     }
 
-    /// The tree has these tables, or is about to get them. To be called with the guard.
+    /// Records that the tree has, or is about to get, these tables. The caller holds the guard.
     pub(super) fn learn(&self, tables: impl Iterator<Item = u64>) {
         let mut known = self.known.lock();
         known.extend(tables);
@@ -103,7 +103,7 @@ impl Room {
         }
     }
 
-    /// The tree did not get these tables.
+    /// Records that these tables were not added to the tree.
     pub(super) fn forget(&self, tables: impl Iterator<Item = u64>) {
         let mut known = self.known.lock();
         for number in tables {
@@ -111,7 +111,7 @@ impl Room {
         }
     }
 
-    /// The work has failed for want of space. To be called without the guard.
+    /// Records that the work ran out of space. The caller must not hold the guard.
     pub(super) fn failed(&self, work: Work, fault: &Fault) {
         debug!(?work, %fault, "no room for this now");
         let mut failures = self.failures.lock();
@@ -126,18 +126,18 @@ impl Room {
         self.remove_unfinished();
     }
 
-    /// Whether the upkeep that writers may have to wait for has no room on the disk.
+    /// Whether a flush or compaction, which writers may have to wait for, is out of space.
     pub(super) fn is_short(&self) -> bool {
         let failures = self.failures.lock();
         [Work::Flush, Work::Compaction].iter().any(|work| failures[*work as usize].is_some())
     }
 
-    /// Whether flushes have no room on the disk.
+    /// Whether flushes have no space on the disk.
     pub(super) fn refuses_flushes(&self) -> bool {
         self.failures.lock()[Work::Flush as usize].is_some()
     }
 
-    /// Removes what failed work has left behind. Answers false if that has to wait for other work.
+    /// Removes the output of failed work. Returns `false` if that has to wait for other work.
     fn remove_unfinished(&self) -> bool {
         if !self.has_unfinished.load(Ordering::Acquire) {
             return true;
@@ -157,11 +157,11 @@ impl Room {
         true
     }
 
-    /// Refuses to write rows of so many bytes if the disk has no room for them. Unlike a compaction they may take the
-    /// last of it: nothing else lets the log give old segments back.
+    /// Fails if the disk has no space for rows of this size. Unlike a compaction, they may use the last free space:
+    /// nothing else lets the log release old segments.
     pub(super) fn check(&self, operation: &'static str, bytes: u64) -> Result<(), Fault> {
         let needed = bytes + FLUSH_OVERHEAD_BYTES;
-        // Where this fails, writing fails as well, and says so.
+        // If this fails, the write fails too and reports the error.
         match FreeSpace::at(&self.tables) {
             Ok(Some(space)) if space.free_bytes < needed => {
                 Err(no_room(operation, &self.tables, space.free_bytes, needed))
@@ -170,16 +170,16 @@ impl Room {
         }
     }
 
-    /// Whether the disk has room for another copy of all `bytes` of the tree, which a compaction may need, and for what
-    /// is written meanwhile.
+    /// Whether the disk has space for another copy of all `bytes` of the tree, which a compaction may need, and for
+    /// what is written meanwhile.
     pub(super) fn has_room_for_a_copy(&self, bytes: u64) -> bool {
         free_beyond(&self.tables).is_none_or(|free| free >= bytes + bytes / 2)
     }
 }
 
-/// Bytes that may be written to the disk of `path` with enough left for others; `None` if nobody knows.
+/// Bytes that may be written to the disk of `path` without using the headroom; `None` if unknown.
 pub(super) fn free_beyond(path: &Path) -> Option<u64> {
-    // Where this fails, writing fails as well, and says so.
+    // If this fails, the write fails too and reports the error.
     let space = FreeSpace::at(path).ok().flatten()?;
     Some(space.free_bytes.saturating_sub(LEFT_BYTES.min(space.total_bytes / LEFT_PART)))
 }

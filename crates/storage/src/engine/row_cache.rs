@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const SHARDS: usize = 16;
 /// What an entry costs beside its bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
-/// Rows larger than this stay outside: they would push out hundreds of others.
+/// Larger rows are not cached: they would evict hundreds of others.
 const ROW_BYTES_MAX: usize = 16 * 1024;
 
 /// A row's newest value, and the number of the batch that wrote it, or of the snapshot that found it.
@@ -55,15 +55,15 @@ impl Hasher for Hashed {
     }
 }
 
-/// Whether the row may enter.
+/// Whether the row may be cached.
 fn is_kept(key: &[u8]) -> bool {
     !matches!(key.first().map(|first| kind(*first)), Some(HISTORY_ROWS | EVENT_ROWS | ATTACHMENT_ROWS))
 }
 
-/// Of rows with the same hash one has a place, and the others are not kept.
+/// Of rows with the same hash, only one is cached.
 type Generation = HashMap<Hash, Entry, BuildHasherDefault<Hashed>>;
 
-/// Two generations: when the young one is full it becomes the old one, and what was old and not asked for is gone.
+/// Two generations: when the young one is full it becomes the old one, and old entries that were not read are evicted.
 #[derive(Default)]
 struct Shard {
     young: Generation,
@@ -182,7 +182,7 @@ impl Shard {
         self.old.remove(&hash);
     }
 
-    /// Puts an entry among the young ones. An old one of the row is not asked any more, and goes before this one can.
+    /// Inserts into the young generation. An old entry of the same row is shadowed, and is evicted before this one.
     fn insert(&mut self, hash: Hash, entry: Entry, generation_bytes: usize) {
         self.young_bytes += entry.cost();
         if let Some(replaced) = self.young.insert(hash, entry) {

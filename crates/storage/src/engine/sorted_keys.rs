@@ -37,7 +37,7 @@ struct Leaf {
     entries: Vec<Entry>,
 }
 
-/// Leaf and place in the leaf. The place may be one behind the last.
+/// A leaf and an index in it. The index may be one past the last entry.
 type Position = (usize, usize);
 
 #[derive(Debug, Default)]
@@ -132,8 +132,8 @@ impl SortedKeys {
         self.unsettled.is_empty()
     }
 
-    /// Puts what was pushed where it belongs. For keys that are there already `replaces` is told the newest version and
-    /// the one that was it before.
+    /// Sorts the pushed keys into the leaves. For existing keys, `replaces` is called with the newest version and the
+    /// previous one.
     pub(super) fn settle(&mut self, arena: &Arena, mut replaces: impl FnMut(u32, u32)) {
         let mut added = std::mem::take(&mut self.unsettled);
         let Some(first) = added.first() else { return };
@@ -158,7 +158,7 @@ impl SortedKeys {
         }
     }
 
-    /// Makes room in a leaf that is full; answers with the place that is meant then.
+    /// Splits a full leaf, and returns the adjusted position.
     fn room(&mut self, (leaf, slot): Position, entry: Entry) -> Position {
         if self.leaves.is_empty() {
             self.leaves.push(Leaf { floor: entry, entries: Vec::new() });

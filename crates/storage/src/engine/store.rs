@@ -45,9 +45,9 @@ pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
 /// The first bytes of the keys of marks: of all replicated groups but the first, and of that one.
 const MARK_TAGS: [u8; 2] = [MARK_KEY[0].to_ascii_uppercase(), MARK_KEY[0]];
 
-/// Sealed buffers that may wait in memory for room on the disk.
+/// Sealed buffers that may wait in memory for space on the disk.
 const SEALED_MAX_WITHOUT_ROOM: usize = 32;
-/// How often, and how far apart, the list of tables is looked at after a failure.
+/// How often, and at what interval, the list of tables is checked after a failure.
 const VERSION_LOOKS: u32 = 20;
 const VERSION_PAUSE: Duration = Duration::from_millis(10);
 
@@ -79,14 +79,14 @@ pub(super) struct Store {
     persisted: Mutex<Marks>,
     /// Memory of all buffers, those included that only views still hold.
     buffered_bytes: Arc<AtomicU64>,
-    /// What buffers and resident rows that are gone leave to the next ones.
+    /// Chunks of dropped buffers and resident rows, for reuse.
     spare: Arc<SpareChunks>,
-    /// The files go when the store goes.
+    /// Whether the files are removed when the store is dropped.
     doomed: AtomicBool,
-    /// Runs in level 0 after the last flush or compaction. The tree itself tells only when neither is writing down what
-    /// it did, which takes several flushes of the disk.
+    /// Runs in level 0 after the last flush or compaction. The tree itself reports this only while neither is
+    /// persisting its result, which takes several disk syncs.
     level0_runs: AtomicUsize,
-    /// What the first piece of upkeep that failed has met.
+    /// The first fatal error of a flush or compaction.
     failed: OnceLock<Fault>,
     room: Room,
 }
@@ -95,7 +95,7 @@ pub(super) struct Store {
 type Marks = BTreeMap<Space, Bytes>;
 
 impl Store {
-    /// Makes an empty tree. A leftover of the same number is removed.
+    /// Creates an empty tree. A leftover of the same number is removed.
     pub(super) fn create(root: &Path, number: u64, options: EngineOptions, caches: &Caches) -> Result<Self, Fault> {
         let path = tree_path(root, number);
         if path.exists() {
@@ -220,11 +220,11 @@ impl Store {
         }
     }
 
-    /// Does a piece of upkeep, unless one has failed before. The tree cannot be trusted with another one then: it puts
-    /// a new list of tables in force by a rename and a sync, and if only the sync failed it does not know that the new
-    /// list counts. Its next one would be written over the file that is in force.
+    /// Runs a maintenance step, unless one has failed before. The tree is unsafe to use after that: it activates a new
+    /// list of tables with a rename and a sync, and if only the sync failed it does not know that the new list is
+    /// active. Its next list would overwrite the active file.
     ///
-    /// Want of space is no such failure, as long as the tree knows which list counts: the piece can be tried again.
+    /// Running out of space is not fatal as long as the tree knows which list is active: the step can be retried.
     fn keep_up<T>(&self, work: Work, piece: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
         if let Some(fault) = self.failed.get() {
             return Err(fault.clone());
@@ -241,14 +241,14 @@ impl Store {
                 self.room.failed(work, &fault);
                 Err(fault)
             }
-            // Of two that fail at a time either is the reason.
+            // If two steps fail concurrently, either error will do.
             Err(fault) => Err(self.failed.get_or_init(|| fault).clone()),
         }
     }
 
-    /// Whether the list of tables in force is the one that the tree believes in.
+    /// Whether the active list of tables on disk is the one that the tree assumes.
     fn knows_its_version(&self) -> bool {
-        // Another piece of upkeep may be between the two at this moment.
+        // Another maintenance step may have updated only one of the two so far.
         (0..VERSION_LOOKS).any(|look| {
             if look > 0 {
                 std::thread::sleep(VERSION_PAUSE);
@@ -257,7 +257,7 @@ impl Store {
         })
     }
 
-    /// Writes sealed buffers to level 0, durably and all at once. Answers whether there were any.
+    /// Writes sealed buffers to level 0, durably and all at once. Returns whether there were any.
     pub(super) fn flush(&self) -> Result<bool, Fault> {
         let _one = self.flusher.lock();
         self.keep_up(Work::Flush, || self.flush_once())
@@ -317,8 +317,8 @@ impl Store {
         })
     }
 
-    /// Puts the rows of `new` in the place of all rows of a replicated group, or nothing; in one durable step. Nobody
-    /// else may write rows of the group meanwhile.
+    /// Replaces all rows of a replicated group with those of `new`, or removes them, in one durable step. The group
+    /// must have no other writer meanwhile.
     pub(super) fn replace(self: &Arc<Self>, space: Space, new: Option<&Arc<Self>>) -> Result<(), Fault> {
         // A row in a buffer would hide the new one in the tree.
         self.seal();
@@ -346,7 +346,7 @@ impl Store {
 
     /// Makes tables with rows of a replicated group part of the tree, and of what views see.
     fn put_in_force(&self, space: Space, tables: &[Table]) -> Result<(), Fault> {
-        // Whoever flushes counts on it that nobody else adds rows to the tree.
+        // A flush relies on being the only one to add rows to the tree.
         let flusher = self.flusher.lock();
         // No batch may be published before the caches are empty: the next view would see the tables and old rows.
         let writer = self.writer.lock();
@@ -380,8 +380,8 @@ impl Store {
         residents
     }
 
-    /// Reads rows of the tree into memory if there is hope that they are few. To be called by the flusher: the tree
-    /// must not get new rows meanwhile.
+    /// Loads rows of the tree into memory if they are likely to fit. Only the flusher may call it: the tree must not
+    /// get new rows meanwhile.
     fn load_resident(&self) -> Result<(), Fault> {
         let mut residents = self.layers().resident.clone();
         let mut loaded = false;
@@ -444,7 +444,7 @@ impl Store {
         versions.maintenance(&self.path, watermark).map_err(|error| self.fault("remove old versions", &error))
     }
 
-    /// Performs one compaction if one is due. Answers whether it did.
+    /// Performs one compaction if one is due. Returns whether it did.
     pub(super) fn compact(&self) -> Result<bool, Fault> {
         self.keep_up(Work::Compaction, || self.compact_once())
     }
@@ -461,8 +461,8 @@ impl Store {
         Ok(worked)
     }
 
-    /// Rewrites all tables: nothing is left of what was deleted or replaced. Takes as long as the data is large, and as
-    /// much room as what is left of it.
+    /// Rewrites all tables without deleted or replaced rows. Takes time proportional to the data, and as much disk
+    /// space as the remaining rows.
     pub(super) fn compact_fully(&self) -> Result<(), Fault> {
         self.keep_up(Work::FullCompaction, || {
             if self.tree.table_count() == 0 {
@@ -487,7 +487,7 @@ impl Store {
         (seqno, Arc::clone(&snapshots.layers))
     }
 
-    /// Gives a view's number back.
+    /// Unregisters a view.
     pub(super) fn close_snapshot(&self, seqno: SeqNo) {
         let mut snapshots = self.snapshots.lock();
         let count = snapshots.open.get_mut(&seqno).expect("the snapshot was opened");
@@ -528,7 +528,7 @@ impl Store {
         }
     }
 
-    /// Whether sealed buffers wait for room on the disk.
+    /// Whether sealed buffers wait for space on the disk.
     pub(super) fn waits_for_room(&self) -> bool {
         self.room.refuses_flushes()
     }

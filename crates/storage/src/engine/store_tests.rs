@@ -1,4 +1,4 @@
-//! Views at every stage of a flush.
+//! Tests views at every stage of a flush.
 
 use std::ops::Bound;
 

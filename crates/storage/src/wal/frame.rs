@@ -9,8 +9,8 @@
 //! may be the only trace of its flush.
 //!
 //! `sequence` counts frames without a gap over all segments. `flush` counts calls of fsync: the log writes nothing of
-//! flush n + 1 before flush n is durable. That is what tells a torn tail from damage: an unreadable place followed by a
-//! frame of a later flush was durable once. `MORE` marks a frame whose flush continues in the next frame; a flush
+//! flush n + 1 before flush n is durable. That distinguishes a torn tail from corruption: an unreadable region followed
+//! by a frame of a later flush was durable once. `MORE` marks a frame whose flush continues in the next frame; a flush
 //! counts only as a whole.
 
 use base::limits;
@@ -45,7 +45,7 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Writes the header, which will stand at `address`, to the start of `out`.
+    /// Writes the header, which will be stored at `address`, to the start of `out`.
     pub(crate) fn write(&self, out: &mut [u8], address: Address) {
         out[..FRAME_HEADER_BYTES].fill(0);
         out[..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -70,8 +70,8 @@ impl FrameHeader {
         }
     }
 
-    /// The header at the start of `bytes`, which stand at `address`, if those were written as one anywhere in the same
-    /// segment; with the offset it was meant for.
+    /// The header at the start of `bytes`, which were read at `address`, if it was written for any offset of the same
+    /// segment. Also returns that offset.
     pub(crate) fn find(bytes: &[u8], address: Address) -> Option<(Self, u32)> {
         let bytes = bytes.get(..FRAME_HEADER_BYTES)?;
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);

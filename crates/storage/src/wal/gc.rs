@@ -1,13 +1,13 @@
 //! Prepares the next segment before it is needed, and frees old segments whose records are no longer needed.
 //!
-//! Ahead: one prepared segment, so that rotation costs nothing, and one spare file, the reserve: when the disk fills
-//! up, the log still has room for a segment and a half to say so in an orderly way. If the disk has too little room for
-//! that, a log that has nothing ahead gets one segment of the smallest size: without it no leader can be elected.
+//! Preallocation: one prepared segment makes rotation free, and one spare file is the reserve, so that when the disk
+//! fills up the log still has a segment and a half in which to handle that cleanly. If the disk has too little space
+//! for these, a log without a prepared segment gets one of the minimum size: without it no leader can be elected.
 //!
-//! Behind: only the oldest segment is ever freed. Records in it that are still needed (promises, bases, the tail of a
-//! group that seldom writes) are first written again at the log's end. A frame that names a later oldest segment, once
-//! durable, is the point of no return; only then is the file reused. Like raft-engine's rewrite, or the cleaner of a
-//! log-structured file system (Rosenblum and Ousterhout, 1991).
+//! Collection: only the oldest segment is ever freed. Records in it that are still needed (promises, bases, the tail of
+//! a group that seldom writes) are first written again at the log's end. A frame that names a later oldest segment,
+//! once durable, is the point of no return; only then is the file reused. Like raft-engine's rewrite, or the cleaner of
+//! a log-structured file system (Rosenblum and Ousterhout, 1991).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,10 +37,10 @@ const SEGMENTS_BEFORE_CLEANING: usize = 8;
 
 /// Complete files kept for reuse.
 const SPARES_MAX: usize = 3;
-/// On a full disk the log keeps this much of its room for its own records, which free old segments.
+/// On a full disk the log reserves this much space for the records that it rewrites to free old segments.
 const UPKEEP_BYTES: u64 = 2 * STEP_BYTES;
 
-/// How much room the log has ahead.
+/// How much space the log has left.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Space {
     /// The next segment and a reserve are prepared, or will be.
@@ -49,7 +49,7 @@ pub enum Space {
     Low {
         /// Bytes left in prepared segments.
         bytes: u64,
-        /// What the disk said.
+        /// The error from the disk.
         fault: Fault,
     },
 }
@@ -71,9 +71,9 @@ pub(crate) struct Spares {
     ready: Vec<Spare>,
     /// A file being made.
     filling: Option<Spare>,
-    /// Segments given back, waiting for the flush that says so.
+    /// Released segments, waiting for the flush that records their release.
     leaving: Vec<Arc<Segment>>,
-    /// Of which this many may be reused: that flush is durable.
+    /// How many of them may be reused, because that flush is durable.
     left: usize,
     counter: u64,
     full: Option<Fault>,
@@ -92,7 +92,7 @@ impl Spares {
         }
     }
 
-    /// A segment that was given back in an earlier life, but is still there.
+    /// Adds a segment that was released before the last restart but still exists.
     pub(crate) fn add_left(&mut self, segment: Segment) {
         self.leaving.push(Arc::new(segment));
         self.left = self.leaving.len();
@@ -117,8 +117,8 @@ impl Spares {
 }
 
 impl Wal {
-    /// One bounded step of maintenance: gives back old segments, prepares the next ones. To be called
-    /// after a sync and when idle; answers whether there is more to do right now. A step writes at most about 1 MiB.
+    /// One bounded step of maintenance: releases old segments, prepares the next ones. Must be called
+    /// after a sync and when idle; returns whether there is more to do right now. A step writes at most about 1 MiB.
     ///
     /// # Errors
     /// As [`Wal::sync`]. A full disk is no error here: see [`Wal::space`].
@@ -128,7 +128,7 @@ impl Wal {
         self.poison_on_error(step)
     }
 
-    /// How much room is left; looks at the result of the last [`Wal::maintain`].
+    /// How much space is left, as of the last [`Wal::maintain`].
     #[must_use]
     pub fn space(&self) -> Space {
         match &self.spares.full {
@@ -141,8 +141,8 @@ impl Wal {
         }
     }
 
-    /// Sees to it that records of so many bytes can be written without an error for want of space. Answers false if the
-    /// disk is too full: then the caller keeps them, goes on with [`Wal::maintain`], and asks again.
+    /// Ensures that records of this size can be written without running out of space. Returns `false` if the disk is
+    /// too full: the caller then keeps the records, continues to call [`Wal::maintain`], and retries.
     ///
     /// # Errors
     /// As [`Wal::sync`].
@@ -166,7 +166,7 @@ impl Wal {
         }
     }
 
-    /// Removes files that are ready for later, but for one. To be called when the disk has little room left.
+    /// Removes all spare files but one. Call it when disk space is low.
     ///
     /// # Errors
     /// As [`Wal::sync`].
@@ -272,14 +272,14 @@ impl Wal {
         Ok(())
     }
 
-    /// The size of the next spare file: that of the segment which it will be if nothing is given back before.
+    /// The size of the next spare file: that of the segment it will become if none is released first.
     fn spare_bytes(&self) -> u64 {
         let ahead = usize::from(self.spares.next.is_some()) + self.spares.ready.len();
         self.options.bytes_of(self.active.segment.number + 1 + ahead as u64)
     }
 
-    /// Makes a spare file, at most `step` bytes of it now. Zeros are written so that later writes change data only and
-    /// `fdatasync` has no metadata to commit: half the latency.
+    /// Creates a spare file, at most `step` bytes of it now. Zeros are written so that later writes change data only
+    /// and `fdatasync` has no metadata to commit: half the latency.
     fn fill_spare(&mut self, step: u64) -> Result<(), Fault> {
         let mut spare = match self.spares.filling.take() {
             Some(spare) => spare,
@@ -329,7 +329,7 @@ impl Wal {
         }
     }
 
-    /// Reuses the file of a segment that was given back, or removes it.
+    /// Reuses the file of a segment that was released, or removes it.
     fn recycle(&mut self) -> Result<(), Fault> {
         self.spares.left -= 1;
         let segment = self.spares.leaving.remove(0);
@@ -351,7 +351,7 @@ impl Wal {
                 self.spares.full = None;
                 if self.spares.next.is_some() { self.drop_filling() } else { Ok(()) }
             }
-            // A reader still holds it, or there are spares enough.
+            // A reader still holds it, or there are enough spares.
             _ => {
                 self.disk.remove(&name)?;
                 self.disk.sync_dir(DIR)
@@ -359,7 +359,7 @@ impl Wal {
         }
     }
 
-    /// Gives back the oldest segment, or stages a part of what is still needed of it.
+    /// Releases the oldest segment, or stages some of its live records for rewriting.
     fn collect(&mut self) -> Result<bool, Fault> {
         // What is staged may truncate or overwrite what would be staged after it here.
         if !self.staging.is_empty() {
@@ -397,7 +397,7 @@ impl Wal {
         Ok(true)
     }
 
-    /// Stages entries of a segment again, in order; answers whether that were all.
+    /// Stages the entries of a segment again, in order. Returns whether all of them were staged.
     fn rewrite_entries(&mut self, oldest: u32) -> Result<bool, Fault> {
         let reader = self.reader();
         let mut budget = STEP_BYTES;
@@ -435,8 +435,8 @@ impl Wal {
         self.staging.put(&index, group, change, Some(entry))
     }
 
-    /// Stages something that is known already. The segment is free only after the next frame, and on a full disk nobody
-    /// may be able to write one before it is.
+    /// Stages a redundant record. The segment is free only after the next frame, and on a full disk no other write may
+    /// be possible until then.
     fn restage_a_promise(&mut self) -> Result<(), Fault> {
         let index = self.index.read();
         match index.groups.iter().next() {

@@ -211,7 +211,7 @@ pub(crate) struct LogIndex {
 }
 
 impl LogIndex {
-    /// Performs a change that stands at `at`. The error says why the change cannot be: a damaged log.
+    /// Applies the change stored at `at`. An error means that the log is corrupt, and says why.
     pub(crate) fn apply(&mut self, group: GroupId, change: &Change, at: Location) -> Result<(), String> {
         if *change == Change::Forget {
             self.groups.remove(&group);

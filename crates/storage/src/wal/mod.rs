@@ -1,7 +1,7 @@
 //! The node's write-ahead log: one sequence of records for all groups, in segments of fixed size.
 //!
-//! Invariant: [`Wal::sync`] answers `Synced` only when every record staged before is on stable storage, and recovery
-//! gives back every record that was ever answered so, or refuses.
+//! Invariant: [`Wal::sync`] returns `Synced` only when every record staged before it is on stable storage. Recovery
+//! returns every such record, or fails.
 //!
 //! ```text
 //!  append ─► staging (one buffer) ─► sync: one write, one fdatasync ─► index ─► readers
@@ -9,7 +9,7 @@
 //! ```
 //! - [`record`], [`frame`], [`segment`]: the format, from the inside out.
 //! - [`writer`]: staging and placement (group commit).
-//! - [`recovery`], [`scan`]: what a start makes of the files.
+//! - [`recovery`], [`scan`]: reading the files at startup.
 //! - [`gc`]: segments that are no longer needed become spares; spares become the next segments.
 //! - [`index`], [`reader`]: where the entries are, and reading them back.
 //!
@@ -74,17 +74,17 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// The size that segment `number` is made with. A new node has three of them before its first write, and most nodes
-    /// hold little: so three are as small as the largest frame allows, and from then on each has twice the size of the
-    /// one before, up to the full size.
+    /// The size with which segment `number` is created. A new node has three segments before its first write, and most
+    /// nodes hold little data. The first three are therefore as small as the largest frame allows, and each later one
+    /// doubles, up to the full size.
     fn bytes_of(&self, number: u64) -> u64 {
         let smallest = FIRST_FRAME + frame_span(frame_bytes_max(self.segment_bytes));
         let doubled = number.saturating_sub(SEGMENTS_SMALL).min(DOUBLED_MAX);
         (smallest << doubled).min(self.segment_bytes)
     }
 
-    /// Whether a file of this size may become segment `number`: it has the size that would be made for it, or the full
-    /// one; any size that segments have if the disk has no room for another file.
+    /// Whether a file of this size may become segment `number`: it must have that segment's size or the full size. If
+    /// the disk has no space for another file, any segment size is accepted.
     fn is_size_of(&self, number: u64, bytes: u64, free_bytes: Option<u64>) -> bool {
         let wanted = self.bytes_of(number);
         let is_short = free_bytes.is_some_and(|free| free < with_margin(wanted));
@@ -93,13 +93,13 @@ impl WalOptions {
     }
 }
 
-/// The free space that a disk must have for a new file of this size. Filling the disk to find out that it is full would
-/// hurt everybody who writes to it.
+/// The free space required before a file of this size is created. Filling the disk to find out that it is full would
+/// hurt every other writer.
 const fn with_margin(bytes: u64) -> u64 {
     bytes + bytes / 4
 }
 
-/// Figures for metrics and status.
+/// Statistics for metrics and status.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WalStats {
     /// Segments that hold frames.
@@ -209,7 +209,7 @@ impl Wal {
     }
 
     /// Writes everything staged and makes it durable: one write and one `fdatasync` per segment touched, that is one
-    /// nearly always. Answers the last turn that is durable.
+    /// nearly always. Returns the last turn that is durable.
     ///
     /// # Errors
     /// Any. The log is poisoned: it is unknown whether the staged turns will be found at the next start.
@@ -231,8 +231,8 @@ impl Wal {
         while first < self.staging.frames() {
             let fitting = self.staging.fitting(first, &self.active);
             if fitting == 0 {
-                // Everything in the old segment is durable before the new one gets its first frame: recovery relies
-                // on it when it takes a gap before a later segment for damage.
+                // Everything in the old segment is durable before the new one gets its first frame: recovery relies on
+                // this when it treats a gap before a later segment as corruption.
                 match self.rotate() {
                     Err(fault) if is_full(&fault) && planted(Defect::HalfBatch) => break,
                     rotated => rotated?,
@@ -275,7 +275,7 @@ impl Wal {
         WalReader { disk: Arc::clone(&self.disk), index: Arc::clone(&self.index) }
     }
 
-    /// The file that is being written, as an operator would look for it.
+    /// The file that is being written, for messages to the operator.
     #[must_use]
     pub fn place(&self) -> String {
         self.active.segment.place(&*self.disk)
@@ -299,7 +299,7 @@ impl Wal {
         self.synced
     }
 
-    /// Figures for metrics and status.
+    /// Statistics for metrics and status.
     #[must_use]
     pub fn stats(&self) -> WalStats {
         let index = self.read_index();
@@ -323,8 +323,6 @@ impl Wal {
         result
     }
 
-    // Lock poisoning: a thread that panicked while holding the lock brings the process down; the index it leaves is
-    // never half changed, since changes happen only in `finish` and `apply`, which do not panic on their own account.
     fn read_index(&self) -> RwLockReadGuard<'_, LogIndex> {
         self.index.read()
     }

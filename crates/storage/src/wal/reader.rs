@@ -18,7 +18,7 @@ const READ_BYTES_MAX: u64 = 1024 * 1024;
 /// What a read found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Loaded {
-    /// Consecutive entries from the index asked for; fewer than asked, or none, if the rest is not durable yet.
+    /// Consecutive entries from the requested index; fewer than requested, or none, if the rest is not durable yet.
     Entries(Vec<Entry>),
     /// The log starts after this position: the entries are gone, a snapshot is needed.
     Compacted(Position),
@@ -51,7 +51,7 @@ impl WalReader {
         let mut entries = Vec::with_capacity(pieces.len());
         let mut rest = pieces.as_slice();
         while let Some(first) = rest.first() {
-            // Overwritten and rewritten entries may stand before their predecessors.
+            // Overwritten and rewritten entries may be stored before their predecessors.
             let mut end = first.at.offset;
             let follows = |piece: &&Piece| {
                 let fits = piece.segment.number == first.segment.number
@@ -76,7 +76,6 @@ impl WalReader {
     /// Decides under the lock what to read; the files are read without it. The segments stay open as long as they are
     /// held here, and are not reused.
     fn locate(&self, group: GroupId, from: Index, until: Index, bytes_max: usize) -> Result<Vec<Piece>, Position> {
-        // A thread that panicked while holding the lock brings the process down; until then the index is as it was.
         let index = self.index.read();
         let Some(log) = index.groups.get(&group) else { return Ok(Vec::new()) };
         if from <= log.base.index {

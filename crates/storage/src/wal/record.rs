@@ -119,7 +119,7 @@ pub(crate) fn put_record(out: &mut Vec<u8>, group: GroupId, change: &Change, ent
     out[start + 8] = kind;
 }
 
-/// Writes the checksum of the record in `bytes`, which will stand at `address`.
+/// Writes the checksum of the record in `bytes`, which will be stored at `address`.
 pub(crate) fn seal_record(bytes: &mut [u8], address: Address) {
     let crc = address.checksum(&bytes[4..]);
     bytes[..4].copy_from_slice(&crc.to_le_bytes());
@@ -153,7 +153,7 @@ fn ballot(reader: &mut Reader, what: &'static str) -> Result<Ballot, base::Decod
     Ok(Ballot::new(reader.varint(what)?, NodeId(reader.varint(what)?)))
 }
 
-/// Reads the record at the start of `bytes`, which stands at `address`. The error says what does not hold.
+/// Decodes the record at the start of `bytes`, which were read at `address`. The error names the check that failed.
 pub(crate) fn decode_record(bytes: &Bytes, address: Address) -> Result<Decoded, String> {
     if bytes.len() < RECORD_HEADER_BYTES {
         return Err(format!("{} bytes are too few for a record", bytes.len()));
@@ -210,7 +210,7 @@ fn parse(record: u8, body: Bytes, bytes: usize) -> Result<Decoded, base::DecodeE
     Ok(Decoded { group, change, kind, payload, bytes })
 }
 
-/// The fault for damage at a place in the log.
+/// The fault for corruption at a position in the log.
 pub(crate) fn damaged(file: &str, offset: u64, detail: &str) -> Fault {
     Fault::Corrupt {
         place: format!("{file} at byte {offset}"),

@@ -1,12 +1,13 @@
 //! Recovery at start: finds the end of the log in its files, or refuses to start if durable records are damaged.
 //!
-//! Segments are read in order, frame by frame. Where no valid frame stands, the log ends, *if nothing behind that
-//! place proves otherwise*:
-//! - a frame of a later flush, or any frame in a later segment, was written only after the place was durable: damage;
-//! - a frame of the same flush may survive a crash in the middle of one write: a torn tail, cut and wiped.
+//! Segments are read in order, frame by frame. The log ends at the first position without a valid frame, *unless
+//! something after that position proves otherwise*:
+//! - a frame of a later flush, or any frame in a later segment, was written only after the position was durable:
+//!   corruption;
+//! - a frame of the same flush may survive a crash in the middle of a write: a torn tail, which is truncated and wiped.
 //!
-//! A limit: damage to the very last flush, with nothing behind it, looks like an unfinished write and is cut. Only
-//! other replicas can notice that.
+//! Limitation: corruption of the very last flush, with nothing after it, looks like an unfinished write and is
+//! truncated. Only other replicas can detect that.
 //!
 //! The tail is wiped before anything is appended, so that frames of a flush that was never acknowledged cannot appear
 //! behind later ones.
@@ -41,7 +42,7 @@ pub struct TornTail {
     pub offset: u64,
 }
 
-/// What was found; asked once per group.
+/// The result of recovery, queried once per group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecoveredLog {
     groups: Vec<GroupId>,
@@ -55,7 +56,7 @@ impl RecoveredLog {
         &self.groups
     }
 
-    /// Whether an unfinished write was cut off the end: worth a line in the log.
+    /// The unfinished write that was truncated, if any. The caller should log it.
     #[must_use]
     pub const fn torn(&self) -> Option<&TornTail> {
         self.torn.as_ref()
@@ -189,7 +190,7 @@ fn create_first(disk: &dyn Disk, identity: WalIdentity, segment_bytes: u64) -> R
     disk.sync_dir(DIR)
 }
 
-/// Wipes what lies behind the end of the log, makes what was found durable, and sorts the other files.
+/// Wipes everything after the end of the log, makes the recovered data durable, and classifies the other files.
 fn finish(
     disk: Arc<dyn Disk>,
     identity: WalIdentity,
@@ -201,7 +202,7 @@ fn finish(
     let Scan { mut index, start, end, sequence, flush, lsn, oldest, .. } = scan;
     let oldest = oldest.max(segments.first().map_or(1, |(segment, _)| segment.number));
     let mut wiped = false;
-    // From the back: what is wiped and what is left always looks like a flush that was interrupted, even if this is.
+    // Back to front, so that the remainder always looks like an interrupted flush, even if wiping is interrupted.
     for (position, (segment, size)) in segments.iter().enumerate().skip(end.segment).rev() {
         let from = if position == end.segment { end.offset } else { FIRST_FRAME };
         wiped |= wipe(segment, *size, from)?;
@@ -247,8 +248,8 @@ fn rewrite(segment: &Arc<Segment>, from: u64, until: u64) -> Result<(), Fault> {
     segment.file.sync_data()
 }
 
-/// Clears every frame header of this segment from `from` on. Leftovers of the file's earlier lives do not verify and
-/// stay. Answers whether there were any.
+/// Clears every frame header of this segment from `from` on, and returns whether there were any. Leftovers from earlier
+/// uses of the file do not verify and are left alone.
 fn wipe(segment: &Arc<Segment>, size: u64, from: u64) -> Result<bool, Fault> {
     let mut found = Vec::new();
     let mut window = Window::new(segment, size);
@@ -291,7 +292,7 @@ fn sort_files(
             disk.remove(&segment_name(segment.number))?;
         }
     }
-    // With a next segment, the room is better used for clearing up.
+    // If a next segment exists, the space is better used for recovering from the full disk.
     let free = free.filter(|_| spares.next_room() == 0);
     let reserve = segments[end.segment].0.number + 1 + u64::from(spares.next_room() > 0);
     for number in spare_numbers {

@@ -19,7 +19,7 @@ use crate::disk::{BLOCK_BYTES, Disk};
 /// Bytes read ahead while scanning.
 pub(super) const WINDOW_BYTES: u64 = 1024 * 1024;
 
-/// A place in the log.
+/// A position in the log.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     /// Position in the list of segments.
@@ -117,12 +117,12 @@ impl Scan {
     /// Whether a valid frame is the one that must follow.
     fn continues(&self, header: &FrameHeader, position: usize, offset: u64) -> bool {
         let Some(last) = &self.last else {
-            // The first frame of all. After a gap, or where older segments were given back, its numbers are unknown;
-            // a new log starts with 1.
+            // The very first frame. After a gap, or if older segments were released, its numbers are unknown; a new log
+            // starts with 1.
             return offset == FIRST_FRAME && self.end.segment == position;
         };
-        // Also refuses a frame that would continue behind a place where the log had ended within a segment: the
-        // sequence has moved on there.
+        // Also rejects a frame that follows a position at which the log ended within a segment: the sequence has moved
+        // on there.
         let flush = if last.more { last.flush } else { last.flush + 1 };
         header.sequence == last.sequence + 1 && header.flush == flush
     }
@@ -167,8 +167,8 @@ impl Scan {
         Ok(())
     }
 
-    /// The log ends at `offset`, or goes on in the next segment. Anything behind it that was written later proves that
-    /// the bytes here were durable once.
+    /// The log ends at `offset`, or continues in the next segment. Anything behind it that was written later proves
+    /// that the bytes here were durable once.
     fn check_rest(&self, position: usize, window: &mut Window<'_>, offset: u64) -> Result<(), Fault> {
         let expected = match &self.last {
             Some(last) if last.more => last.flush,

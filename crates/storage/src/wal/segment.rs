@@ -3,9 +3,9 @@
 //! ```text
 //! magic 8 | format u32 | crc u32 | cluster u64 | node u64 | incarnation u64 | number u64 | segment bytes u64
 //! ```
-//! Life of a file: it is created and filled with zeros under a spare name, gets its header, is renamed to its number,
-//! and is a spare again once none of its records is needed. Its old contents are not wiped: the number is part of every
-//! checksum, so nothing left over from an earlier life ever verifies.
+//! Life cycle of a file: it is created and filled with zeros under a spare name, gets its header, is renamed to its
+//! number, and is a spare again once none of its records is needed. Its old contents are not wiped: the number is part
+//! of every checksum, so nothing left over from an earlier use ever verifies.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::disk::{BLOCK_BYTES, Disk, File};
 pub(crate) const DIR: &str = "wal";
 /// The version of the log's format that this code writes and reads.
 pub const WAL_FORMAT: u32 = 1;
-/// Where the first frame stands.
+/// Where the first frame starts.
 pub(crate) const FIRST_FRAME: u64 = BLOCK_BYTES as u64;
 
 const MAGIC: &[u8; 8] = b"SINEWWAL";
@@ -49,7 +49,7 @@ impl Segment {
         Address { incarnation: self.incarnation, segment: self.number, offset }
     }
 
-    /// The segment's file as an operator would look for it.
+    /// The segment's file, for messages to the operator.
     pub(crate) fn place(&self, disk: &dyn Disk) -> String {
         disk.describe(&segment_name(self.number))
     }
@@ -73,7 +73,7 @@ pub(crate) enum Named {
     Foreign,
 }
 
-/// What a file name within the directory stands for.
+/// Parses the name of a file in the log's directory.
 pub(crate) fn parse_name(name: &str) -> Named {
     let number = |hex: &str| if hex.len() == 16 { u64::from_str_radix(hex, 16).ok() } else { None };
     match name.rsplit_once('.') {

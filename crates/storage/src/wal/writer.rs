@@ -240,7 +240,7 @@ impl Staging {
         &self.buffer[placed.start..placed.end]
     }
 
-    /// The flush is durable: shows it in the index and forgets it.
+    /// Publishes a durable flush in the index and clears the staging buffer.
     pub(crate) fn finish(&mut self, index: &mut LogIndex, locations: &[Location]) {
         let whole = locations.len() == self.records.len() || planted(Defect::HalfBatch);
         assert!(whole, "a record without a place");

@@ -40,7 +40,7 @@ impl Drop for Mounted {
     }
 }
 
-/// Tries until there is room: after a failure the engine rests for a moment.
+/// Retries until there is space, since the engine backs off after a failure.
 fn patiently(mut piece: impl FnMut() -> Result<(), Fault>) {
     for _ in 0..100 {
         match piece() {
@@ -78,7 +78,7 @@ fn a_full_disk_breaks_nothing_and_is_emptied_with_a_small_reserve() {
 
     let full = (0..1000u64).find_map(|batch| {
         write(&engine, &mut model, (batch * 16..batch * 16 + 16).map(row).collect());
-        // Compactions need more room than flushes, and stop earlier.
+        // Compactions need more space than flushes, and stop earlier.
         assert!(engine.compact().err().is_none_or(|fault| is_full(&fault)));
         engine.flush_sealed().err()
     });

@@ -1,5 +1,5 @@
-//! Several groups in one engine, each against an engine in memory of its own: random batches, flushes, compactions and
-//! restarts, snapshots installed and groups forgotten while the others go on.
+//! Compares several groups in one engine with one in-memory engine each, under random batches, flushes, compactions and
+//! restarts, while snapshots are installed and groups are removed.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -277,7 +277,7 @@ fn after_kill_nine_in_an_installation_every_group_has_the_state_of_its_mark() {
     }
 }
 
-/// What a member of the first release left behind opens as it is, and others find room beside it.
+/// What a member of the first release left behind opens as it is, and others find space beside it.
 #[test]
 fn a_tree_of_the_first_release_takes_in_other_groups() {
     let dir = tempfile::tempdir().expect("temporary directory");

@@ -1,4 +1,4 @@
-//! The engine against the engine in memory: random batches, views held across flushes, compactions and installations,
+//! The engine against the in-memory engine: random batches, views held across flushes, compactions and installations,
 //! restarts at any time.
 
 use std::ops::Bound;

@@ -140,7 +140,7 @@ fn run(engine: &dyn Engine, lsm: &LsmEngine, batches: u64, audits_min: u64) -> R
             while lsm.write_stall() == Pressure::Full {
                 std::thread::yield_now();
             }
-            // Readers fall behind for ever if each of their looks has more old rows to pass than the last one.
+            // Readers never catch up if each scan has more old rows to skip than the one before.
             if books.at < 2 * batches {
                 engine.write(books.next()).expect("write");
             } else {

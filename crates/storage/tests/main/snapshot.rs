@@ -30,7 +30,7 @@ fn an_interrupted_transfer_goes_on_where_it_stopped() {
     loop {
         let chunk = reader.next_chunk().expect("read").expect("the last chunk ends the loop");
         if taken % 3 == 2 {
-            // This one is lost on the way; the sender, perhaps a new one, asks where to go on.
+            // This one is lost on the way; the sender, perhaps a new one, asks where to continue.
             let (sequence, after) = writer.position();
             assert_eq!(sequence, chunk.sequence);
             reader = SnapshotReader::new(source.view());

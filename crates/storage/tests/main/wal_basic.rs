@@ -11,7 +11,7 @@ use storage::wal::{Loaded, Space, Wal, WalIdentity, WalOptions};
 pub(crate) const IDENTITY: WalIdentity =
     WalIdentity { cluster: ClusterId(1), node: NodeId(2), incarnation: 0x5eed_5eed_5eed_5eed };
 pub(crate) const SMALL: WalOptions = WalOptions { segment_bytes: 32 * 1024, may_create: true };
-/// With room for what a log keeps back on a full disk.
+/// With space for what a log keeps back on a full disk.
 const ROOMY: WalOptions = WalOptions { segment_bytes: 4 << 20, may_create: true };
 const GROUP: GroupId = GroupId(1);
 
@@ -154,7 +154,7 @@ fn a_log_on_a_full_disk_says_so_before_it_fails_and_goes_on_when_it_can() {
     assert!(wal.is_full() && fitting > 20, "{fitting} entries");
     assert!(matches!(wal.space(), Space::Low { .. }));
 
-    // What is kept back is enough to give old segments back, and their files are used again.
+    // What is kept back is enough to release old segments, and their files are used again.
     let base = Position { index: Index(fitting - 5), stamp: ballot(1) };
     write(&mut wal, GROUP, vec![Record::Compact { base, keep_suffix: true }]);
     for _ in 0..10 {
@@ -242,7 +242,7 @@ fn a_full_disk_is_announced_and_a_restart_finds_everything() {
     write(&mut wal, GROUP, vec![Record::Append(vec![entry(index, 1, 10)].into())]);
 }
 
-/// The kernel may have dropped what a failed fsync was to save, and says so once: whoever asks again is told "saved".
+/// The kernel may drop the pages of a failed fsync and report that only once, so a retry falsely succeeds.
 #[test]
 fn after_an_error_of_the_disk_the_log_never_touches_it_again() {
     type Breaks = fn(&MemDisk);
@@ -343,7 +343,7 @@ fn a_mark_that_the_log_does_not_reach_starts_the_log_anew() {
     let (mut wal, recovered) = open();
     let state = recovered.group(&mut wal, GROUP, mark(500, 3)).expect("recover");
     assert_eq!((state.promised, state.last, state.entries), (ballot(7), Index(501), vec![entry(501, 8, 10)]));
-    // The state machine was lost, or the log was: nothing to go on with.
+    // The state machine was lost, or the log was: nothing to continue with.
     for (group, at) in [(GROUP, 499), (GroupId(9), 1)] {
         let fault = recovered.group(&mut wal, group, mark(at, 3)).expect_err("a gap");
         assert!(

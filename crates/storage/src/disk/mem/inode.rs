@@ -1,4 +1,4 @@
-//! The contents of a file in memory, page by page: durable, not yet synced, or lost in spite of a sync.
+//! The contents of an in-memory file, page by page: durable, not yet synced, or lost despite a sync.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(super) struct Inode {
     durable: Pages,
     /// Written, not synced.
     dirty: Pages,
-    /// Readable, but beyond saving.
+    /// Readable until the next crash, but no sync makes them durable.
     ghost: Pages,
     durable_size: u64,
     pub(super) size: u64,

@@ -1,4 +1,4 @@
-//! A disk in memory that loses data in a crash like a real one.
+//! An in-memory disk that loses data in a crash like a real one.
 //!
 //! Model (Pillai et al., "All file systems are not created equal", 2014; Rebello et al. 2020): a file is a set of 4 KiB
 //! pages, each with a durable and perhaps a newer, unsynced content. [`MemDisk::crash`] keeps a random subset of the
@@ -85,7 +85,7 @@ impl MemDisk {
         self.lock().crash(&mut Prng::new(0), true);
     }
 
-    /// The process dies, the machine goes on: nothing is lost, pending faults are forgotten.
+    /// The process dies, the machine continues: nothing is lost, pending faults are forgotten.
     pub fn kill(&self) {
         self.lock().forget_faults();
     }

@@ -1,4 +1,4 @@
-//! The state of a disk in memory, behind one lock: files, names, and the faults to come.
+//! The state of an in-memory disk, behind one lock: files, names and pending faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 

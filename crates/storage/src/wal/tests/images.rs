@@ -1,5 +1,5 @@
-//! Every kind of damage at every place of a small log. Recovery must give the whole state, refuse, or, if only the last
-//! flush is damaged, give the state before it.
+//! Injects every kind of corruption at every offset of a small log. Recovery must return the whole state, fail, or, if
+//! only the last flush is corrupt, return the state before it.
 
 use base::Defect;
 use base::{Fault, GroupId, Index};
@@ -60,8 +60,8 @@ fn open_image(contents: &[u8]) -> Result<(MemDisk, Wal, crate::wal::RecoveredLog
     Ok((disk, wal, recovered))
 }
 
-/// Opens a damaged image; checks that the state is one of `allowed`, and that the log goes on from there. `None` if it
-/// was refused.
+/// Opens a damaged image; checks that the state is one of `allowed`, and that the log continues from there. `None` if
+/// it was refused.
 fn outcome(image: &Image, contents: &[u8], allowed: &[usize]) -> Result<Option<usize>, String> {
     let (disk, mut wal, recovered) = match open_image(contents) {
         Ok(opened) => opened,
@@ -249,7 +249,7 @@ fn long_log() -> (MemDisk, Model, u64, u64) {
     let (mut wal, _) = open(&disk);
     let mut model = Model::default();
     for index in 1.. {
-        // Ends early in a segment that was used before: behind its frames stand those of its earlier life.
+        // Ends early in a segment that was used before: behind its frames stand those of its earlier use.
         let early = wal.active.offset == FIRST_FRAME + 2 * BLOCK;
         if index > 400 && early && wal.active.segment.number > 60 {
             break;
@@ -280,7 +280,7 @@ fn leftovers_of_a_reused_file_never_come_back() {
     let magic = &contents[FIRST_FRAME as usize..FIRST_FRAME as usize + 4];
     let frames: Vec<usize> =
         (0..contents.len()).step_by(BLOCK as usize).filter(|at| &contents[*at..*at + 4] == magic).collect();
-    // Behind the log's end the file still holds frames of its earlier life.
+    // Behind the log's end the file still holds frames of its earlier use.
     let (mut wal, recovered) = open(&disk.fork());
     model.compare(&mut wal, &recovered).expect("whole");
     assert!(frames.iter().any(|frame| *frame as u64 >= wal.active.offset), "nothing is left over: {frames:?}");

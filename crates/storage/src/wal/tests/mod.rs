@@ -1,4 +1,4 @@
-//! Crash tests of the log on the disk in memory. They are inside the crate so that they can plant bugs.
+//! Crash tests of the log on the in-memory disk. They are inside the crate because they use its private items.
 
 mod fuzz;
 mod images;
