@@ -1,4 +1,4 @@
-//! What one certificate says, as far as operators and rules need it.
+//! The fields of a certificate that log messages and access rules need.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -6,13 +6,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate, X509Name};
 
-/// An operator is warned this long before a certificate ends.
+/// An operator is warned this long before a certificate expires.
 const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Characters shown of a name; certificates of 60 KB are possible.
 const SHOWN_CHARS_MAX: usize = 256;
 
-/// What a certificate says.
+/// The parsed fields of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
     /// The common name (CN) of its subject; empty if it has none.
@@ -21,7 +21,7 @@ pub struct Facts {
     pub hosts: Vec<String>,
     /// Who signed it.
     pub issuer: String,
-    /// Its number at the issuer, without leading zeros.
+    /// Its serial number, without leading zeros.
     pub serial: Vec<u8>,
     /// From when it is valid, in seconds since 1970.
     pub not_before: i64,
@@ -33,7 +33,7 @@ impl Facts {
     /// Reads a certificate in its binary form (DER).
     ///
     /// # Errors
-    /// The bytes are no certificate.
+    /// The bytes are not a certificate.
     pub fn read(der: &[u8]) -> Result<Self, String> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(|error| format!("not a certificate: {error}"))?;
         let hosts = match certificate.subject_alternative_name() {
@@ -54,10 +54,10 @@ impl Facts {
         })
     }
 
-    /// How its time stands.
+    /// How close it is to expiry.
     #[must_use]
     pub fn term(&self, now: i64) -> Term {
-        // Certificates for a few days only are replaced in their last third.
+        // Short-lived certificates are due for renewal in the last third of their validity period.
         let whole = self.not_after.saturating_sub(self.not_before);
         let notice = (whole / 3).min(seconds(WARN_BEFORE));
         match self.not_after.saturating_sub(now) {
@@ -75,30 +75,30 @@ impl fmt::Display for Facts {
     }
 }
 
-/// How the time of a certificate stands.
+/// How close a certificate is to expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Term {
-    /// Nothing to do.
+    /// Not due for renewal.
     Runs,
-    /// It is time for a new one.
+    /// Due for renewal.
     EndsSoon,
-    /// Nobody accepts it any more.
+    /// Expired.
     Over,
 }
 
-/// The clock of this machine, in seconds since 1970.
+/// The wall clock, in seconds since 1970.
 #[must_use]
 pub fn now() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, seconds)
 }
 
-/// A time in seconds since 1970, for people.
+/// Formats a time given in seconds since 1970.
 #[must_use]
 pub fn date(seconds: i64) -> String {
     ASN1Time::from_timestamp(seconds).map_or_else(|_| format!("second {seconds} since 1970"), |time| time.to_string())
 }
 
-/// What a stranger has written into a certificate, fit for a line of a log or a terminal.
+/// Sanitizes untrusted text from a certificate for a log line or a terminal.
 pub(crate) fn printable(text: &str) -> String {
     let mut out = String::new();
     for letter in text.chars().take(SHOWN_CHARS_MAX) {
@@ -110,12 +110,12 @@ pub(crate) fn printable(text: &str) -> String {
     out
 }
 
-/// The serial number as everybody prints it.
+/// The serial number in hexadecimal.
 pub(crate) fn hexadecimal(serial: &[u8]) -> String {
     serial.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A number without the zeros that only say that it is positive.
+/// Strips the leading zeros that mark a DER integer as positive.
 pub(crate) fn without_zeros(number: &[u8]) -> &[u8] {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     &number[zeros..]

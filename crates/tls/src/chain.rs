@@ -1,8 +1,8 @@
 //! Verifies that a chain of certificates leads to a trusted authority. Pure.
 //!
 //! `webpki` builds the path and checks signatures, validity periods and constraints. Of a trusted certificate it knows
-//! only the name, the key and the name constraints. Invariant: a trusted certificate is held to everything else that it
-//! says, too, as in Go's `crypto/x509`.
+//! only the name, the key and the name constraints. Invariant: all other constraints of a trusted certificate are
+//! enforced too, as in Go's `crypto/x509`.
 
 use std::cell::Cell;
 
@@ -66,7 +66,7 @@ impl Authorities {
             Purpose::Client => KeyUsage::client_auth(),
             Purpose::Server => KeyUsage::server_auth(),
         };
-        // After a refusal the search goes on: the file may also hold the renewed certificate of an authority.
+        // After a refusal the search continues: the file may also hold the renewed certificate of an authority.
         let refusal = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
             self.check_path(path, purpose, seconds(now)).map_err(|flaw| {
@@ -157,7 +157,7 @@ impl Authorities {
 fn check_issuer(issuer: &X509Certificate<'_>) -> Result<(), Flaw> {
     let is_authority = match issuer.basic_constraints().map_err(malformed)? {
         Some(constraints) => constraints.value.ca,
-        // Version 1 cannot say what it is. Old roots are self-issued; one that somebody else issued is a leaf.
+        // Version 1 has no basic constraints. Old roots are self-issued; any other such certificate is a leaf.
         None => issuer.version() == X509Version::V1 && issuer.subject().as_raw() == issuer.issuer().as_raw(),
     };
     let may_sign = issuer.key_usage().map_err(malformed)?.is_none_or(|usage| usage.value.key_cert_sign());

@@ -1,4 +1,4 @@
-//! Reasons to refuse a certificate for which `rustls` has no error of its own. Pure.
+//! Reasons to reject a certificate for which `rustls` has no error of its own. Pure.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,12 +29,12 @@ pub(crate) enum Flaw {
 }
 
 impl Flaw {
-    /// The flaw of a certificate whose own key is too short.
+    /// Rejects a certificate whose own key is too short.
     pub(crate) fn of_key(der: &[u8]) -> Option<Self> {
         short_key_bits(&X509Certificate::from_der(der).ok()?.1).map(|bits| Self::ShortKey { bits })
     }
 
-    /// The flaw of a certificate that is signed with a broken hash function.
+    /// Rejects a certificate that is signed with a broken hash function.
     pub(crate) fn of_hash(certificate: &X509Certificate<'_>) -> Option<Self> {
         let oid = &certificate.signature_algorithm.algorithm;
         let is_sha1 = [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(oid) || oid.as_bytes() == ECDSA_WITH_SHA1;

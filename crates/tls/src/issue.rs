@@ -1,6 +1,6 @@
-//! Makes an authority and certificates, for trying out and for tests.
+//! Generates a certificate authority and certificates, for evaluation and for tests.
 //!
-//! Keys are ECDSA on the curve P-256: small, fast, and understood by everybody.
+//! Keys are ECDSA on the curve P-256: small, fast and widely supported.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -18,24 +18,24 @@ use crate::certificate::{Facts, Term, now};
 use crate::files;
 use crate::settings::Pair;
 
-/// Clocks of other machines may be late by so many seconds.
+/// The clock skew that is tolerated, in seconds.
 const CLOCKS_DIFFER: i64 = 3600;
 const DAY: i64 = 24 * 3600;
 
-/// Whoever signs certificates.
+/// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     issued: Issued,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 #[derive(Debug, Clone)]
 pub struct Subject {
     /// Its common name; a client is known by it.
     pub common_name: String,
     /// Host names and IP addresses of a server.
     pub hosts: Vec<String>,
-    /// For how many days; a negative number makes one that is over.
+    /// The validity period in days; a negative number yields an expired certificate.
     pub days: i32,
 }
 
@@ -58,10 +58,10 @@ impl Issued {
 }
 
 impl Authority {
-    /// A new one.
+    /// Generates an authority.
     ///
     /// # Errors
-    /// The system gives no random numbers, or the name cannot stand in a certificate.
+    /// No randomness is available, or the name is not valid in a certificate.
     pub fn new(name: &str, days: i32) -> Result<Self, String> {
         let mut params = params(name, &[], days)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -74,7 +74,7 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params, key), issued })
     }
 
-    /// The one in these files.
+    /// Loads an authority from these files.
     ///
     /// # Errors
     /// Which file cannot be used.
@@ -97,15 +97,15 @@ impl Authority {
     /// Signs a new certificate with a new key, for both ends of a connection: etcd's members use one for both.
     ///
     /// # Errors
-    /// A host name cannot stand in a certificate.
+    /// A host name is not valid in a certificate.
     pub fn issue(&self, subject: &Subject) -> Result<Issued, String> {
         self.sign(params(&subject.common_name, &subject.hosts, subject.days)?)
     }
 
-    /// The same for servers alone: whoever connects with it is refused.
+    /// Signs a new certificate for server authentication only. It is rejected as a client certificate.
     ///
     /// # Errors
-    /// A host name cannot stand in a certificate.
+    /// A host name is not valid in a certificate.
     pub fn issue_for_server(&self, subject: &Subject) -> Result<Issued, String> {
         let mut params = params(&subject.common_name, &subject.hosts, subject.days)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -122,7 +122,7 @@ impl Authority {
     /// A list that revokes these certificates, in binary form as etcd reads it.
     ///
     /// # Errors
-    /// One of them is no certificate.
+    /// One of them is not a certificate.
     pub fn revoke(&self, certificates: &[CertificateDer<'_>]) -> Result<Vec<u8>, String> {
         let entry = |certificate: &CertificateDer<'_>| {
             let facts = Facts::read(certificate)?;
@@ -166,7 +166,7 @@ fn params(name: &str, hosts: &[String], days: i32) -> Result<CertificateParams, 
     Ok(params)
 }
 
-/// The certificate in this folder, which is made if there is none, or if its time is up. It signs itself.
+/// The self-signed certificate in this directory, which is generated if it is missing or has expired.
 pub(crate) fn self_signed(directory: &Path, hosts: &[String], days: u32) -> Result<Pair, String> {
     let pair = Pair { certificate: directory.join("cert.pem"), key: directory.join("key.pem") };
     let still_runs =

@@ -2,21 +2,21 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`settings`] | what is to be served, and whom to trust: what flags say, checked |
+//! | [`settings`] | the validated flags: which certificate to present, and which to trust |
 //! | [`files`] | certificates, keys and revocation lists, read from PEM files |
 //! | [`certificate`] | the names and validity period of a certificate |
 //! | [`normalize`] | rewrites certificates that etcd accepts into the profile that `webpki` parses |
 //! | [`chain`] | verifies that a chain leads to a trusted authority |
-//! | [`flaw`] | reasons to refuse a certificate for which `rustls` has no error |
+//! | [`flaw`] | reasons to reject a certificate for which `rustls` has no error |
 //! | [`rules`] | checks beyond a valid chain: revocation, allowed names |
-//! | [`verify`] | verifies the chain, then the rules; remembers refused certificates |
+//! | [`verify`] | verifies the chain, then the rules; remembers rejected certificates |
 //! | [`messages`] | error messages for failed handshakes that say what to do |
 //! | [`reload`] | the current certificates, read again when the files change |
 //! | [`socket`] | a TCP connection with or without TLS |
-//! | [`issue`] | makes an authority and certificates: `sinew cert`, `--auto-tls`, tests |
+//! | [`issue`] | generates an authority and certificates: `sinew cert`, `--auto-tls`, tests |
 //!
-//! Invariant: a connection that this crate hands out was verified as its settings say. There is one way to build a
-//! `rustls` configuration, for all ports and all clients.
+//! Invariant: every connection that this crate returns was verified according to its settings. All ports and clients
+//! build their `rustls` configuration the same way.
 
 pub mod certificate;
 mod chain;

@@ -1,4 +1,4 @@
-//! Failed handshakes in words: what is wrong with which certificate, and what to do. Pure.
+//! Error messages for failed handshakes: what is wrong with which certificate, and what to do. Pure.
 
 use std::io;
 
@@ -6,16 +6,16 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerInco
 
 use crate::certificate::{Facts, date, printable};
 
-/// Who speaks first: the same error means different things to the two sides.
+/// The local side of a connection. The same error means different things to the two sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// We were connected to.
+    /// The server side.
     Accepting,
-    /// We connected.
+    /// The client side.
     Dialling,
 }
 
-/// Why a handshake failed. `shown` is the certificate that the other side has shown, if it came to that.
+/// Explains why a handshake failed. `shown` is the certificate that the peer presented, if any.
 #[must_use]
 pub fn explain(error: &io::Error, shown: Option<&Facts>, side: Side) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
@@ -79,7 +79,7 @@ fn handshake(error: &Error, side: Side) -> String {
     }
 }
 
-/// The other side has refused us.
+/// Explains an alert from the peer.
 fn refused(alert: AlertDescription, side: Side) -> String {
     let mine = match side {
         Side::Dialling => "our certificate",

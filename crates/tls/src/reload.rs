@@ -1,7 +1,7 @@
 //! The current certificates of one kind of port, or of one client, read again when their files change.
 //!
-//! Invariant: what cannot be read or does not fit together never replaces what works. A certificate and its key are two
-//! files, so they do not fit for a moment whenever they are renewed.
+//! Invariant: unreadable or mismatched files never replace a working configuration. A certificate and its key are two
+//! files, so they are briefly mismatched during every renewal.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
@@ -28,7 +28,7 @@ use crate::socket::Socket;
 use crate::verify::{OfClients, OfServers, Shown};
 use crate::{files, issue};
 
-/// See the module.
+/// The TLS configuration of one kind of port or of one client, which can be reloaded from its files.
 pub struct Tls {
     settings: Settings,
     /// The files of its own certificate.
@@ -46,9 +46,9 @@ struct State {
 struct Material {
     own: Option<Arc<CertifiedKey>>,
     when_dialling: Option<Arc<CertifiedKey>>,
-    /// Verifies those who connect; without it, they need no certificate.
+    /// Verifies clients; without it, they need no certificate.
     of_clients: Option<Arc<Authorities>>,
-    /// Verifies those to whom we connect; without it, all are believed.
+    /// Verifies servers; without it, any server is accepted.
     of_servers: Option<Arc<Authorities>>,
     rules: Arc<Rules>,
     kept: Vec<Kept>,
@@ -59,7 +59,7 @@ struct Material {
 pub struct Kept {
     /// The file.
     pub file: PathBuf,
-    /// Of all certificates in the file, the one that ends first.
+    /// Of all certificates in the file, the one that expires first.
     pub facts: Facts,
 }
 
@@ -70,20 +70,20 @@ pub enum Refreshed {
     Unchanged,
     /// New connections use the new files.
     Renewed,
-    /// The new files cannot be used, for this reason; the old certificates go on.
+    /// The new files are unusable for this reason; the old certificates stay in use.
     Failed(String),
 }
 
-/// Somebody whose handshake failed.
+/// An incoming connection whose handshake failed.
 #[derive(Debug)]
 pub struct Refused {
     /// What was wrong.
     pub reason: String,
-    /// The connection, which still may have to carry the last words.
+    /// The connection, on which a final message may still have to be sent.
     pub stream: TcpStream,
 }
 
-/// Tells whether a file was replaced or changed.
+/// File metadata that changes when the file is replaced or modified.
 type Stamp = Option<(u64, u64, u64, i64, i64, i64, i64)>;
 
 impl fmt::Debug for Tls {
@@ -93,7 +93,7 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads all files. Makes a certificate first if the settings ask for one.
+    /// Reads all files, after generating a self-signed certificate if the settings require one.
     ///
     /// # Errors
     /// Which file cannot be used, and why.
@@ -132,13 +132,13 @@ impl Tls {
         self.current().kept.clone()
     }
 
-    /// Whether TLS can be served: there is a certificate to show.
+    /// Whether TLS can be served, which requires a certificate.
     #[must_use]
     pub fn serves(&self) -> bool {
         self.own.is_some()
     }
 
-    /// Speaks TLS with somebody who has connected. `protocols` are offered for what comes inside (ALPN).
+    /// Performs the server handshake on an incoming connection, offering `protocols` through ALPN.
     ///
     /// # Errors
     /// Why the handshake failed.
@@ -155,7 +155,7 @@ impl Tls {
         }
     }
 
-    /// Speaks TLS with a server, which must have a certificate for `host`: a name or an IP address.
+    /// Performs the client handshake. The server's certificate must be valid for `host`, a name or an IP address.
     ///
     /// # Errors
     /// Why the handshake failed.
@@ -167,7 +167,7 @@ impl Tls {
         }
     }
 
-    /// The same for a thread that may wait.
+    /// Like [`Self::connect`], but blocking.
     ///
     /// # Errors
     /// Why the handshake failed.
@@ -208,7 +208,7 @@ impl Tls {
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-        // A session that is taken up again is not verified again: a revoked certificate would live on.
+        // A resumed session is not verified again, so a revoked certificate would keep working.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok((config, shown))
@@ -278,7 +278,7 @@ fn pair_of(pair: &Pair, settings: &Settings, kept: &mut Vec<Kept>) -> Result<Cer
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// Whose signatures count.
+/// Loads the trusted authorities.
 fn authorities(settings: &Settings, trusted: Option<&[CertificateDer<'static>]>) -> Result<Authorities, String> {
     let mut authorities = Authorities::new(settings.suites.provider.signature_verification_algorithms.all);
     match (trusted, &settings.trusted) {

@@ -1,4 +1,4 @@
-//! Who may connect, beyond what a valid chain of signatures says. Pure.
+//! Access rules beyond a valid certificate chain: revocation and allowed names. Pure.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// Refuses revoked certificates: the one that is shown, and those between it and its authority.
+    /// Rejects a chain whose leaf or intermediate certificates are revoked.
     pub(crate) fn check_revoked<'a>(
         &self,
         shown: impl IntoIterator<Item = &'a CertificateDer<'a>>,
@@ -50,8 +50,8 @@ impl Rules {
         if is_allowed { Ok(()) } else { Err(CertificateError::ApplicationVerificationFailure) }
     }
 
-    /// Whether the certificate itself is on the list of those trusted, so that it needs no chain: one that signed
-    /// itself, for example. Its time must not be over.
+    /// Whether the certificate itself is trusted and so needs no chain, for example a self-signed one. It must not have
+    /// expired.
     pub(crate) fn is_trusted_itself(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let is_current = |facts: Facts| facts.not_before <= now && now <= facts.not_after;

@@ -1,4 +1,4 @@
-//! What the flags ask for: which certificate to show, whom to trust, which versions to speak.
+//! The TLS settings from the flags: which certificate to present, which to trust, and which protocol versions to allow.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 /// A certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pair {
-    /// PEM file with the certificate, then those between it and its authority.
+    /// PEM file with the certificate, followed by its intermediates.
     pub certificate: PathBuf,
     /// PEM file with its key.
     pub key: PathBuf,
@@ -22,7 +22,7 @@ pub enum Certificate {
     None,
     /// From these files.
     Files(Pair),
-    /// Made at the first start, for these hosts, and kept in this folder. Nobody can verify it.
+    /// Generated for these hosts at the first start, and kept in this directory. Peers cannot verify it.
     SelfSigned {
         /// Where `cert.pem` and `key.pem` are kept.
         directory: PathBuf,
@@ -33,10 +33,10 @@ pub enum Certificate {
     },
 }
 
-/// Who may connect, of those whose certificates are valid.
+/// Which valid certificates may connect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Allowed {
-    /// Everybody.
+    /// All of them.
     #[default]
     All,
     /// Certificates with one of these common names.
@@ -48,21 +48,21 @@ pub enum Allowed {
 /// What one kind of port, or one client, uses.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// What is shown to those who connect.
+    /// The server certificate.
     pub certificate: Certificate,
-    /// What is shown to those that are connected to, if it is not the same.
+    /// The client certificate, if it differs from the server certificate.
     pub when_dialling: Option<Pair>,
-    /// Whom to trust; without it, those whom the system trusts.
+    /// The trusted authorities; without it, the system's trust store.
     pub trusted: Option<PathBuf>,
-    /// Whether those who connect must show a certificate. They must, too, if `trusted` is set, as in etcd.
+    /// Whether clients must present a certificate. As in etcd, setting `trusted` implies this.
     pub asks_for_certificate: bool,
-    /// Certificates that do not count any more.
+    /// The certificate revocation list.
     pub revoked: Option<PathBuf>,
     /// Who may connect.
     pub allowed: Allowed,
-    /// Whether any server is believed: the traffic is secret, but nobody knows with whom it is.
+    /// Whether to skip server verification: traffic is encrypted, but the server is not authenticated.
     pub believes_all: bool,
-    /// What is spoken.
+    /// The allowed protocol versions and cipher suites.
     pub suites: Suites,
 }
 
@@ -94,7 +94,7 @@ impl Default for Suites {
     }
 }
 
-/// What Go knows beside the suites of this library. They have no forward secrecy or no authenticated encryption.
+/// Suites that Go supports and `rustls` does not. They lack forward secrecy or authenticated encryption.
 const WEAK: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",

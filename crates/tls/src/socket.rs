@@ -11,20 +11,20 @@ use tokio_rustls::TlsStream;
 use crate::certificate::Facts;
 use crate::messages::{Side, explain};
 
-/// The first byte that a client sends if it speaks TLS.
+/// The first byte that a TLS client sends.
 pub const HANDSHAKE: u8 = 0x16;
 
-/// See the module.
+/// A TCP connection, with or without TLS.
 #[derive(Debug)]
 pub enum Socket {
-    /// Everybody on the way can read it.
+    /// Not encrypted.
     Plain(TcpStream),
-    /// Verified as the settings say.
+    /// Encrypted, and verified according to the settings.
     Secure(Box<TlsStream<TcpStream>>),
 }
 
 impl Socket {
-    /// The certificate that the other side has shown.
+    /// The certificate that the peer presented.
     #[must_use]
     pub fn shown(&self) -> Option<Facts> {
         let Self::Secure(stream) = self else { return None };
@@ -32,7 +32,7 @@ impl Socket {
     }
 }
 
-/// The same error, but what the library found wrong is said in words for people.
+/// Replaces the message of a `rustls` error with an explanation for the operator.
 pub(crate) fn in_words(error: io::Error) -> io::Error {
     match error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
         true => io::Error::new(error.kind(), explain(&error, None, Side::Dialling)),

@@ -1,7 +1,7 @@
 //! The verifiers that `rustls` calls: they check the chain of a certificate, then our rules.
 //!
-//! One of these is made for each connection, so that it can keep the certificate that it refused: the library's error
-//! does not name it, and the log must.
+//! Each connection gets its own verifier, which keeps the certificate that it rejected: the error from `rustls` does
+//! not identify it, and the log must.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::flaw::Flaw;
 use crate::normalize::{Rewrites, Role};
 use crate::rules::{Rules, is_for};
 
-/// The certificate that was shown.
+/// The certificate that the peer presented.
 #[derive(Debug, Default)]
 pub(crate) struct Shown(Mutex<Option<Facts>>);
 
@@ -32,7 +32,7 @@ impl Shown {
     }
 }
 
-/// Verifies those who connect to us.
+/// Verifies client certificates.
 #[derive(Debug)]
 pub(crate) struct OfClients {
     pub(crate) authorities: Arc<Authorities>,
@@ -87,10 +87,10 @@ impl ClientCertVerifier for OfClients {
     }
 }
 
-/// Verifies those to whom we connect.
+/// Verifies server certificates.
 #[derive(Debug)]
 pub(crate) struct OfServers {
-    /// Without it every server is believed.
+    /// Without it, any server is accepted.
     pub(crate) authorities: Option<Arc<Authorities>>,
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) rules: Arc<Rules>,

@@ -1,4 +1,4 @@
-//! Handshakes between two ends of this crate: who is refused, and what each side is told.
+//! Tests handshakes between two endpoints of this crate: which certificates are rejected, and the error on each side.
 
 use std::path::{Path, PathBuf};
 
