@@ -1,13 +1,13 @@
-//! Property 4: money moves between accounts and is neither made nor lost.
+//! Property 4: transfers between accounts preserve the total balance.
 //!
-//! Every answer that shows all accounts, at any level and any revision, is of one moment: the balances add up to the
-//! total, or there are no accounts yet. O(size of the answers).
+//! Every response that contains all accounts, at any consistency level and revision, is a snapshot: the balances add up
+//! to the total, or no accounts exist yet. O(size of the responses).
 
 use crate::history::{Bytes, History, Operation, Workload};
 use crate::shown::shown;
 use crate::verdict::{Impossible, Verdict};
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
     let mut judged = 0;
@@ -23,7 +23,7 @@ pub fn check(history: &History) -> Verdict {
     Verdict::Possible { judged }
 }
 
-/// Whether the answer shows all accounts.
+/// Whether the response shows all accounts.
 fn judge(operation: &Operation, prefix: &Bytes, accounts: u64, total: i64) -> Result<bool, String> {
     let Some(shown) = shown(operation) else { return Ok(false) };
     let mut sum = 0i64;

@@ -1,9 +1,9 @@
 //! The writes known for each revision, for the checkers of watches, leases and locks.
 //!
 //! Invariant: everything here follows from acknowledged writes. Up to [`Changes::whole_until`] the history accounts for
-//! every write, so the list is complete; beyond, it holds only what single answers prove. Where revisions are dense,
-//! one that is missing shows a write that nobody knows; where they are sparse, any may be one that somebody has asked
-//! for and not heard of.
+//! every write, so the list is complete; beyond that, it holds only what individual responses prove. With dense
+//! revisions, a missing one indicates an unrecorded write; with sparse revisions, any may belong to a write of unknown
+//! outcome.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -18,7 +18,7 @@ use crate::time::floors;
 /// What one revision did.
 #[derive(Debug)]
 pub(crate) struct Change<'a> {
-    /// Whose doing it was.
+    /// The operation that wrote it.
     pub(crate) writer: &'a Operation,
     /// What is known of the keys.
     pub(crate) keys: BTreeMap<Bytes, After>,
@@ -75,7 +75,7 @@ impl<'a> Changes<'a> {
     /// Everything before is known, and so is what this did.
     fn replay(&mut self, store: &mut Store, revision: Revision, writer: &'a Operation) {
         if revision <= self.whole_until && !ends(writer) {
-            // Two writes at one revision: somebody else's business.
+            // Two writes at one revision: another checker reports that.
             return;
         }
         let mark = store.mark();
@@ -95,7 +95,7 @@ impl<'a> Changes<'a> {
         self.whole_until = revision;
     }
 
-    /// What the request and its answer say by themselves.
+    /// What the request and its response say by themselves.
     fn derive(&mut self, revision: Revision, writer: &'a Operation) {
         let mut change = Change { writer, keys: BTreeMap::new(), is_whole: true };
         match (&writer.request, writer.response()) {
@@ -126,7 +126,7 @@ impl<'a> Changes<'a> {
         Some((at, &self.by_revision[&at].keys[key]))
     }
 
-    /// The first revision known to have ended the key that was created at a revision, and whose doing it was.
+    /// The first revision known to have deleted the key that was created at a revision, and the operation that did so.
     pub(crate) fn end(&self, key: &Bytes, created: Revision) -> Option<(Revision, u64)> {
         let revisions = self.by_key.get(key)?;
         let later = &revisions[revisions.partition_point(|known| *known <= created)..];

@@ -1,8 +1,8 @@
-//! Property 12: an answer shows all writes of a transaction or none, wherever their keys lie. A key that it does not
-//! show may have been deleted since: that is for the replay to judge.
+//! Property 12: a response contains all writes of a transaction or none, whichever partitions hold their keys. An
+//! absent key may have been deleted since, which the replay checks.
 //!
-//! An answer shows one moment, which is not before the latest write that it shows. So a key that an earlier transaction
-//! has written must show that write, or what came after it. O(n log n), and revisions are all it needs to know.
+//! A response is a snapshot that is no older than the latest write in it. A key that an earlier transaction wrote must
+//! therefore show that write or a later one. O(n log n); only revisions are compared.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,7 +14,7 @@ use crate::verdict::{Impossible, Verdict};
 /// The transactions that have written a key, by revision.
 type Writers<'a> = BTreeMap<&'a Bytes, BTreeMap<Revision, u64>>;
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
     let writers = writers(history);
@@ -41,7 +41,7 @@ fn writers(history: &History) -> Writers<'_> {
     writers
 }
 
-/// A write of a transaction that an answer misses, though it shows a later moment.
+/// A write of a transaction that a response misses, though it shows a later moment.
 fn missed(shown: &Shown<'_>, writers: &Writers<'_>) -> Option<(String, u64)> {
     let latest = shown.pairs.values().max_by_key(|pair| pair.mod_revision)?;
     shown.pairs.values().find_map(|pair| {

@@ -1,5 +1,5 @@
-//! Keys that come or go without an operation of the history: those on leases, which end unseen, and those of contenders
-//! for locks, which a lock service makes and deletes by itself.
+//! Ephemeral keys, which are created or deleted without an operation in the history: keys attached to leases, which
+//! expire unobserved, and the keys of lock contenders, which a lock service manages itself.
 //!
 //! Invariant: all other keys change only by operations of the history.
 
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Bytes, History, Lock, Request, Span};
 
-/// All of them.
+/// The ephemeral keys of a history.
 pub(crate) struct Fleeting<'a> {
     /// Keys that were ever attached to a lease.
     leased: BTreeSet<&'a Bytes>,
@@ -52,7 +52,7 @@ impl<'a> Fleeting<'a> {
         self.leased.iter().any(|key| span.contains(key)) || self.queues.keys().any(|name| is_in(name))
     }
 
-    /// Whether a lock service may have put this key on a lease by then, because somebody had asked for the lock.
+    /// Whether a lock service may have attached this key to a lease by then, because the lock had been requested.
     pub(crate) fn may_join(&self, key: &Bytes, lease: i64, at: u64) -> bool {
         let asked = name_of(key).and_then(|name| self.queues.get(name));
         asked.is_some_and(|asked| asked.iter().any(|(by, invoked)| *by == lease && *invoked <= at))

@@ -1,18 +1,18 @@
 //! Property 10: a lease never ends early, its keys are deleted together, and it never comes back.
 //!
-//! After its last successful renewal a lease lives for its time to live, less the allowed clock error
-//! ([`Options::clock_error_percent`]), unless it is revoked. After an answer says that it is gone, no later answer says
-//! that it lives, nothing is attached to it, and its keys are not seen again. O(n log n), plus for each lease the
-//! product of its ends and renewals.
+//! After its last successful renewal a lease is valid for its time to live, less the allowed clock error
+//! ([`Options::clock_error_percent`]), unless it is revoked. Once a response reports it as gone, no later response
+//! reports it as alive, nothing is attached to it, and its keys are not observed again. O(n log n), plus for each lease
+//! the product of its ends and renewals.
 //!
-//! Invariant: a renewal is assumed to have happened as early, and an end as late, as the answers allow.
+//! Invariant: a renewal is assumed to have happened as early, and an end as late, as the responses allow.
 
 use std::collections::BTreeMap;
 
 use crate::history::{History, KeyValue, Lease, Lock, Op, Operation, Outcome, Request, Response, Revision};
 use crate::verdict::{Impossible, Options, Verdict};
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History, options: &Options) -> Verdict {
     let lives = lives(history);
@@ -29,8 +29,8 @@ pub fn check(history: &History, options: &Options) -> Verdict {
     }
 }
 
-/// Until when a lease lives unless somebody ends it, and the renewal that says so. Of a number that may have been
-/// granted more than once nothing is said.
+/// The time until which a lease must exist unless it is revoked, and the renewal that guarantees it. IDs that may have
+/// been granted more than once are omitted.
 pub(crate) fn lives_until(history: &History, options: &Options) -> BTreeMap<i64, (u64, u64)> {
     let mut until = BTreeMap::new();
     for (id, life) in lives(history) {
@@ -42,7 +42,7 @@ pub(crate) fn lives_until(history: &History, options: &Options) -> BTreeMap<i64,
     until
 }
 
-/// What was asked and told about one lease.
+/// The operations that concern one lease.
 #[derive(Default)]
 struct Life<'a> {
     /// Granted or renewed, with the seconds it has from then on.
@@ -52,9 +52,9 @@ struct Life<'a> {
     open_grants: Vec<&'a Operation>,
     /// Ended by the store.
     expiries: Vec<&'a Operation>,
-    /// Ended by somebody, or perhaps.
+    /// Revocations that happened or may have happened.
     revocations: Vec<&'a Operation>,
-    /// Answers that there is no such lease.
+    /// Responses that there is no such lease.
     denials: Vec<&'a Operation>,
     /// Acknowledged writes that attached a key, and locks granted.
     attachments: Vec<&'a Operation>,
@@ -119,7 +119,7 @@ fn attached(operation: &Operation) -> Vec<i64> {
     leases.collect()
 }
 
-/// A pair that an answer shows, and the revision of the state it shows.
+/// A pair that a response shows, and the revision of the state it shows.
 type Seen<'a> = (&'a Operation, &'a KeyValue, Revision);
 
 /// Pairs on leases that reads show, by lease.
@@ -139,7 +139,7 @@ fn seen(history: &History) -> BTreeMap<i64, Vec<Seen<'_>>> {
     seen
 }
 
-/// When an answer was there; the end of time if there was none.
+/// When the response arrived; the maximum time if none did.
 fn returned(operation: &Operation) -> u64 {
     operation.returned.unwrap_or(u64::MAX)
 }
@@ -155,7 +155,7 @@ impl Life<'_> {
         renewal.invoked.saturating_add(ttl.max(0).unsigned_abs().saturating_mul(sure))
     }
 
-    /// Whether it may have been granted anew at some time from `from` to `until`.
+    /// Whether it may have been granted again at some time from `from` to `until`.
     fn may_begin(&self, from: u64, until: u64) -> bool {
         let mut grants = self.grants.iter().chain(&self.open_grants);
         grants.any(|grant| returned(grant) >= from && grant.invoked <= until)
@@ -165,7 +165,7 @@ impl Life<'_> {
         self.revocations.iter().any(|revocation| revocation.invoked <= before)
     }
 
-    /// No other grant of the same number succeeds while it must live.
+    /// Checks that no other grant of the same ID succeeds while the lease must exist.
     fn is_granted_once(&self, id: i64, options: &Options) -> Result<(), Impossible> {
         for first in &self.renewals {
             for second in self.grants.iter().filter(|second| second.invoked > returned(first.0)) {
@@ -178,7 +178,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// It does not end before its time.
+    /// Checks that the lease does not expire early.
     fn lasts(&self, id: i64, options: &Options) -> Result<(), Impossible> {
         for end in self.expiries.iter().chain(&self.denials) {
             let is_expiry = matches!(end.request, Request::Lease(Lease::Expire { .. }));
@@ -186,7 +186,7 @@ impl Life<'_> {
                 continue;
             }
             let before = self.renewals.iter().filter(|(renewal, _)| match is_expiry {
-                // A renewal that succeeded came before the end, whenever its answer arrived.
+                // A renewal that succeeded came before the end, whenever its response arrived.
                 true => renewal.invoked < end.invoked,
                 false => returned(renewal) < end.invoked,
             });
@@ -201,14 +201,14 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Nobody renews it, or attaches to it, once it is over.
+    /// Checks that the lease is neither renewed nor attached to after it has ended.
     fn stays_over(&self, id: i64) -> Result<(), Impossible> {
         let acknowledged = self.revocations.iter().filter(|operation| operation.response().is_some());
         for end in self.expiries.iter().chain(&self.denials).chain(acknowledged) {
             let over = returned(end);
             let renewed = self.renewals.iter().map(|(renewal, _)| renewal).filter(|renewal| renewal.invoked > over);
             for later in renewed.chain(self.attachments.iter().filter(|attachment| attachment.invoked > over)) {
-                // Before the end there is a grant, too, if the answers are to be believed.
+                // Before the end there is a grant, too, if the responses are to be believed.
                 if !self.may_begin(end.invoked, returned(later)) {
                     return Err(Impossible::new(format!("lease {id} lives after its end"), [later.id, end.id]));
                 }
@@ -217,7 +217,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// No key stays when it goes.
+    /// Checks that no key outlives the lease.
     fn takes_its_keys(&self, id: i64, seen: &[Seen<'_>]) -> Result<(), Impossible> {
         let acknowledged = self.revocations.iter().filter(|operation| operation.response().is_some());
         for end in self.expiries.iter().chain(acknowledged) {

@@ -1,7 +1,7 @@
-//! Checkers of recorded histories: they decide whether a correct store could have given these answers.
+//! Checkers of recorded histories: they decide whether a correct store could have given these responses.
 //!
-//! A [`History`] is the requests of clients and the answers, with the times of both. Each property is checked in a file
-//! of its own. The crate shares no code with the store, so that a mistake cannot be in both.
+//! A [`History`] is the requests of clients and the responses, with the times of both. Each property is checked in a
+//! file of its own. The crate shares no code with the store, so that a mistake cannot be in both.
 
 pub mod bank;
 mod changes;
@@ -27,7 +27,7 @@ pub mod write_skew;
 pub use history::{History, Operation, Outcome, Request, Response, Revision};
 pub use verdict::{Impossible, Options, Property, Verdict};
 
-/// Judges `history` by `property`. Deterministic.
+/// Checks `history` by `property`. Deterministic.
 #[must_use]
 pub fn check(history: &History, property: Property, options: &Options) -> Verdict {
     match property {
@@ -47,7 +47,7 @@ pub fn check(history: &History, property: Property, options: &Options) -> Verdic
     }
 }
 
-/// Judges `history` by every property, in the order of [`Property::ALL`].
+/// Checks `history` by every property, in the order of [`Property::ALL`].
 #[must_use]
 pub fn check_all(history: &History, options: &Options) -> Vec<(Property, Verdict)> {
     Property::ALL.into_iter().map(|property| (property, check(history, property, options))).collect()

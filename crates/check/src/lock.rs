@@ -1,11 +1,11 @@
 //! Property 11: a lock has one holder at a time, fencing tokens rise, and no write succeeds under an expired token.
 //!
-//! A contender is a key `NAME/…`; its create revision is its token. What answers say of it is that it *was there* at a
-//! revision: an acquisition at the revision of its header, a guarded write (a transaction that compared the create
-//! revision, and succeeded) just before its own, a read at the one it shows. It was then there from its token up to the
-//! last of these. The predicates:
+//! A contender is a key `NAME/…`; its create revision is its token. Responses prove that it *existed* at a revision: an
+//! acquisition at the revision of its header, a guarded write (a transaction that compared the create revision and
+//! succeeded) just before its own, and a read at the revision that it returns. The contender then existed from its
+//! token up to the last of these. The predicates:
 //!
-//! * *fresh*: the revision of an acquisition is at least every revision that was known before it was asked for;
+//! * *fresh*: the revision of an acquisition is at least every revision that was known before it was invoked;
 //! * *own*: its key belongs to the lock, and the token is a revision at which that key was created;
 //! * *first*: no key of the lock with a smaller token existed at the revision of the acquisition, and no two keys were
 //!   granted the same token;
@@ -14,12 +14,12 @@
 //! * *kept*: a holder does not lose the lock while its lease must live, unless it releases the lock ([`tenure`]);
 //! * *fenced*: values of a `fence` workload, which are tokens, never fall from one revision to the next.
 //!
-//! That tokens rise in the order of time, and that holders do not overlap, follows: a grant asked for after another was
-//! answered is fresh, so its contender was there when the other was first. An answer may come long after the lock was
-//! lost again, and the next holder may have been told before: that is legal, and why there are fences.
+//! It follows that tokens increase over time and that holders do not overlap: an acquisition invoked after another
+//! returned is fresh, so its contender existed when the other was first. A response may arrive long after the lock was
+//! lost, even after the next holder was notified. That is legal, and the reason for fencing.
 //!
-//! Invariant: every conclusion rests on answers; an unknown outcome proves nothing. The property of leases judges when
-//! a lease ends; here it counts only if the history names the revision. O(n log n).
+//! Invariant: every conclusion rests on responses; an unknown outcome proves nothing. The lease property checks when a
+//! lease ends; here an end counts only if the history names its revision. O(n log n).
 
 mod tenure;
 
@@ -35,7 +35,7 @@ use crate::replay::timeline::modifies;
 use crate::time::floors;
 use crate::verdict::{Impossible, Options, Verdict};
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History, options: &Options) -> Verdict {
     match judge(history, options) {
@@ -60,15 +60,15 @@ fn judge(history: &History, options: &Options) -> Result<usize, Impossible> {
     Ok(locks.judged + values_never_fall(history)?)
 }
 
-/// Who stands in a queue: by token, then by key.
+/// A member of a lock's queue, ordered by token, then by key.
 type Contender<'a> = (Revision, &'a Bytes);
 
-/// A time of being there.
+/// The period during which a contender is known to have existed.
 #[derive(Clone, Copy)]
 struct Stay<'a> {
     /// The last revision at which somebody saw it.
     until: Revision,
-    /// Who.
+    /// The operation that observed it.
     seen_by: &'a Operation,
 }
 
@@ -78,7 +78,7 @@ struct Queue<'a> {
     stays: BTreeMap<Contender<'a>, Stay<'a>>,
     /// With the revision at which the contender was first.
     grants: Vec<(Contender<'a>, Revision, &'a Operation)>,
-    /// Revisions at which a key was surely not there.
+    /// Revisions at which a key was certainly not there.
     absent: BTreeMap<&'a Bytes, Vec<(Revision, u64)>>,
 }
 
@@ -122,7 +122,7 @@ impl<'a> Locks<'a> {
         Ok(())
     }
 
-    /// Remembers what an answer says of contenders.
+    /// Records what a response proves about contenders.
     fn take_in(&mut self, operation: &'a Operation) -> Result<(), Impossible> {
         let (Some(response), Some(revision)) = (operation.response(), operation.revision()) else { return Ok(()) };
         match (&operation.request, response) {
@@ -191,14 +191,14 @@ impl<'a> Locks<'a> {
         }
     }
 
-    /// Somebody saw that there is no such contender.
+    /// Records that a contender was observed to be absent.
     fn was_absent(&mut self, seen_by: &Operation, key: &'a Bytes, at: Revision) {
         if let Some(queue) = name_of(key).and_then(|name| self.by_name.get_mut(name)) {
             queue.absent.entry(key).or_default().push((at, seen_by.id));
         }
     }
 
-    /// Somebody saw a contender. Whether it is one, of a lock that was ever granted.
+    /// Records that a key was observed. Returns whether it is a contender for a lock that was ever granted.
     fn was_there(&mut self, seen_by: &'a Operation, contender: Contender<'a>, at: Revision) -> bool {
         let Some(queue) = name_of(contender.1).and_then(|name| self.by_name.get_mut(name)) else { return false };
         let until = at.max(contender.0);
@@ -247,7 +247,7 @@ impl<'a> Queue<'a> {
         Ok(())
     }
 
-    /// Nobody was there after it had gone.
+    /// Checks that no contender reappears after it was removed.
     fn nobody_is_back(&self, name: &[u8], changes: &Changes<'_>) -> Result<(), Impossible> {
         for ((token, key), stay) in &self.stays {
             let absent = self.absent.get(key).into_iter().flatten().copied();
@@ -260,7 +260,7 @@ impl<'a> Queue<'a> {
         Ok(())
     }
 
-    /// Nobody with a smaller token was there when a contender was first.
+    /// Checks that no contender with a smaller token existed when a lock was granted.
     fn holders_are_first(&self, name: &[u8]) -> Result<(), Impossible> {
         // By token: who of all up to there was seen latest.
         let mut latest: BTreeMap<Revision, (&Bytes, Stay<'a>)> = BTreeMap::new();
@@ -303,7 +303,7 @@ struct Fenced<'a> {
     values: BTreeMap<(&'a Bytes, Revision), (&'a Bytes, u64)>,
 }
 
-/// Whoever writes under a token writes after all that was written under smaller ones. How many values there are.
+/// Checks that a write under a token follows all writes under smaller tokens. Returns the number of values.
 fn values_never_fall(history: &History) -> Result<usize, Impossible> {
     let prefixes = history.header.workloads.iter().filter_map(|workload| match workload {
         Workload::Fence { prefix } => Some(prefix),

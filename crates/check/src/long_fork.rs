@@ -1,8 +1,9 @@
 //! Property 6: all reads agree on the order in which keys appeared, and that order respects time.
 //!
-//! Keys are created one by one and never deleted. Of two answers that cover all of them, at any level, one must contain
-//! the other; else one saw x without y, and the other y without x (long fork). And who sees a key sees all that were
-//! there before anybody asked for it (causal reverse). O(answers * keys).
+//! Keys are created one by one and never deleted. Of two responses that cover all of them, at any consistency level,
+//! one must contain the other; otherwise one saw x without y, and the other y without x (long fork). A response with a
+//! key must also contain every key that existed before that key's write was invoked (causal reverse). O(responses *
+//! keys).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::verdict::{Impossible, Verdict};
 /// Who has created a key.
 type Creators<'a> = BTreeMap<&'a Bytes, &'a Operation>;
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
     let mut judged = 0;
@@ -50,7 +51,7 @@ fn creators<'a>(history: &'a History, prefix: &Bytes) -> Creators<'a> {
     keys.filter(|(key, _)| key.starts_with(prefix)).collect()
 }
 
-/// A key that an answer does not show, though it was there before somebody asked for another one that it shows.
+/// A key that a response lacks, although it existed before the write of a key in the response was invoked.
 fn reversed(shown: &Shown<'_>, prefix: &Bytes, creators: &Creators<'_>) -> Option<(String, [u64; 2])> {
     let creator_of = |pair: &crate::history::KeyValue| {
         creators.get(&pair.key).filter(|creator| creator.revision() == Some(pair.mod_revision))

@@ -1,11 +1,11 @@
-//! Property 7: within a connection answers never go back, and a session's least revision is kept.
+//! Property 7: revisions never decrease within a connection, and a session's minimum revision is respected.
 //!
-//! For each client, node and connection: an answer has at least the revision of every answer that was there before it
-//! was asked for, at any level. O(n log n).
+//! For each client, node and connection, at any consistency level: a response has at least the revision of every
+//! response that arrived before its request was sent. O(n log n).
 //!
-//! Where revisions have gaps the keys may lie in several partitions, and a node that cannot ask anybody knows the
-//! present revision of none: then a serializable read of one key must be as new as all that was said about this key,
-//! and one over several keys may be an older state. So may a read with a session or a bound, which says how old.
+//! Where revisions have gaps, the keys may be in several partitions, and an isolated node knows the current revision of
+//! none. A serializable read of one key must then be as new as every earlier response about that key, while a read of
+//! several keys may return an older state. So may a session or bounded read, which states how old.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::verdict::{Impossible, Options, Verdict};
 
 /// Client, node and number of the connection.
 type Connection = (u64, u64, u64);
-/// An operation, and the revision of its answer.
+/// An operation, and the revision of its response.
 type Answer<'a> = (&'a Operation, Revision);
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History, options: &Options) -> Verdict {
     let is_one_store = options.numbering.unwrap_or(history.header.numbering) == Numbering::Dense;
@@ -31,7 +31,7 @@ pub fn check(history: &History, options: &Options) -> Verdict {
             let reason = format!("an answer has revision {revision}, but at least {min_revision} was asked for");
             return Impossible::new(reason, [operation.id]).into();
         }
-        // A watch answers all its life long, a lease is renewed before the header is made.
+        // A watch responds throughout its lifetime, and a lease is renewed before the header is built.
         if matches!(operation.request, Request::Watch(_) | Request::Lease(_) | Request::Lock(_)) {
             continue;
         }
@@ -47,12 +47,12 @@ pub fn check(history: &History, options: &Options) -> Verdict {
     Verdict::Possible { judged }
 }
 
-/// What a client has heard on one connection.
+/// The revisions that a client has received on one connection.
 #[derive(Default)]
 struct Heard<'a> {
-    /// The answer with the greatest revision.
+    /// The response with the greatest revision.
     greatest: Option<Answer<'a>>,
-    /// The same among the answers about one key.
+    /// The greatest revision among the responses about each single key.
     about: BTreeMap<&'a Bytes, Answer<'a>>,
 }
 
@@ -71,7 +71,7 @@ impl<'a> Heard<'a> {
         }
     }
 
-    /// The answer that one to `operation` must not fall behind.
+    /// The response that one to `operation` must not fall behind.
     fn floor(&self, operation: &Operation, is_one_store: bool) -> Option<Answer<'a>> {
         match (operation.request.level(), &*operation.request.spans()) {
             (level, _) if is_one_store || level == Level::Strict => self.greatest,

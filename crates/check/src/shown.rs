@@ -1,13 +1,13 @@
-//! The state of all keys with a prefix that one answer shows, at one moment; and the keys that an operation has put.
+//! Extracts the snapshot that one response observed, and the keys that an operation has put.
 //!
-//! Invariant: pairs that the operation wrote itself, and those of other moments (reads of the past inside a
+//! Invariant: pairs that the operation wrote itself, and those of other revisions (historical reads inside a
 //! transaction), are excluded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Bytes, KeyValue, Op, Operation, Range, Request, Response, Span, Txn};
 
-/// Pairs of one moment.
+/// The key-value pairs that a response observed at one revision.
 #[derive(Default)]
 pub(crate) struct Shown<'a> {
     pub(crate) pairs: BTreeMap<&'a [u8], &'a KeyValue>,
@@ -16,7 +16,7 @@ pub(crate) struct Shown<'a> {
     written: BTreeSet<&'a Bytes>,
 }
 
-/// What the answer to `operation` shows; `None` without an answer.
+/// What the response to `operation` shows; `None` without a response.
 pub(crate) fn shown(operation: &Operation) -> Option<Shown<'_>> {
     let response = operation.response()?;
     let mut shown = Shown::default();

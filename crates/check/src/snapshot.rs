@@ -1,9 +1,9 @@
-//! Property 8: reads of a past revision are exact, and refused only for a valid reason.
+//! Property 8: historical reads are exact, and rejected only for a valid reason.
 //!
-//! Two answers about the same keys at one revision are equal (the replay checks their contents); no answer is about a
-//! revision that its own header has not reached; after a compaction was acknowledged, strict reads below it fail and it
-//! is not done again; "compacted" needs a compaction that may have happened, "future" a revision that no client knew
-//! yet. O(n log n).
+//! Two responses for the same keys at one revision are equal (the replay checks their contents). No response is for a
+//! revision above that of its own header. After a compaction was acknowledged, strict reads below it fail and it cannot
+//! be repeated. "compacted" requires a compaction that may have happened, and "future" a revision that no client had
+//! seen. O(n log n).
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::history::{History, Level, Operation, Outcome, Range, Request, Respons
 use crate::time::floors;
 use crate::verdict::{Impossible, Verdict};
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
     let rules = [same_answers, reached, after_compaction, refusals];
@@ -25,7 +25,7 @@ pub fn check(history: &History) -> Verdict {
     Verdict::Possible { judged }
 }
 
-/// Reads of the past that stand on their own.
+/// Historical reads that stand on their own.
 fn past_reads(history: &History) -> impl Iterator<Item = (&Operation, &Range)> {
     history.operations.iter().filter_map(|operation| match &operation.request {
         Request::Range(range) if range.revision > 0 => Some((operation, range)),
@@ -39,7 +39,7 @@ fn same_answers(history: &History) -> Result<usize, Impossible> {
     for (operation, range) in past_reads(history) {
         let Some(response) = operation.response() else { continue };
         judged += 1;
-        // Answers to the same question only; the freshness asked for makes no difference.
+        // Responses to the same question only; the freshness asked for makes no difference.
         let question = Range { level: Level::Strict, ..range.clone() };
         let question = format!("{question:?}");
         let (first, by) = known.entry(question).or_insert((response, operation.id));

@@ -1,10 +1,10 @@
-//! A read with bounded staleness shows everything that any client knew longer ago than its bound. O(n log n).
+//! Checks bounded staleness: a read reflects everything that any client had seen longer ago than its bound. O(n log n).
 
 use crate::history::{History, Level, Operation};
 use crate::time::floors_at;
 use crate::verdict::{Impossible, Options, Verdict};
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History, options: &Options) -> Verdict {
     let bound_ms = |operation: &Operation| match operation.request.level() {

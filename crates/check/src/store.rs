@@ -1,7 +1,7 @@
 //! The reference store: a correct store in its simplest form.
 //!
 //! Invariant: it holds one state, that after the last applied write, and can go back to any earlier mark. It has no
-//! reads of the past: a replay in the order of revisions performs each read when its revision is the current one.
+//! historical reads: a replay in the order of revisions performs each read when its revision is the current one.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -22,14 +22,14 @@ pub(crate) struct Stored {
     pub(crate) lease: i64,
 }
 
-/// One state, and the way back.
+/// The current state, with an undo journal.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Store {
     pairs: BTreeMap<Bytes, Stored>,
     journal: Vec<(Bytes, Option<Stored>)>,
 }
 
-/// The answer that a correct store gives.
+/// The response that a correct store gives.
 pub(crate) struct Answer {
     pub(crate) response: Response,
     /// Whether keys were changed, and so a revision used up.
@@ -50,7 +50,7 @@ impl Store {
         span.bounds().into_iter().flat_map(|bounds| self.pairs.range::<[u8], _>(bounds))
     }
 
-    /// A place to go back to.
+    /// A position in the journal to undo to.
     pub(crate) fn mark(&self) -> usize {
         self.journal.len()
     }
@@ -75,8 +75,8 @@ impl Store {
         before
     }
 
-    /// Carries out a request at `revision`. After a refusal nothing has changed. Reads with a revision of their own get
-    /// an empty answer.
+    /// Executes a request at `revision`. After a refusal nothing has changed. Reads with a revision of their own get
+    /// an empty response.
     pub(crate) fn apply(&mut self, request: &Request, revision: Revision) -> Result<Answer, KeyNotFound> {
         let mark = self.mark();
         let result = self.run(request, revision);
@@ -147,7 +147,7 @@ impl Store {
         &self.journal[mark..]
     }
 
-    /// Judges the compares of a transaction and of the nested ones on its path, before anything is written.
+    /// Checks the compares of a transaction and of the nested ones on its path, before anything is written.
     fn choose(&self, txn: &Txn, path: &mut Vec<bool>) {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         path.push(succeeded);

@@ -1,10 +1,10 @@
 //! The greatest revision that any client had seen before an operation was invoked.
 //!
-//! Invariant: only answers that came strictly before count; operations that touch in time are concurrent.
+//! Invariant: only responses that came strictly before count; operations that touch in time are concurrent.
 
 use crate::history::{Operation, Response, Revision};
 
-/// The greatest revision of an earlier answer, and whose it was.
+/// The greatest revision of an earlier response, and whose it was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Floor {
     pub(crate) revision: Revision,
@@ -17,7 +17,7 @@ pub(crate) fn floors(operations: &[Operation]) -> Vec<Option<Floor>> {
     floors_at(operations, |operation| operation.invoked)
 }
 
-/// The same at another moment for each operation than its invocation.
+/// Like [`floors`], but at a given time for each operation instead of its invocation.
 pub(crate) fn floors_at(operations: &[Operation], moment: impl Fn(&Operation) -> u64) -> Vec<Option<Floor>> {
     let mut answers: Vec<(u64, Revision, usize)> = operations
         .iter()

@@ -10,7 +10,7 @@ use crate::history::{History, Numbering};
 /// A property a history must have. Each has a file of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Property {
-    /// Replayed in the order of its revisions, every answer comes out as it was given.
+    /// Replaying in revision order reproduces every response.
     RevisionOrder,
     /// Key by key there is an order that respects time, whatever the revisions say.
     Linearizable,
@@ -22,19 +22,20 @@ pub enum Property {
     WriteSkew,
     /// All reads agree on the order in which keys appeared, and it respects time.
     LongFork,
-    /// Within a connection answers never go back, and a session's least revision is kept.
+    /// Revisions never decrease within a connection, and a session's minimum revision is respected.
     Session,
     /// A read with bounded staleness is no older than its bound.
     Staleness,
-    /// Reads of the past are exact, and refused only with reason.
+    /// Historical reads are exact, and rejected only for a valid reason.
     Snapshot,
     /// Watches deliver everything once, in order.
     Watch,
-    /// Leases end neither early nor in parts.
+    /// Leases never expire early, and their keys are deleted together.
     Lease,
-    /// A lock has one holder, who keeps it as long as it may; tokens rise, and nothing is done under one that is over.
+    /// A lock has one holder, who keeps it until release or the end of its lease. Tokens increase, and no write
+    /// succeeds under an expired one.
     Lock,
-    /// An answer shows all writes of a transaction or none.
+    /// A response shows all writes of a transaction or none.
     CrossPartition,
 }
 
@@ -76,7 +77,7 @@ impl Property {
         }
     }
 
-    /// What it promises, in a sentence.
+    /// A one-line description of the guarantee.
     #[must_use]
     pub const fn promise(self) -> &'static str {
         match self {
@@ -108,12 +109,12 @@ impl fmt::Display for Property {
 pub enum Verdict {
     /// It can, as far as the property goes.
     Possible {
-        /// Operations the property had something to say about; 0 means that nothing was tested.
+        /// The number of operations that the property applied to; 0 means that nothing was tested.
         judged: usize,
     },
     /// It cannot.
     Impossible(Impossible),
-    /// Nobody knows: the search was too long, or the history holds what is not understood.
+    /// The search exceeded its limits, or the history contains something that the checker does not support.
     Undecided {
         /// Why.
         why: String,

@@ -1,13 +1,13 @@
-//! Property 5: two transactions that each saw neither key of a pair do not create one each, whether they compared both
+//! Property 5: two transactions that each saw neither key of a pair do not both create one, whether they compared both
 //! keys (write skew) or the range that holds them (a phantom).
 //!
-//! Every answer that shows both keys of a pair shows at most one that exists. O(size of the answers).
+//! Every response that shows both keys of a pair shows at most one that exists. O(size of the responses).
 
 use crate::history::{Bytes, History, Span, Workload};
 use crate::shown::{Shown, shown};
 use crate::verdict::{Impossible, Verdict};
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
     let mut judged = 0;

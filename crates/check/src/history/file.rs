@@ -1,7 +1,7 @@
-//! Histories as files: JSON lines, a header and then one operation per line, as `docs/formats/history.md` has it.
+//! The history file format: JSON lines, with a header and then one operation per line. See `docs/formats/history.md`.
 //!
 //! Invariant: reading takes one line at a time, of bounded length, and never panics. An unknown field of an operation
-//! is refused, because it may change which answers are possible; an unknown field of the header is ignored.
+//! is refused, because it may change which responses are possible; an unknown field of the header is ignored.
 
 use std::fmt;
 use std::io::{self, BufRead, Read as _, Write};
@@ -54,7 +54,7 @@ impl<R: BufRead> Reader<R> {
     /// Reads the header.
     ///
     /// # Errors
-    /// The input is no history, or of another version.
+    /// The input is not a history, or has another version.
     pub fn new(input: R) -> Result<Self, ReadError> {
         let mut reader = Self { input, line: 0, buffer: Vec::new(), header: Header::default() };
         let not_ours = |found: &dyn fmt::Display| {
@@ -169,7 +169,7 @@ impl<W: Write> Writer<W> {
     /// Writes the header.
     ///
     /// # Errors
-    /// The output refuses.
+    /// Writing to the output fails.
     pub fn new(mut output: W, header: &Header) -> io::Result<Self> {
         let line = HeaderLine { format: FORMAT.to_owned(), version: VERSION, header: header.clone() };
         serde_json::to_writer(&mut output, &line)?;
@@ -180,7 +180,7 @@ impl<W: Write> Writer<W> {
     /// Writes one operation.
     ///
     /// # Errors
-    /// The output refuses.
+    /// Writing to the output fails.
     pub fn write(&mut self, operation: &Operation) -> io::Result<()> {
         serde_json::to_writer(&mut self.output, operation)?;
         self.output.write_all(b"\n")
@@ -189,7 +189,7 @@ impl<W: Write> Writer<W> {
     /// Hands the output back, flushed.
     ///
     /// # Errors
-    /// The output refuses.
+    /// Writing to the output fails.
     pub fn finish(mut self) -> io::Result<W> {
         self.output.flush()?;
         Ok(self.output)

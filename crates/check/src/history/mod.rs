@@ -30,7 +30,7 @@ pub type Revision = i64;
 pub struct History {
     /// What holds for all of it.
     pub header: Header,
-    /// What was asked and answered, in any order.
+    /// The requests and their outcomes, in any order.
     pub operations: Vec<Operation>,
 }
 
@@ -55,13 +55,14 @@ pub struct Header {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Numbering {
-    /// They rise, with gaps: other clients write too, or nobody knows.
+    /// Increasing, with gaps: other clients write too, or the numbering is unknown.
     #[default]
     Rising,
     /// Each modification takes the next number, and all of them, from `start_revision` on, are in this history.
     Dense,
-    /// They rise, with gaps, because several partitions share them; all modifications from `start_revision` on are in
-    /// this history. Leases are kept apart from the keys: the revision of an answer about one is none of the keys'.
+    /// Increasing, with gaps, because several partitions share them; all modifications from `start_revision` on are in
+    /// this history. Leases are stored apart from the keys, so the revision in a lease response is unrelated to those
+    /// of keys.
     Sparse,
 }
 
@@ -76,20 +77,20 @@ impl Numbering {
     }
 }
 
-/// A kind of load whose keys have a meaning beyond "some value". Keys belong to it by their prefix.
+/// A workload whose values have a meaning to a checker. Its keys are identified by a prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Workload {
     /// Values are lists: decimal numbers between commas, each appended at most once by one transaction, which reads
     /// the list it extends.
     ListAppend {
-        /// What its keys begin with.
+        /// The prefix of its keys.
         prefix: Bytes,
     },
     /// Values are decimal balances; transactions move amounts, and the sum of all accounts never changes once they are
     /// there.
     Bank {
-        /// What its keys begin with.
+        /// The prefix of its keys.
         prefix: Bytes,
         /// Number of accounts.
         accounts: u64,
@@ -99,43 +100,43 @@ pub enum Workload {
     /// Keys come in pairs, `…/a` and `…/b`, or `…a/` and `…b/`; a transaction that saw neither, or an empty range where
     /// both would be, creates one. There are never both.
     WriteSkew {
-        /// What its keys begin with.
+        /// The prefix of its keys.
         prefix: Bytes,
     },
     /// Keys are created, each on its own, and never changed: all reads must agree on the order, which respects time.
     LongFork {
-        /// What its keys begin with.
+        /// The prefix of its keys.
         prefix: Bytes,
     },
     /// Keys that only holders of a lock write: values are their fencing tokens, decimal numbers, and never fall.
     Fence {
-        /// What its keys begin with.
+        /// The prefix of its keys.
         prefix: Bytes,
     },
 }
 
-/// One request and what became of it.
+/// One request and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Operation {
     /// Unique in the history; messages name it.
     pub id: u64,
-    /// Who asked.
+    /// The client that sent the request.
     pub client: u64,
-    /// Which node was asked.
+    /// The node that received it.
     pub node: u64,
-    /// Number of the client's connection to that node. A connection made anew has another number: what a node promises
-    /// from one answer to the next (serializable reads never go back) holds within a connection.
+    /// Number of the client's connection to that node. A connection recreated has another number: what a node promises
+    /// from one response to the next (serializable reads never go back) holds within a connection.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub connection: u64,
     /// When the request was about to be sent: nanoseconds of one monotonic clock that all clients share.
     pub invoked: u64,
-    /// When the answer was there. `None` when none came; for an unknown outcome it bounds nothing.
+    /// When the response was there. `None` when none came; for an unknown outcome it bounds nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<u64>,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// What became of it.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
@@ -145,7 +146,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Operation {
-    /// The revision in the answer's header, if there was an answer.
+    /// The revision in the response's header, if there was a response.
     #[must_use]
     pub fn revision(&self) -> Option<Revision> {
         match &self.outcome {
@@ -154,7 +155,7 @@ impl Operation {
         }
     }
 
-    /// The answer, if there was one.
+    /// The response, if there was one.
     #[must_use]
     pub fn response(&self) -> Option<&Response> {
         match &self.outcome {
@@ -163,16 +164,16 @@ impl Operation {
         }
     }
 
-    /// Whether nobody knows what became of it.
+    /// Whether the outcome is unknown.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         self.outcome == Outcome::Unknown
     }
 
-    /// What is wrong with the record itself, whatever the store did.
+    /// Checks that the record is well formed, regardless of the store's behaviour.
     ///
     /// # Errors
-    /// A sentence without the place.
+    /// A description of the problem, without its location.
     pub fn validate(&self) -> Result<(), String> {
         if let Some(returned) = self.returned
             && returned < self.invoked
@@ -190,7 +191,7 @@ impl Operation {
 }
 
 impl History {
-    /// What is wrong with the records themselves, whatever the store did.
+    /// Checks that all records are well formed, regardless of the store's behaviour.
     ///
     /// # Errors
     /// A sentence that names the operation.

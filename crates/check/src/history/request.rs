@@ -44,7 +44,7 @@ pub enum Level {
     Serializable,
     /// Whatever the contacted node has, once it is at this revision.
     Session {
-        /// The least revision of the answer.
+        /// The least revision of the response.
         min_revision: Revision,
     },
     /// As fresh as anything acknowledged so long before it was invoked.
@@ -64,7 +64,7 @@ impl Level {
             (Self::Bounded { max_age_ms: one }, Self::Bounded { max_age_ms: two }) => {
                 Self::Bounded { max_age_ms: one.min(two) }
             }
-            // A session and a bound cannot be compared: only the first is judged.
+            // Session and bounded levels are not comparable: only the first is checked.
             (Self::Serializable, level) | (level, _) => level,
         }
     }
@@ -156,7 +156,7 @@ pub struct Put {
     /// The lease; 0 is none.
     #[serde(skip_serializing_if = "is_default")]
     pub lease: i64,
-    /// Answer with the pair that was replaced.
+    /// Return the pair that was replaced.
     #[serde(skip_serializing_if = "is_default")]
     pub prev_kv: bool,
     /// Keep the value; the key must exist.
@@ -176,7 +176,7 @@ pub struct DeleteRange {
     /// See [`Range::range_end`].
     #[serde(skip_serializing_if = "is_default")]
     pub range_end: Bytes,
-    /// Answer with the deleted pairs.
+    /// Return the deleted pairs.
     #[serde(skip_serializing_if = "is_default")]
     pub prev_kv: bool,
 }
@@ -185,7 +185,7 @@ pub struct DeleteRange {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Txn {
-    /// All must hold for `success`; judged against the state before the outermost transaction.
+    /// All must hold for `success`; checked against the state before the outermost transaction.
     #[serde(skip_serializing_if = "is_default")]
     pub compares: Vec<Compare>,
     /// Runs when every compare holds.
@@ -285,7 +285,7 @@ impl Request {
         }
     }
 
-    /// How fresh the answer must be. Whatever may write is strict.
+    /// How fresh the response must be. Whatever may write is strict.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
@@ -315,7 +315,7 @@ pub enum Op {
     Txn(Txn),
 }
 
-/// A condition on one key, or on every key of a range; an empty range is judged like a missing key.
+/// A condition on one key, or on every key of a range; an empty range is checked like a missing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Compare {
@@ -395,32 +395,32 @@ pub struct Watch {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lease {
-    /// Make one.
+    /// Creates a lease.
     Grant {
         /// Its number; 0 lets the server choose.
         id: i64,
         /// Seconds to live without renewal.
         ttl: i64,
     },
-    /// End it, and delete its keys.
+    /// Revokes a lease, and deletes its keys.
     Revoke {
-        /// Its number.
+        /// The lease ID.
         id: i64,
     },
-    /// Renew it.
+    /// Renews a lease.
     KeepAlive {
-        /// Its number.
+        /// The lease ID.
         id: i64,
     },
-    /// Ask how much it has left.
+    /// Queries the remaining time to live.
     TimeToLive {
-        /// Its number.
+        /// The lease ID.
         id: i64,
     },
-    /// The store ended these by itself, at one revision, because their time was up. No client requests this: a recorder
-    /// with access to the store adds it, and then it records every such end.
+    /// The store expired these leases, at one revision. No client requests this: a recorder with access to the store
+    /// adds it, and must then record every expiry.
     Expire {
-        /// Their numbers.
+        /// The lease IDs.
         ids: Vec<i64>,
     },
 }
@@ -441,14 +441,14 @@ impl Lease {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lock {
-    /// Wait until it is ours.
+    /// Waits until the lock is acquired.
     Acquire {
         /// Name of the lock.
         name: Bytes,
-        /// Lease it ends with.
+        /// The lease whose end releases the lock.
         lease: i64,
     },
-    /// Give it back.
+    /// Releases the lock.
     Release {
         /// The holder's key.
         key: Bytes,

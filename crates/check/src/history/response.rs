@@ -10,23 +10,23 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Outcome {
-    /// Answered.
+    /// The request succeeded.
     Done {
-        /// The revision in the answer's header.
+        /// The revision in the response's header.
         revision: Revision,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// Surely not done.
+    /// Certainly not applied.
     Failed {
-        /// The words of the refusal.
+        /// The error message.
         reason: String,
     },
-    /// Done at some time after it was invoked, or never.
+    /// Applied at some time after it was invoked, or never.
     Unknown,
 }
 
@@ -36,7 +36,7 @@ pub enum Outcome {
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// The value; empty when only keys were asked for.
+    /// The value; empty when only keys were requested.
     #[serde(default)]
     pub value: Bytes,
     /// Revision of the put that created it.
@@ -52,13 +52,13 @@ pub struct KeyValue {
     pub lease: i64,
 }
 
-/// An answer.
+/// A response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Response {
     /// To a read.
     Range {
-        /// The pairs, in the order of the answer.
+        /// The pairs, in the order of the response.
         #[serde(default, skip_serializing_if = "is_default")]
         kvs: Vec<KeyValue>,
         /// Whether the limit cut pairs off.
@@ -70,7 +70,7 @@ pub enum Response {
     },
     /// To a put.
     Put {
-        /// The pair that was replaced, if asked for and there.
+        /// The pair that was replaced, if requested and there.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         prev_kv: Option<KeyValue>,
     },
@@ -78,7 +78,7 @@ pub enum Response {
     DeleteRange {
         /// Number of keys deleted.
         deleted: i64,
-        /// The deleted pairs, if asked for.
+        /// The deleted pairs, if requested.
         #[serde(default, skip_serializing_if = "is_default")]
         prev_kvs: Vec<KeyValue>,
     },
@@ -86,7 +86,7 @@ pub enum Response {
     Txn {
         /// Whether all compares held.
         succeeded: bool,
-        /// One answer per operation of the chosen list.
+        /// One response per operation of the chosen list.
         #[serde(default, skip_serializing_if = "is_default")]
         responses: Vec<Response>,
     },
@@ -99,7 +99,7 @@ pub enum Response {
     },
     /// To a request about a lease.
     Lease {
-        /// Its number.
+        /// The lease ID.
         id: i64,
         /// Seconds to live; 0 or less when it does not exist.
         ttl: i64,
@@ -108,7 +108,7 @@ pub enum Response {
     Lock {
         /// The holder's key.
         key: Bytes,
-        /// The fencing token: the create revision of that key. In the answer to a release 0, if it was gone already.
+        /// The fencing token: the create revision of that key. In the response to a release 0, if it was gone already.
         token: Revision,
     },
 }
@@ -121,17 +121,17 @@ pub struct WatchBatch {
     pub at: u64,
     /// The revision in the header.
     pub revision: Revision,
-    /// Set in the first answer: the watch stands.
+    /// Set in the first response: the watch is established.
     #[serde(skip_serializing_if = "is_default")]
     pub created: bool,
-    /// What happened. A batch without events that is neither creation nor end tells progress: everything up to its
-    /// revision has been delivered. What was split into fragments is one batch.
+    /// The events. A batch without events that neither creates nor ends the watch is a progress notification:
+    /// everything up to its revision has been delivered. A fragmented response is recorded as one batch.
     #[serde(skip_serializing_if = "is_default")]
     pub events: Vec<Event>,
     /// Set when the server ended the watch because it needs history below this floor.
     #[serde(skip_serializing_if = "is_default")]
     pub compact_revision: Revision,
-    /// Set when the server ended the watch for another reason: its words.
+    /// The reason, if the server cancelled the watch for any other cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cancelled: Option<String>,
 }
@@ -197,10 +197,10 @@ impl Event {
 }
 
 impl Response {
-    /// Whether this can be an answer to `request` at all: the same kind, and as many parts.
+    /// Whether this can be a response to `request` at all: the same kind, and as many parts.
     ///
     /// # Errors
-    /// A sentence.
+    /// A description of the mismatch.
     pub fn answers(&self, request: &Request) -> Result<(), String> {
         match (request, self) {
             (Request::Range(_), Self::Range { .. })

@@ -1,4 +1,4 @@
-//! A set of keys as requests write it.
+//! A set of keys, as specified by `key` and `range_end` in a request.
 //!
 //! Invariant: this is the only place that interprets the conventions of `range_end`.
 

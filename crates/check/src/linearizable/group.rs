@@ -1,7 +1,7 @@
 //! Groups of keys that are checked together, and the effect of an operation on the state of a group.
 //!
-//! Invariant: [`Group::step`] accepts every answer that a correct store could give in that state, and as few others as
-//! possible.
+//! Invariant: [`Group::step`] accepts every response that a correct store could give in that state, and as few others
+//! as possible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -19,15 +19,15 @@ pub(super) struct Call<'a> {
     pub(super) invoked: u64,
     /// `None` for an unknown outcome.
     pub(super) returned: Option<u64>,
-    /// The revision in the answer, if there is one. It says which order to try first, and proves nothing.
+    /// The revision in the response, if there is one. It says which order to try first, and proves nothing.
     pub(super) hint: Option<i64>,
     operation: &'a Operation,
 }
 
-/// Keys that are judged together, and the operations on them.
+/// Keys that are checked together, and the operations on them.
 pub(super) struct Group<'a> {
     keys: BTreeSet<&'a Bytes>,
-    /// Keys that are judged nowhere: they come and go when nobody asks for it.
+    /// Keys that no group checks, because they are created and deleted without an operation.
     fleeting: Rc<Fleeting<'a>>,
     /// Whether there is no other key.
     is_whole: bool,
@@ -131,8 +131,8 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Carries out a call; says whether its answer is possible. Compares that rest on what a state does not have hold
-    /// if the answer says so, or, without an answer, if `assumed`. After a no the state is to be undone.
+    /// Executes a call and returns whether its response is possible. Compares on fields that the state does not track
+    /// hold if the response says so or, without a response, if `assumed`. After `false` the caller must undo the state.
     pub(super) fn step(&self, state: &mut State, call: &Call<'_>, assumed: bool) -> bool {
         let answer = call.operation.response();
         match &call.operation.request {
@@ -155,7 +155,8 @@ impl<'a> Group<'a> {
         call.returned.is_none() && matches!(call.operation.request, Request::Txn(_))
     }
 
-    /// Judges the compares of a transaction and of the nested ones on its path; `false` if the answer contradicts them.
+    /// Checks the compares of a transaction and of the nested ones on its path; `false` if the response contradicts
+    /// them.
     fn choose(&self, state: &State, txn: &Txn, answer: Option<&Response>, assumed: bool, path: &mut Vec<bool>) -> bool {
         let holds = self.compares(state, txn);
         let (branch, responses) = match answer {
@@ -259,7 +260,7 @@ impl<'a> Group<'a> {
         if is_all_ours && there as i64 != *count {
             return false;
         }
-        // Of an answer that is cut or filtered, what it leaves out says nothing.
+        // Of a response that is cut or filtered, what it leaves out says nothing.
         let is_complete = !more && !range.count_only && kvs.len() as i64 == *count;
         !is_complete || there == ours.count()
     }

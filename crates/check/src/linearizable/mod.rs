@@ -1,12 +1,12 @@
-//! Property 2, linearizability: all strict operations have an order that respects real time and explains every answer.
-//! Revisions in the answers say only which order is tried first.
+//! Property 2, linearizability: all strict operations have an order that respects real time and explains every
+//! response. Revisions in the responses determine only which order is tried first.
 //!
 //! The search of Wing and Gong with Lowe's cache of visited configurations, per group of keys. Keys that one write
-//! touches together are one group; a read of several groups is split into one read per group, which is a weaker demand.
-//! Small histories are one group. What a group remembers of a key is value and version; compares on revisions, leases
-//! and reads of the past are taken as answered. Keys that were ever attached to a lease are left out, because they are
-//! deleted without an operation; the replay by revisions checks them. A write of unknown outcome may take effect at any
-//! later time or never.
+//! touches together are one group; a read of several groups is split into one read per group, which is a weaker
+//! condition. Small histories are one group. A group tracks the value and version of a key; compares on revisions and
+//! leases, and historical reads, are accepted as recorded. Keys that were ever attached to a lease are left out,
+//! because they are deleted without an operation; the replay by revisions checks them. A write of unknown outcome may
+//! take effect at any later time or never.
 //!
 //! Cost: linear in practice, exponential in how many operations overlap at worst; steps and memory are bounded, and
 //! beyond that the verdict is undecided.
@@ -18,7 +18,7 @@ mod state;
 use crate::history::History;
 use crate::verdict::{Options, Verdict};
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History, options: &Options) -> Verdict {
     let mut judged = 0;

@@ -1,4 +1,4 @@
-//! The depth-first search for an order, with a cache of configurations that led nowhere.
+//! The depth-first search for a linearization, with a cache of configurations that are dead ends.
 //!
 //! Invariant: a configuration is the set of operations done and the state after them. Equal configurations have the
 //! same future, so each is visited once.
@@ -12,7 +12,7 @@ use crate::verdict::{Impossible, Options, Verdict};
 /// What makes a configuration: which steps are done, compressed, and the hash of the state.
 type Configuration = (Vec<u64>, u128);
 
-/// A place in the search: what led here, what may come next.
+/// A frame of the search stack: the step that led here, and the candidates for the next.
 struct Frame {
     taken: Option<usize>,
     /// The state's mark before that.
@@ -35,7 +35,7 @@ struct Search<'a, 'h> {
 /// The longest attempt: how many are explained, who waits, and the state.
 type Attempt = (usize, Vec<u64>, String);
 
-/// Looks for an order; returns how many answers it explains.
+/// Looks for an order; returns how many responses it explains.
 pub(super) fn search(group: &Group<'_>, options: &Options) -> Result<usize, Verdict> {
     let mut search = Search {
         group,
@@ -89,7 +89,7 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Carries a step out; after a no everything is as before.
+    /// Executes a step; after `false` the state is unchanged.
     fn take(&mut self, step: usize, assumed: bool) -> bool {
         let (mark, hash) = (self.state.mark(), self.state.hash());
         let group = self.group;
@@ -169,14 +169,14 @@ impl Search<'_, '_> {
         waiting.into_iter().take(SHOWN_MAX).map(|at| self.step(at).id).collect()
     }
 
-    /// Remembers the configuration; says whether it was not there.
+    /// Remembers the configuration; returns whether it was not there.
     fn is_new(&mut self) -> bool {
         if self.first == self.group.answered.len() {
             return true;
         }
         let answered = self.group.answered.len();
         let last = (self.first..answered).take_while(|at| {
-            // No call far behind the first open one is done, because calls invoked after the answer of an open call
+            // No call far behind the first open one is done, because calls invoked after the response of an open call
             // must wait for it.
             self.group.answered[*at].invoked <= self.group.answered[self.first].returned.unwrap_or(u64::MAX)
         });

@@ -56,7 +56,7 @@ impl State {
         before
     }
 
-    /// A place to go back to.
+    /// A position to undo to.
     pub(super) fn mark(&self) -> usize {
         self.journal.len()
     }
@@ -69,7 +69,7 @@ impl State {
         }
     }
 
-    /// The first pairs, in words.
+    /// The first pairs, as text.
     pub(super) fn describe(&self) -> String {
         const PAIRS_MAX: usize = 4;
         let pairs = self.pairs.iter().take(PAIRS_MAX);

@@ -1,7 +1,7 @@
 //! The graph of dependencies between transactions, and of their order in real time.
 //!
-//! Invariant: nodes are transactions, followed by one moment in time for each answer of a strict transaction. So real
-//! time needs two edges per transaction, not one per pair: answered → its moment → next moment → … → asked later.
+//! Invariant: nodes are transactions, followed by one moment in time for each response of a strict transaction. So real
+//! time needs two edges per transaction, not one per pair: response → its moment → next moment → … → later invocation.
 
 use crate::history::{History, Level};
 
@@ -16,7 +16,7 @@ pub(super) enum Kind {
     Wr(String),
     /// Did not see what the other appended.
     Rw(String),
-    /// Was answered before the other was asked.
+    /// Returned before the other was invoked.
     Time,
 }
 

@@ -1,9 +1,9 @@
 //! Property 3: transactions that append to lists and read them have no cycle of dependencies and time.
 //!
-//! A list shows the order of its versions, so the dependencies follow from the answers (Adya's anomalies, the method of
-//! Elle): ww from an append to the next one of the list, wr from an append to the reader that saw it last, rw from a
-//! reader to the append it missed; and time, from an answer to everything asked after it. A cycle is an anomaly, named
-//! by its edges: G0 (ww), G1c (ww, wr), G-single (one rw), G2-item (several), each "-realtime" if it needs time.
+//! A list shows the order of its versions, so the dependencies follow from the responses (Adya's anomalies, the method
+//! of Elle): ww from an append to the next one of the list, wr from an append to the reader that saw it last, rw from a
+//! reader to the append it missed; and time, from a response to everything invoked after it. A cycle is an anomaly,
+//! named by its edges: G0 (ww), G1c (ww, wr), G-single (one rw), G2-item (several), each "-realtime" if it needs time.
 //! Checked before the cycles: elements that a failed transaction wrote (G1a), reads of a transaction's intermediate
 //! state (G1b), duplicate elements, and two transactions that extended the same version (lost update).
 //!
@@ -16,7 +16,7 @@ mod lists;
 use crate::history::{Bytes, History, Workload};
 use crate::verdict::{Impossible, Verdict};
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
     let prefixes: Vec<&Bytes> = history

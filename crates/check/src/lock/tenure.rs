@@ -1,7 +1,7 @@
-//! A holder keeps the lock until it releases it or its lease ends, and not a moment less.
+//! Checks that a holder keeps the lock until it releases it or its lease ends.
 //!
 //! The loss of a lock shows when a write under its token is refused, when the next contender is granted the lock, or in
-//! the events of a watch. The lock was lost at the latest when that answer came.
+//! the events of a watch. The lock was lost at the latest when that response came.
 //!
 //! Invariant: a loss is no error if anything may have caused it: a release, a delete, an end of the lease that was
 //! requested or recorded, or an unanswered request of the same lease for this lock, since an abandoned request leaves
@@ -16,7 +16,7 @@ use crate::history::{
 use crate::lease;
 use crate::verdict::{Impossible, Options};
 
-/// Judges how long each grant lasted.
+/// Checks how long each grant lasted.
 pub(super) fn check(history: &History, options: &Options) -> Result<(), Impossible> {
     let losses = Losses::of(history);
     if losses.next.is_empty() {
@@ -41,17 +41,17 @@ pub(super) fn check(history: &History, options: &Options) -> Result<(), Impossib
     Ok(())
 }
 
-/// When an answer was there, and which.
+/// The arrival time of a response, and its operation.
 type Shown = (u64, u64);
 
-/// Answers that show that a contender has gone.
+/// Responses that show that a contender has gone.
 #[derive(Default)]
 struct Losses<'a> {
     /// By contender: refused writes under its token.
     refused: BTreeMap<Contender<'a>, Shown>,
     /// By key: deletes that watches delivered, with their revisions.
     deleted: BTreeMap<&'a Bytes, Vec<(Revision, Shown)>>,
-    /// By lock and token: the first answer that grants the lock to somebody with that token or a greater one.
+    /// By lock and token: the first response that grants the lock to somebody with that token or a greater one.
     next: BTreeMap<&'a [u8], BTreeMap<Revision, Shown>>,
 }
 
@@ -100,7 +100,7 @@ impl<'a> Losses<'a> {
         }
     }
 
-    /// The first answer that shows that a contender has gone.
+    /// The first response that shows that a contender has gone.
     fn first(&self, name: &[u8], contender: Contender<'_>) -> Option<Shown> {
         let (token, key) = contender;
         let next = self.next.get(name).and_then(|grants| grants.range(token + 1..).next());
@@ -110,7 +110,7 @@ impl<'a> Losses<'a> {
     }
 }
 
-/// When something was asked for that ends a contender, and the revision at which that was done, if it was answered.
+/// When an operation that removes a contender was invoked, and its revision if it returned.
 type End = (u64, Option<Revision>);
 
 /// All that may have ended contenders.

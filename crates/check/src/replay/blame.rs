@@ -1,6 +1,6 @@
-//! Explains a violation in words, with the operations that contradict each other.
+//! Describes a violation, with the operations that contradict each other.
 //!
-//! Invariant: an explanation names the answer that a correct store would have given. Used by `search`.
+//! Invariant: an explanation names the response that a correct store would have given. Used by `search`.
 
 use super::search::{Search, may_put};
 use super::timeline::{Fact, Item};

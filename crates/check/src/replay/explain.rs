@@ -1,4 +1,4 @@
-//! Finds writes of unknown outcome that explain an answer.
+//! Finds writes of unknown outcome that explain a response.
 //!
 //! Invariant: every attempt is undone, and the smallest set of writes wins. Used by `search`.
 
@@ -6,9 +6,9 @@ use super::search::{Decision, Search, Unknown, is_plain_put, only_key, until};
 use super::slots::Job;
 use super::timeline::{Event, Fact, Item};
 
-/// Explanations of one answer that are tried before the search gives up on being complete.
+/// Explanations of one response that are tried before the search gives up on being complete.
 const EXPLANATIONS_MAX: usize = 64;
-/// Moments that are tried for one unknown write to explain one answer.
+/// Moments that are tried for one unknown write to explain one response.
 const MOMENTS_MAX: usize = 64;
 /// Unknown writes beyond the least number that one explanation may need.
 const DEPTH_SLACK: usize = 2;
@@ -70,8 +70,9 @@ impl Search<'_> {
         }
     }
 
-    /// The same with `unknown` as the next one: as late as possible first, then before each earlier item that touches
-    /// its keys. A write of one key that an item notices would be noticed, or gone, wherever it stood before that.
+    /// Like `explain`, with `unknown` as the next write: as late as possible first, then before each earlier item that
+    /// touches its keys. A write of one key that an item observes would be observed, or overwritten, at any earlier
+    /// position.
     pub(super) fn explain_with(
         &mut self,
         at: usize,

@@ -1,8 +1,8 @@
 //! Checks that revisions and writes match: every write of unknown outcome that happened has a revision, and with dense
 //! numbering every revision has a write.
 //!
-//! Invariant: the answer is yes when in doubt, so a no is a proof, given the decisions of the search so far. Used by
-//! `search` at the end.
+//! Invariant: the check passes when in doubt, so a failure is a proof, given the decisions of the search so far. Used
+//! by `search` at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,7 @@ impl<'a> Search<'a> {
                     "revision {gap} was made by nobody: no write was acknowledged there, and no write of unknown \
                      outcome can have been there unseen"
                 );
-                // Whoever was told of it, or of a later one.
+                // The operation that observed this revision or a later one.
                 let told = self.history.operations.iter().filter(|operation| operation.revision() >= Some(gap));
                 let next = told.min_by_key(|operation| operation.revision()).map(|operation| operation.id);
                 Err(Impossible::new(reason, next))
@@ -95,7 +95,7 @@ impl<'a> Search<'a> {
         places
     }
 
-    /// Whether nobody would have noticed a write at `gap`. Says yes when in doubt.
+    /// Whether nobody would have noticed a write at `gap`. Returns `true` when in doubt.
     pub(super) fn is_unseen(
         &self,
         unknown: &Unknown<'_>,
@@ -122,7 +122,7 @@ impl<'a> Search<'a> {
                 }
                 // Perhaps the key goes with its lease.
                 Event::Ended(_) => return true,
-                // Whatever the answer shows came after a put that hides what was before it.
+                // Whatever the response shows came after a put that hides what was before it.
                 Event::Answer(operation) => return is_hidden || !self.shows(operation, key),
                 Event::Past(_, range, _) => return is_hidden || range.key != *key || !range.range_end.is_empty(),
             }
@@ -130,7 +130,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Whether an answer tells all about a key.
+    /// Whether a response tells all about a key.
     pub(super) fn shows(&self, operation: usize, key: &Bytes) -> bool {
         match &self.history.operations[operation].request {
             Request::Range(range) => range.key == *key && range.range_end.is_empty() && !range.count_only,

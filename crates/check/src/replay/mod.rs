@@ -1,15 +1,16 @@
-//! Property 1: replaying the history in the order of its revisions on a reference store gives every recorded answer.
+//! Property 1: replaying the history in the order of its revisions on a reference store gives every recorded response.
 //!
-//! Rules, in this order: no strict answer is older than a revision that some client knew before the request; no two
-//! writes share a revision; a write of unknown outcome happened where an answer shows it, or where nothing else
-//! explains an answer, at most once and not before it was invoked; every answer is that of a reference store at its
+//! Rules, in this order: no strict response is older than a revision that some client knew before the request; no two
+//! writes share a revision; a write of unknown outcome happened where a response shows it, or where nothing else
+//! explains a response, at most once and not before it was invoked; every response is that of a reference store at its
 //! revision. Unless every write is in the history, it does not record when leases ended: then keys that were ever
 //! attached to one are left out.
 //!
-//! Cost: O(n log n) comparisons plus the size of all answers. Only unknown outcomes that several operations could
+//! Cost: O(n log n) comparisons plus the size of all responses. Only unknown outcomes that several operations could
 //! explain cost more; that search is bounded, and undecided beyond.
 //!
-//! Invariant: "impossible" rests on answers alone. This property trusts the revisions in them; `linearizable` does not.
+//! Invariant: "impossible" rests on responses alone. This property trusts the revisions in them; `linearizable` does
+//! not.
 
 mod blame;
 mod explain;
@@ -27,7 +28,7 @@ use crate::verdict::{Impossible, Options, Verdict};
 use search::Search;
 use timeline::Timeline;
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History, options: &Options) -> Verdict {
     let numbering = options.numbering.unwrap_or(history.header.numbering);
@@ -48,7 +49,7 @@ pub fn check(history: &History, options: &Options) -> Verdict {
         Ok(timeline) => timeline,
         Err(impossible) => return impossible.into(),
     };
-    // The quick way almost always finds an explanation; only the thorough one can say that there is none.
+    // The quick search almost always finds an explanation; only the exhaustive one can prove that there is none.
     let search = |is_thorough| match Search::new(history, &timeline, &floors, options, is_thorough) {
         Ok(search) => search.run(is_dense),
         Err(impossible) => impossible.into(),
@@ -69,7 +70,7 @@ fn complete(history: &History) -> Result<Cow<'_, History>, u64> {
     }
 }
 
-/// A strict answer has a revision at least, and a write a revision above, all that were known before it was asked.
+/// A strict response has a revision at least, and a write a revision above, all that were known before it was invoked.
 fn check_time(history: &History, numbering: Numbering, floors: &[Option<Floor>]) -> Result<(), Impossible> {
     for (operation, floor) in history.operations.iter().zip(floors) {
         let (Some(revision), Some(floor)) = (operation.revision(), floor) else { continue };
@@ -90,8 +91,8 @@ fn check_time(history: &History, numbering: Numbering, floors: &[Option<Floor>])
     Ok(())
 }
 
-/// Whether the revision of an answer is that of one moment between the request and the answer. A watch answers all its
-/// life long, a lease's clock is asked whatever the state is, a lock is several requests.
+/// Whether the revision of a response belongs to one instant between request and response. A watch responds throughout
+/// its lifetime, a lease's timer is independent of the state, and a lock consists of several requests.
 fn is_one_moment(request: &Request, numbering: Numbering) -> bool {
     match request {
         Request::Watch(_) | Request::Lock(_) => false,

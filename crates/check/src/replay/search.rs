@@ -1,8 +1,8 @@
 //! The replay itself, and the search for which writes of unknown outcome happened, and when.
 //!
-//! Invariant: an unknown write is inserted only where an answer or fact cannot be explained without it: at the revision
-//! where it was seen, or "somewhere between" two answers that would notice it. If several writes could explain an
-//! answer, the search tries them in turn and backtracks.
+//! Invariant: an unknown write is inserted only where a response or fact cannot be explained without it: at the
+//! revision where it was seen, or "somewhere between" two responses that would notice it. If several writes could
+//! explain a response, the search tries them in turn and backtracks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(super) enum Decision {
     Make { item: usize, unknown: usize },
 }
 
-/// A place to which the search can go back.
+/// A point to which the search can backtrack.
 struct Choice {
     at: usize,
     decisions: usize,
@@ -53,9 +53,9 @@ pub(super) struct Search<'a> {
     /// Who can have made the writes that were seen.
     pub(super) candidates: BTreeMap<Revision, Vec<usize>>,
     pub(super) store: Store,
-    /// The store's mark before each item that has been carried out.
+    /// The store's mark before each item that has been executed.
     pub(super) marks: Vec<usize>,
-    /// Unknown writes that are carried out before an item.
+    /// Unknown writes that are executed before an item.
     pub(super) inserted: BTreeMap<usize, Vec<(usize, Revision)>>,
     /// Revisions of keys that unknown writes ask for: what stands there may be another unknown write.
     pub(super) asked: BTreeMap<&'a Bytes, BTreeSet<Revision>>,
@@ -181,7 +181,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Takes the next way of the last choice; `false` when there is none.
+    /// Takes the next alternative of the last choice; `false` if there is none.
     fn go_on(&mut self) -> bool {
         let Some(mut choice) = self.choices.pop() else { return false };
         self.revoke(choice.decisions);
@@ -251,7 +251,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Carries out items until `count` are done; says whether all were as they were answered.
+    /// Executes items until `count` are done; returns whether all were as they were answered.
     pub(super) fn carry_out_to(&mut self, count: usize) -> bool {
         while self.marks.len() < count {
             self.steps += 1;
@@ -262,7 +262,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Carries out the next item with what was put in before it, and compares. After an error the store is as before.
+    /// Executes the next item with what was put in before it, and compares. After an error the store is as before.
     fn carry_out(&mut self) -> Result<(), Impossible> {
         let at = self.marks.len();
         let item = self.timeline.items[at];
@@ -347,7 +347,7 @@ impl<'a> Search<'a> {
         Err(self.wrong(operation, revision, &expected.expect("a read is not refused"), got))
     }
 
-    /// What was seen of the writes at `revision`, which have just been carried out.
+    /// What was seen of the writes at `revision`, which have just been executed.
     fn judge_facts(&self, revision: Revision) -> Result<(), Impossible> {
         for fact in self.timeline.facts.get(&revision).into_iter().flatten() {
             let stored = self.store.get(fact.key).filter(|stored| stored.mod_revision == revision);
@@ -371,7 +371,7 @@ impl<'a> Search<'a> {
                 maker.map_or_else(Vec::new, |unknown| self.unknowns[*unknown].spans.clone())
             }
             Event::Past(_, range, _) => vec![Span::new(&range.key, &range.range_end)],
-            // Which keys hang on a lease is not known before the replay.
+            // Which keys are attached to a lease is not known before the replay.
             Event::Ended(_) => Vec::new(),
             Event::Write(operation) | Event::Answer(operation) => self.history.operations[operation].request.spans(),
         }

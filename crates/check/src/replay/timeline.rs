@@ -1,8 +1,8 @@
-//! The answers of a history in the order of revisions, and the facts they state about single revisions.
+//! The responses of a history in the order of revisions, and the facts they state about single revisions.
 //!
-//! Invariant: each answer stands where a correct store gave it: a write at its revision, a read of the latest at the
-//! revision of its header, a read of the past at the revision it names. Facts (pairs in an answer) stand at the
-//! revisions that the pair names.
+//! Invariant: each response is positioned where a correct store produced it: a write at its revision, a current read at
+//! the revision of its header, and a historical read at the revision that it names. Facts (pairs in a response) are
+//! positioned at the revisions that the pair names.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +12,22 @@ use crate::history::{
 };
 use crate::verdict::Impossible;
 
-/// What is judged at a place of the timeline.
+/// What is checked at a position of the timeline.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Event<'a> {
     /// An acknowledged write. Positions are those in the history.
     Write(usize),
-    /// A write whose acknowledgement nobody got: somebody saw what it wrote.
+    /// An unacknowledged write whose effect was observed.
     Seen,
     /// Leases that ended, with keys or without.
     Ended(usize),
-    /// An answer that changed nothing.
+    /// A response that changed nothing.
     Answer(usize),
-    /// A read of the past, on its own or in a transaction.
+    /// A historical read, on its own or in a transaction.
     Past(usize, &'a Range, &'a Response),
 }
 
-/// A place of the timeline.
+/// A position of the timeline.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Item<'a> {
     pub(super) revision: Revision,
@@ -67,7 +67,7 @@ impl<'a> Fact<'a> {
         self.content = self.content.or(other.content);
     }
 
-    /// What was seen, in words.
+    /// What was seen, as text.
     pub(super) fn describe(&self, revision: Revision) -> String {
         let value = self.content.map_or(String::new(), |(value, _)| format!(" = {value}"));
         let create = self.create_revision.map_or(String::new(), |create| format!(", create {create}"));
@@ -76,7 +76,7 @@ impl<'a> Fact<'a> {
     }
 }
 
-/// All answers and facts in order.
+/// All responses and facts in order.
 #[derive(Debug, Default)]
 pub(super) struct Timeline<'a> {
     pub(super) items: Vec<Item<'a>>,
@@ -211,8 +211,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// The answer to the end of a lease does not say whether there were keys. If nobody else has made its revision, it
-    /// has.
+    /// The response to the end of a lease does not say whether it had keys. It had if no other write has its revision.
     fn add_ends(&mut self) {
         for item in &self.items {
             if let Event::Ended(at) = item.event

@@ -1,15 +1,15 @@
-//! Reduces a history to the keys that can be followed, when others are created or deleted without an operation.
+//! Reduces a history to the keys that can be tracked, when others are created or deleted without an operation.
 //!
-//! Invariant: operations that are left out wrote none of the remaining keys, so every remaining answer must still come
-//! out as recorded. Of a write under a fence the condition is left out and the write kept: the answer says whether the
-//! condition held, and the property of locks checks the key that it names.
+//! Invariant: operations that are left out wrote none of the remaining keys, so every remaining response must still
+//! come out as recorded. Of a write under a fence the condition is left out and the write kept: the response says
+//! whether the condition held, and the property of locks checks the key that it names.
 
 use std::borrow::Cow;
 
 use crate::fleeting::Fleeting;
 use crate::history::{Compare, History, Operation, Outcome, Request, Response, Span, Txn};
 
-/// The operations that have nothing to do with keys that may go unseen, but as a condition.
+/// The operations that involve ephemeral keys at most in a condition.
 ///
 /// # Errors
 /// The id of a write that touches such keys and others, which cannot be told apart.

@@ -11,12 +11,12 @@ use crate::fleeting::Fleeting;
 use crate::history::{Bytes, Event, History, KeyValue, Op, Operation, Outcome, Request, Revision, Span, Txn};
 use crate::verdict::Impossible;
 
-/// All that is known and said.
+/// The known changes, and those that only watches have reported.
 pub(super) struct Claims<'a> {
     history: &'a History,
     changes: &'a Changes<'a>,
     fleeting: Fleeting<'a>,
-    /// Said and not known otherwise, with who said so first.
+    /// Changes known only from watches, with the first watch that reported each.
     said: BTreeMap<(Revision, Bytes), (&'a Event, u64)>,
 }
 
@@ -25,7 +25,7 @@ impl<'a> Claims<'a> {
         Self { history, changes, fleeting: Fleeting::of(history), said: BTreeMap::new() }
     }
 
-    /// Judges each event by itself, and remembers what it says.
+    /// Checks each event by itself, and records it.
     pub(super) fn take_in(&mut self, course: &Course<'a>) -> Result<(), Impossible> {
         for (at, event) in &course.events {
             self.is_true(course, *at, event)?;
@@ -35,7 +35,7 @@ impl<'a> Claims<'a> {
         Ok(())
     }
 
-    /// It was written so.
+    /// Checks an event against the acknowledged write of its revision.
     fn is_true(&mut self, course: &Course<'a>, at: u64, event: &'a Event) -> Result<(), Impossible> {
         let (key, revision) = (event.key(), event.revision());
         let wrong = |what: String, other: Option<u64>| Impossible {
@@ -55,7 +55,7 @@ impl<'a> Claims<'a> {
         }
     }
 
-    /// Nobody was told that this revision was written.
+    /// Checks an event whose revision no response acknowledged.
     fn is_said(&mut self, course: &Course<'a>, at: u64, event: &'a Event) -> Result<(), Impossible> {
         let (key, revision) = (event.key(), event.revision());
         if revision <= self.changes.whole_until && self.history.header.numbering.has_all_writes() {
@@ -97,7 +97,7 @@ impl<'a> Claims<'a> {
         Ok(())
     }
 
-    /// The pair before is the one that was there, and missing only if it may be.
+    /// Checks that the previous pair is correct, and missing only where it may be.
     fn knows_before(&self, course: &Course<'a>, at: u64, event: &Event) -> Result<(), Impossible> {
         let (key, revision, before) = (event.key(), event.revision(), event.before());
         let wrong = |what: &str| Err(course.wrong("prev-kv", format!("{key} at revision {revision} {what}")));
@@ -135,7 +135,7 @@ impl<'a> Claims<'a> {
         Ok(())
     }
 
-    /// Everything from the start to what was delivered last, or told to be, is there.
+    /// Checks that no event is missing between the start and the last event or progress notification.
     pub(super) fn nothing_is_missing(&self, course: &Course<'_>) -> Result<(), Impossible> {
         let Some(covered) = course.covered() else { return Ok(()) };
         for (revision, change) in self.changes.range(covered.clone()) {
@@ -202,7 +202,7 @@ fn contradiction(kv: &KeyValue, at: Revision, after: &After) -> Option<&'static 
     }
 }
 
-/// Whether an operation of which nobody knows may have caused an event. Says yes when in doubt.
+/// Whether an operation of unknown outcome may have caused an event. Returns `true` when in doubt.
 fn may_cause(operation: &Operation, event: &Event) -> bool {
     if operation.outcome != Outcome::Unknown {
         return false;

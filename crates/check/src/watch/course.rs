@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use crate::history::{Bytes, Event, History, Operation, Outcome, Request, Revision, Span, Watch, WatchBatch};
 use crate::verdict::Impossible;
 
-/// A watch whose order is right.
+/// The deliveries of one watch, verified to be in order.
 pub(super) struct Course<'a> {
     pub(super) operation: &'a Operation,
     pub(super) watch: &'a Watch,
@@ -18,7 +18,7 @@ pub(super) struct Course<'a> {
     pub(super) start: Option<Revision>,
     /// The revision of the last event.
     last: Revision,
-    /// What the last progress spoke of.
+    /// The revision of the last progress notification.
     told: Revision,
     has_ended: bool,
 }
@@ -66,7 +66,7 @@ impl<'a> Course<'a> {
         kind && Span::new(&self.watch.key, &self.watch.range_end).contains(key)
     }
 
-    /// The revisions of which it must have delivered everything; nothing if nobody can say.
+    /// The revisions that it must have delivered completely; `None` if that is unknown.
     pub(super) fn covered(&self) -> Option<std::ops::RangeInclusive<Revision>> {
         let first = self.start.or_else(|| self.events.first().map(|(_, event)| event.revision()))?;
         let until = self.last.max(self.told);
@@ -129,7 +129,7 @@ impl<'a> Course<'a> {
         Ok(())
     }
 
-    /// The server ended the watch: because something is gone that it needs, or with words.
+    /// Checks that the server ended the watch for a compaction that affects it, or with a reason.
     fn end(&mut self, history: &History, batch: &WatchBatch) -> Result<(), Impossible> {
         self.has_ended = true;
         let floor = batch.compact_revision;

@@ -1,10 +1,10 @@
 //! Property 9: watches deliver everything once, in order, and nothing else.
 //!
-//! The predicates are those of etcd's robustness tests, by their names there: *filter* (keys and kinds that were asked
-//! for), *ordered* (by revision), *unique* (no event twice), *atomic* (a revision in one batch), *bookmarkable* (after
-//! progress nothing older), *resumable* (nothing is missing at the start), *reliable* (nor later), *is-create* and
-//! *prev-kv* (what an event says of before); and *start* (nothing below the start), *true* (what was written, by whom,
-//! not before it was asked for), *cancel* (ended with a reason that is one).
+//! The predicates are those of etcd's robustness tests, by their names there: *filter* (keys and kinds that were
+//! requested), *ordered* (by revision), *unique* (no event twice), *atomic* (a revision in one batch), *bookmarkable*
+//! (after progress nothing older), *resumable* (nothing is missing at the start), *reliable* (nor later), *is-create*
+//! and *prev-kv* (the previous state in an event); and *start* (nothing below the start), *true* (what was written, by
+//! whom, not before the write was invoked), *cancel* (ended with a valid reason).
 //!
 //! Invariant: "missing" and "untrue" rest on acknowledged writes and on what other watches delivered. Cost: for each
 //! watch the events of the revisions it covers.
@@ -18,7 +18,7 @@ use crate::verdict::{Impossible, Verdict};
 use claims::Claims;
 use course::Course;
 
-/// Judges `history`.
+/// Checks `history`.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
     let changes = Changes::new(history);

@@ -1,4 +1,5 @@
-//! Histories by hand: one call per operation, times as a range, everything else with a default.
+//! A builder for hand-written histories: one call per operation, with times as a range and defaults for everything
+//! else.
 
 use std::ops::Range as Times;
 

@@ -1,6 +1,6 @@
-//! Generates legal histories: clients that overlap, lag, give up and never learn the outcome of their writes.
+//! Generates legal histories, with clients that overlap, lag, time out and never learn the outcome of their writes.
 //!
-//! Invariant: every operation takes effect at one moment between its invocation and its answer; those of unknown
+//! Invariant: every operation takes effect at one moment between its invocation and its response; those of unknown
 //! outcome at any later moment, or never.
 
 use check::history::{
@@ -30,7 +30,7 @@ impl Default for Shape {
 
 /// Operations after which other lists are used, so that lists stay short.
 const LIST_OPERATIONS: usize = 400;
-/// Keys of the long fork, all in one answer.
+/// Keys of the long fork, all in one response.
 const FORKS_MAX: usize = 60;
 /// Accounts of the bank, and what is on each at first.
 const ACCOUNTS: u64 = 4;
@@ -39,7 +39,7 @@ const BALANCE: i64 = 25;
 /// An operation that was invoked and not finished.
 struct Pending {
     at: usize,
-    /// Answer, once it took effect.
+    /// Response, once it took effect.
     effect: Option<(Revision, Response)>,
 }
 

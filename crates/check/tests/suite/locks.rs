@@ -26,13 +26,13 @@ fn join(h: &mut Build, times: Times, revision: i64, lease: i64) {
     h.leased_put(times, revision, &format!("lock/{lease}"), "", lease);
 }
 
-/// The lock is granted to a lease, with the token and the revision of the answer.
+/// The lock is granted to a lease, with the token and the revision of the response.
 fn acquire(h: &mut Build, times: Times, revision: i64, lease: i64, token: i64) {
     let request = Request::Lock(Lock::Acquire { name: "lock".into(), lease });
     h.done(times, revision, request, Response::Lock { key: format!("lock/{lease}").as_str().into(), token });
 }
 
-/// The lock is given back; what the recipe does for it is not in the history.
+/// The lock is released; what the recipe does for it is not in the history.
 fn release(h: &mut Build, times: Times, revision: i64, lease: i64, token: i64) {
     let key = check::history::Bytes::from(format!("lock/{lease}").as_str());
     h.done(times, revision, Request::Lock(Lock::Release { key: key.clone() }), Response::Lock { key, token });

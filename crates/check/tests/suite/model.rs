@@ -1,4 +1,4 @@
-//! A store with all its past, for generating histories. Written apart from the checker's own reference.
+//! A multi-version store for generating histories, independent of the checker's reference store.
 //!
 //! Invariant: `past` has one entry per key and revision at which it changed, in order.
 
@@ -42,7 +42,7 @@ impl Model {
         past.push((at, pair));
     }
 
-    /// Carries out a request; returns the header's revision and the answer.
+    /// Executes a request; returns the header's revision and the response.
     pub(crate) fn apply(&mut self, request: &Request) -> (Revision, Response) {
         let next = self.revision + self.step;
         let mut modified = false;

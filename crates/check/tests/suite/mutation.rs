@@ -16,7 +16,7 @@ fn shapes() -> [(Shape, u64, usize); 5] {
         (Shape { numbering: Numbering::Rising, ..plain }, 30, 0),
         (Shape { numbering: Numbering::Sparse, ..plain }, 30, 0),
         (Shape { keys: 40, clients: 3, unknown_one_in: 100, operations: 1000, ..plain }, 8, 0),
-        // Two keys, and one answer in six is lost: far beyond what a test of a real cluster meets.
+        // Two keys, and one response in six is lost: far beyond what a test of a real cluster meets.
         (Shape { keys: 2, clients: 8, unknown_one_in: 6, ..plain }, 10, 1),
     ]
 }
@@ -158,7 +158,7 @@ fn drop_a_write(history: &mut History, random: &mut Random) -> Option<()> {
     Some(())
 }
 
-/// A strict read that gets the answer to the same question from before an acknowledged write.
+/// A strict read that gets the response to the same question from before an acknowledged write.
 fn stale_read(history: &mut History, random: &mut Random) -> Option<()> {
     let is_read = |one: &Operation| {
         matches!(&one.request, Request::Range(Range { revision: 0, level: Level::Strict, .. }))

@@ -1,4 +1,4 @@
-//! Histories of stores with several partitions: their revisions have gaps, and look like those of one store.
+//! Histories of stores with several partitions: their revisions have gaps, but they behave like a single store.
 
 use check::Property::{self, RevisionOrder, Snapshot, Watch};
 use check::history::{Outcome, Range, Request};
