@@ -20,12 +20,12 @@
 //! it writes. A commit succeeds, fails, or has an unknown outcome, which can be queried later if the transaction has an
 //! id.
 //!
-//! The crate needs nothing but the etcd API, so it works with any such store. On Sinew the keys may lie in any
+//! The crate needs nothing but the etcd API, so it works with any such store. On Sinew the keys may be in any
 //! partitions.
 //!
-//! - `store`: what is asked of the cluster, and the connection to it.
+//! - `store`: the calls to the cluster, and the connection.
 //! - `transaction`: reads and writes, and the request that commits them.
-//! - `outcome`: ids, and what became of a commit.
+//! - `outcome`: transaction ids, and the outcome of a commit.
 //! - `retry`: runs a transaction again after a conflict.
 
 mod outcome;
@@ -45,7 +45,7 @@ use outcome::Records;
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The cluster cannot be reached, or refuses. Nothing was written.
+    /// The cluster is unreachable or rejected the request. Nothing was written.
     #[error("{}", .0.message())]
     Refused(tonic::Status),
     /// Every attempt conflicted with another write.
@@ -58,7 +58,7 @@ pub enum Error {
         key = .0.record()
     )]
     Denied(TxnId),
-    /// It cannot be told whether the transaction was committed. If it has an id, [`Client::outcome`] may tell later.
+    /// It is unknown whether the transaction was committed. If it has an id, query [`Client::outcome`] later.
     #[error("it is not known whether the transaction was committed")]
     Unknown(Option<TxnId>),
     /// The transaction is too large for one request.
@@ -73,7 +73,7 @@ pub enum Error {
         /// The number of writes.
         writes: usize,
     },
-    /// Another transaction was committed under this id. Nothing was written now.
+    /// Another transaction was committed under this id. This one wrote nothing.
     #[error("the name {id} was used before, by a transaction at revision {revision}: nothing was written now")]
     IdUsed {
         /// The id.
@@ -81,7 +81,7 @@ pub enum Error {
         /// The revision at which the other transaction was committed.
         revision: i64,
     },
-    /// The outcome of this id was asked for, so nothing can be committed under it any more. Nothing was written.
+    /// The outcome of this id was already queried, so nothing can be committed under it. Nothing was written.
     #[error("the outcome of {0} was asked for before this commit came: nothing was written; use another name")]
     IdClosed(TxnId),
     /// The address is invalid or unreachable.
@@ -127,7 +127,7 @@ impl<S: Store> Client<S> {
         Self { store: Arc::new(store), records: Arc::default() }
     }
 
-    /// Begins a serializable transaction, at the present state.
+    /// Begins a serializable transaction at the current revision.
     ///
     /// # Errors
     /// The cluster is unreachable or refuses the read.

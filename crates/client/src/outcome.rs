@@ -1,7 +1,7 @@
-//! What became of a commit. A transaction with an id writes a record under it, in the same request as everything else.
+//! The outcome of a commit. A transaction with an id writes a record under that id, atomically with its other writes.
 //!
-//! Invariant: a record is written once. Whoever finds none writes "not done" there, and a commit that comes later finds
-//! that. So an answer never changes, for at least ten minutes.
+//! Invariant: a record is written once. A query that finds none writes "not done", which makes a late commit fail. A
+//! reported outcome therefore never changes, for at least ten minutes.
 
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
@@ -19,27 +19,26 @@ use tonic::{Code, Status};
 use crate::store::Store;
 use crate::{Client, Error};
 
-/// What the names of records begin with.
+/// The key prefix of records.
 const RECORDS: &str = "sinew-txn/";
 const NOT_DONE: &str = "not done";
-/// A record lives as long as the lease that it hangs on. A lease is used for new ones during the first half of its
-/// life.
+/// A record expires with its lease. New records are attached to a lease only during the first half of its TTL.
 const REMEMBERED_S: i64 = 1200;
-/// Records on one lease. For each new one the server checks the user's permission for all that are there.
+/// The most records on one lease. For each new one, the server checks the user's permission for all existing ones.
 const RECORDS_PER_LEASE_MAX: u32 = 256;
 
-/// Names a transaction, so that its outcome can be asked for.
+/// Identifies a transaction, so that its outcome can be queried.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxnId(String);
 
 impl TxnId {
-    /// A name of the caller's choice, never used before. Letters, digits and `-` are safe everywhere.
+    /// An id chosen by the caller, which must never have been used. Letters, digits and `-` are safe everywhere.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self(name.into())
     }
 
-    /// A random name of 128 bits.
+    /// A random 128-bit id.
     #[must_use]
     pub fn random() -> Self {
         let random = RandomState::new();
@@ -65,29 +64,29 @@ impl FromStr for TxnId {
     }
 }
 
-/// What became of a commit.
+/// The outcome of a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// All of it is done, at this revision.
+    /// Committed at this revision.
     Done(i64),
-    /// Nothing is done, and never will be: others changed what it depends on, or its request was lost.
+    /// Not committed, and never will be: it conflicted with another write, or its request was lost.
     NotDone,
-    /// The answer was lost. If the transaction has an id, [`Client::outcome`] may tell later.
+    /// The response was lost. If the transaction has an id, query [`Client::outcome`] later.
     Unknown,
 }
 
-/// What the cluster remembers of an id.
+/// The recorded outcome of an id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Recorded {
     /// A transaction was committed under it, at this revision.
     Done(i64),
-    /// None was committed under it in the last ten minutes, and one that is on its way will not be. Of a commit that
-    /// was sent longer ago this says nothing: its record may have expired.
+    /// None was committed under it in the last ten minutes, and one that is in flight will not be. This says nothing
+    /// about an older commit, whose record may have expired.
     NotRecently,
 }
 
-/// Has the lease on which new records hang. Clients share none, since a user may attach a key only to a lease all of
-/// whose keys they may write.
+/// Holds the lease for new records. Clients do not share it, since attaching a key to a lease requires write permission
+/// for all keys of that lease.
 #[derive(Debug, Default)]
 pub(crate) struct Records(Mutex<Option<Lease>>);
 
@@ -99,7 +98,7 @@ struct Lease {
 }
 
 impl Records {
-    /// The lease for one more record, if it has time and room.
+    /// The lease for one more record, unless it is too old or full.
     fn use_lease(&self) -> Option<i64> {
         let young = Duration::from_secs(REMEMBERED_S.unsigned_abs() / 2);
         self.0.lock().unwrap_or_else(PoisonError::into_inner).as_mut().and_then(|lease| {
@@ -110,10 +109,10 @@ impl Records {
 }
 
 impl<S: Store> Client<S> {
-    /// What became of the transaction with this id. One that has not come by now will not be done.
+    /// Queries the outcome of the transaction with this id. A commit that has not arrived yet will fail.
     ///
     /// # Errors
-    /// Nobody can tell now, or the user may not read and write the record.
+    /// The outcome cannot be determined at the moment, or the user may not read and write the record.
     pub async fn outcome(&self, id: &TxnId) -> Result<Recorded, Error> {
         let (_, answer) = self.send_with_record(&TxnRequest::default(), id, NOT_DONE).await?;
         let answer = answer.map_err(Error::Refused)?;
@@ -130,9 +129,9 @@ impl<S: Store> Client<S> {
         }
     }
 
-    /// Sends a commit with its record, and asks for that if the answer is lost.
+    /// Sends a commit with its record, and queries the record if the response is lost.
     pub(crate) async fn commit_named(&self, request: &TxnRequest, id: &TxnId) -> Result<Outcome, Error> {
-        // Tells this commit from any other one that was given the same id.
+        // Distinguishes this commit from any other with the same id.
         let done = format!("done {}", TxnId::random());
         let committed = |record: &KeyValue| match record.value == done {
             true => Ok(Outcome::Done(record.create_revision)),
@@ -158,7 +157,7 @@ impl<S: Store> Client<S> {
         }
     }
 
-    /// Sends a request that writes a record. Returns the record's lease, and the answer.
+    /// Sends a request that writes a record. Returns the record's lease, and the response.
     async fn send_with_record(
         &self,
         request: &TxnRequest,
@@ -167,7 +166,7 @@ impl<S: Store> Client<S> {
     ) -> Result<(i64, Result<TxnResponse, Status>), Error> {
         if let Some(lease) = self.records.use_lease() {
             match self.store.txn(with_record(request, id, text, lease)).await {
-                // Nothing was done. The lease may be revoked, or have a key that this user may not write.
+                // Not applied. The lease may be revoked, or have a key that this user may not write.
                 Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {}
                 answer => return Ok((lease, answer)),
             }
@@ -183,7 +182,7 @@ impl<S: Store> Client<S> {
     }
 }
 
-/// The request, done only if there is no record yet, and writing one. Otherwise it reads the record.
+/// Wraps the request so that it runs, and writes a record, only if none exists. Otherwise it reads the record.
 fn with_record(request: &TxnRequest, id: &TxnId, text: &str, lease: i64) -> TxnRequest {
     let mut request = request.clone();
     let key = || id.record().into();
@@ -219,7 +218,7 @@ fn outcome_of(answer: &TxnResponse) -> Outcome {
     }
 }
 
-/// Whether the server surely has done nothing. `Unavailable` may also stand for a lost connection.
+/// Whether the request was certainly not applied. `Unavailable` may also mean a lost connection.
 const fn is_refusal(code: Code) -> bool {
     matches!(
         code,

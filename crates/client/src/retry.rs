@@ -1,4 +1,4 @@
-//! Runs a transaction until it commits: again after a conflict, with longer and longer pauses, and not for ever.
+//! Retries a transaction after conflicts, with exponential backoff and a limited number of attempts.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
@@ -8,16 +8,16 @@ use crate::store::Store;
 use crate::transaction::{Isolation, Transaction};
 use crate::{Client, Error};
 
-/// How often a transaction is tried, and how long the pauses are.
+/// The retry policy of a transaction.
 #[derive(Debug, Clone, Copy)]
 pub struct Retries {
-    /// Tries in all.
+    /// The maximum number of attempts.
     pub tries: u32,
-    /// The first pause; each one may be twice as long as the one before.
+    /// The first backoff; each one may be twice as long as the one before.
     pub pause: Duration,
-    /// The longest pause.
+    /// The maximum backoff.
     pub pause_max: Duration,
-    /// What must be unchanged.
+    /// The isolation level.
     pub isolation: Isolation,
 }
 
@@ -29,15 +29,14 @@ impl Default for Retries {
 }
 
 impl<S: Store> Client<S> {
-    /// Runs `body` in a transaction and commits it. After a conflict everything begins anew, with a newer snapshot: so
-    /// `body` must do nothing outside the transaction that may not happen twice. Answers with what `body` returned in
-    /// the try that counts, and the revision.
+    /// Runs `body` in a transaction and commits it. After a conflict `body` runs again on a newer snapshot, so its side
+    /// effects must be safe to repeat. Returns the result of `body` from the committed attempt, and the revision.
     ///
-    /// A lost answer ends it with [`Error::Unknown`], unless `body` gives each try an id, such as
-    /// [`TxnId::random`](crate::TxnId::random): then the record tells whether to try again.
+    /// A lost response causes [`Error::Unknown`], unless `body` gives each attempt an id, such as
+    /// [`TxnId::random`](crate::TxnId::random): the record then shows whether to retry.
     ///
     /// # Errors
-    /// What `body` says, too many conflicts, or an outcome that nobody can tell.
+    /// An error from `body`, too many conflicts, or an unknown outcome.
     pub async fn run<T>(
         &self,
         retries: Retries,
@@ -60,7 +59,7 @@ impl<S: Store> Client<S> {
     }
 }
 
-/// Between a half and 1, at random: those who met each other must not meet again.
+/// Random jitter between 0.5 and 1, so that conflicting clients do not retry in step.
 fn share() -> f64 {
     let random = RandomState::new().hash_one(0u8);
     0.5 + (random >> 12) as f64 / (1u64 << 53) as f64

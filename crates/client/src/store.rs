@@ -1,4 +1,4 @@
-//! What is asked of the cluster: three calls of the etcd API.
+//! The connection to the cluster, and the three calls of the etcd API that transactions use.
 
 use std::fmt;
 use std::future::Future;
@@ -15,22 +15,22 @@ use tonic::{Request, Response, Status};
 
 use crate::Error;
 
-/// How a server refuses a request that needs a new token. It has done nothing then.
+/// The errors for a request that needs a new token. Such a request was not applied.
 const NEEDS_TOKEN: [&str; 3] =
     ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
-/// How it says that it needs none.
+/// The error that means that no token is needed.
 const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 
 /// A connection to a store with the etcd API.
 pub trait Store: Send + Sync {
-    /// Reads.
+    /// Reads a range of keys.
     fn range(&self, request: RangeRequest) -> impl Future<Output = Result<RangeResponse, Status>>;
 
-    /// Carries out a transaction, at most once. An error with a code that does not say otherwise leaves open whether it
-    /// was done.
+    /// Executes a transaction, at most once. After an error it is unknown whether it was applied, unless the status
+    /// code rules that out.
     fn txn(&self, request: TxnRequest) -> impl Future<Output = Result<TxnResponse, Status>>;
 
-    /// Makes a lease, and answers with its id.
+    /// Grants a lease and returns its id.
     fn grant(&self, ttl_s: i64) -> impl Future<Output = Result<i64, Status>>;
 }
 
@@ -39,9 +39,9 @@ pub trait Store: Send + Sync {
 pub struct Options {
     /// The user, where authentication is enabled.
     pub credentials: Option<Credentials>,
-    /// How long connecting and signing in may take together: 5 s by default.
+    /// The timeout for connecting and authenticating together: 5 s by default.
     pub connect_timeout: Duration,
-    /// How long each request may take: 30 s by default.
+    /// The timeout of each request: 30 s by default.
     pub request_timeout: Duration,
 }
 
@@ -75,16 +75,16 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Uses this channel, with whatever TLS it speaks.
+    /// Uses this channel, with its TLS configuration.
     #[must_use]
     pub const fn new(channel: Channel) -> Self {
         Self { channel, credentials: None, token: Mutex::new(None) }
     }
 
-    /// The same as a user. It signs in again whenever its token is no longer valid.
+    /// Uses this channel and authenticates as a user, again whenever the token becomes invalid.
     ///
     /// # Errors
-    /// The password is wrong, or nobody answers.
+    /// The password is wrong, or the server is unreachable.
     pub async fn signed_in(channel: Channel, credentials: Credentials) -> Result<Self, Error> {
         let wire = Self { credentials: Some(credentials.clone()), ..Self::new(channel) };
         wire.sign_in(&credentials).await.map_err(Error::Refused)?;

@@ -1,4 +1,4 @@
-//! A transaction in the making: reads at one revision, writes that wait in memory, and the request that commits them.
+//! An open transaction: reads at one revision, writes buffered in memory, and the request that commits them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,20 +12,20 @@ use crate::outcome::{Outcome, TxnId, op, pairs};
 use crate::store::Store;
 use crate::{Client, Error};
 
-/// What the server says to more conditions or operations than it takes.
+/// The server's error for too many conditions or operations.
 const TOO_MANY: &str = "too many operations";
 
 /// What must be unchanged for a transaction to commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Isolation {
-    /// All that it read: as if transactions ran one after another.
+    /// Everything that it read, as if transactions ran one after another.
     #[default]
     Serializable,
-    /// All that it writes. Two transactions may each miss the other's write (write skew).
+    /// Everything that it writes. Two transactions may each miss the other's write (write skew).
     Snapshot,
 }
 
-/// Reads of one snapshot, and writes that nobody sees before they are committed.
+/// A transaction that reads from one snapshot, and whose writes are invisible to others until it commits.
 #[derive(Debug)]
 pub struct Transaction<S = crate::Wire> {
     client: Client<S>,
@@ -36,7 +36,7 @@ pub struct Transaction<S = crate::Wire> {
     seen: BTreeMap<Bytes, i64>,
     /// Ranges that were read, as etcd names them: no key may appear there.
     ranges: Vec<(Bytes, Bytes)>,
-    /// The values to write; nothing deletes the key.
+    /// The values to write; `None` deletes the key.
     writes: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -50,14 +50,14 @@ impl<S: Store> Transaction<S> {
         Ok(Self { client, id: None, isolation, snapshot, seen, ranges, writes })
     }
 
-    /// Its name, for [`Client::outcome`].
+    /// The transaction's id, for [`Client::outcome`].
     #[must_use]
     pub const fn id(&self) -> Option<&TxnId> {
         self.id.as_ref()
     }
 
-    /// Gives it a name, so that its outcome can be found out if the answer is lost. Its commit then leaves a record,
-    /// the key `sinew-txn/ID`, which the user must be allowed to read and write.
+    /// Sets an id, so that the outcome can be queried if the response is lost. The commit then leaves a record, the key
+    /// `sinew-txn/ID`, which the user must be allowed to read and write.
     pub fn set_id(&mut self, id: TxnId) {
         self.id = Some(id);
     }
@@ -83,7 +83,7 @@ impl<S: Store> Transaction<S> {
         Ok(found.map(|kv| kv.value))
     }
 
-    /// All pairs whose keys begin like this, in order.
+    /// All key-value pairs with this key prefix, in key order.
     ///
     /// # Errors
     /// As [`Transaction::get`].
@@ -93,7 +93,8 @@ impl<S: Store> Transaction<S> {
         self.range(if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix }, end).await
     }
 
-    /// All pairs from a key on, below another one; up to the last there is if that is a single zero byte.
+    /// All key-value pairs from one key up to, but excluding, another. An end of a single zero byte means no upper
+    /// bound.
     ///
     /// # Errors
     /// As [`Transaction::get`].
@@ -127,10 +128,10 @@ impl<S: Store> Transaction<S> {
         self.writes.insert(key.into(), None);
     }
 
-    /// Does all of it, unless others have changed what it depends on. It is done at most once.
+    /// Applies all writes atomically and at most once, unless they conflict with another write.
     ///
     /// # Errors
-    /// It was refused, and nothing was done.
+    /// The commit was rejected, and nothing was written.
     pub async fn commit(mut self) -> Result<Outcome, Error> {
         match self.send().await {
             Err(Error::Refused(status)) if status.message().contains(TOO_MANY) => {
@@ -168,7 +169,7 @@ impl<S: Store> Transaction<S> {
         Ok(())
     }
 
-    /// What must hold for the transaction to be done.
+    /// The conditions under which the transaction commits.
     fn guards(&self) -> Vec<Compare> {
         let modified = |key: &Bytes, range_end: Bytes, result: CompareResult, revision| Compare {
             key: key.clone(),
@@ -206,7 +207,7 @@ fn write(key: &Bytes, value: Option<&Bytes>) -> RequestOp {
     op(request)
 }
 
-/// The first key behind all that begin like this; a single zero byte if there is none.
+/// The first key after all keys with this prefix; a single zero byte if there is none.
 fn end_of_prefix(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
