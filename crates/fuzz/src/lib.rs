@@ -48,7 +48,7 @@ impl Fuzz {
         Self { name, corpus, runs: RUNS, bytes_always: BYTES_ALWAYS }
     }
 
-    /// Adds a good input.
+    /// Adds a valid input.
     #[must_use]
     pub fn seed(mut self, input: impl Into<Vec<u8>>) -> Self {
         self.corpus.push(input.into());
@@ -69,7 +69,7 @@ impl Fuzz {
         self
     }
 
-    /// Feeds the whole corpus as it is, then damaged copies.
+    /// Runs the target on the whole corpus, then on mutated copies.
     ///
     /// # Panics
     /// When the target panics, or allocates too much; with the input.

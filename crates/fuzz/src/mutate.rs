@@ -2,12 +2,12 @@
 
 use base::Prng;
 
-/// Numbers that readers trip over.
+/// Boundary values that often break decoders.
 const EDGES: [u64; 12] = [0, 1, 127, 128, 255, 256, 0x7fff, 0xffff, 0x7fff_ffff, 0xffff_ffff, 1 << 62, u64::MAX];
 /// Longest input made.
 const LENGTH_MAX: usize = 1 << 20;
 
-/// Damages `input` in one to four ways; some take pieces of `other`.
+/// Applies one to four mutations to `input`; some splice in pieces of `other`.
 pub fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut Prng) {
     for _ in 0..=random.below(4) {
         once(input, other, random);
