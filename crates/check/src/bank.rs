@@ -30,12 +30,12 @@ fn judge(operation: &Operation, prefix: &Bytes, accounts: u64, total: i64) -> Re
     let mut count = 0;
     for pair in shown.with_prefix(prefix) {
         let balance = std::str::from_utf8(&pair.value).ok().and_then(|text| text.parse::<i64>().ok());
-        let balance = balance.ok_or_else(|| format!("{} holds {}, which is no balance", pair.key, pair.value))?;
+        let balance = balance.ok_or_else(|| format!("{} holds {}, which is not a balance", pair.key, pair.value))?;
         sum = sum.saturating_add(balance);
         count += 1;
     }
     if shown.covers(prefix) && count != 0 && count != accounts {
-        return Err(format!("{count} of {accounts} accounts exist, which were made by one transaction"));
+        return Err(format!("{count} of {accounts} accounts exist, although one transaction created them all"));
     }
     if count == accounts && sum != total {
         return Err(format!("the accounts add up to {sum}, not to {total}"));

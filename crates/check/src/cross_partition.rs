@@ -48,7 +48,8 @@ fn missed(shown: &Shown<'_>, writers: &Writers<'_>) -> Option<(String, u64)> {
         let later = (Bound::Excluded(pair.mod_revision), Bound::Included(latest.mod_revision));
         let (revision, writer) = writers.get(&pair.key)?.range(later).next()?;
         let reason = format!(
-            "an answer shows {} as revision {} left it beside {} of revision {}, without what a transaction wrote at {revision}",
+            "a response shows {} as of revision {} together with {} of revision {}, but misses a transaction's write \
+             at {revision}",
             pair.key, pair.mod_revision, latest.key, latest.mod_revision
         );
         Some((reason, *writer))

@@ -224,7 +224,7 @@ impl Life<'_> {
             let Some(ended) = end.revision() else { continue };
             let survivor = seen.iter().find(|(_, pair, at)| pair.mod_revision <= ended && *at >= ended);
             if let Some((reader, pair, _)) = survivor {
-                let reason = format!("{} is there after its lease {id} ended at revision {ended}", pair.key);
+                let reason = format!("{} exists after its lease {id} ended at revision {ended}", pair.key);
                 return Err(Impossible::new(reason, [reader.id, end.id]));
             }
         }

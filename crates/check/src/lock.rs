@@ -223,7 +223,7 @@ fn guard(compare: &Compare) -> Option<(&Bytes, Revision)> {
 /// What an operation does that shows a contender.
 fn deed(operation: &Operation) -> &'static str {
     match &operation.request {
-        Request::Lock(Lock::Acquire { .. }) => "is told to hold it",
+        Request::Lock(Lock::Acquire { .. }) => "is granted the lock",
         Request::Lock(Lock::Release { .. }) => "releases it",
         Request::Txn(txn) if !txn.is_read_only() => "writes under its token",
         _ => "is seen",
@@ -282,7 +282,7 @@ impl<'a> Queue<'a> {
             let Some((before, stay)) = before.filter(|(_, stay)| stay.until >= *first_at) else { continue };
             let (deed, until) = (deed(stay.seen_by), stay.until);
             let reason = format!(
-                "lock {}: {key} is first at revision {first_at} with token {token}, and {before}, which was before it, \
+                "lock {}: {key} is first at revision {first_at} with token {token}, and {before}, which preceded it, \
                  {deed} at {until}",
                 show(name)
             );
@@ -319,7 +319,8 @@ fn values_never_fall(history: &History) -> Result<usize, Impossible> {
     let mut last: Option<(&Bytes, Revision, u64)> = None;
     for ((key, revision), (value, by)) in &fenced.values {
         let token = std::str::from_utf8(value).ok().and_then(|text| text.parse::<Revision>().ok());
-        let token = token.ok_or_else(|| Impossible::new(format!("{key} holds {value}, which is no token"), [*by]))?;
+        let token =
+            token.ok_or_else(|| Impossible::new(format!("{key} holds {value}, which is not a token"), [*by]))?;
         if let Some((_, before, earlier)) = last.filter(|(other, before, _)| other == key && *before > token) {
             let reason = format!("{key} falls from token {before} to {token} at revision {revision}");
             return Err(Impossible::new(reason, [*by, earlier]));

@@ -34,7 +34,8 @@ pub fn check(history: &History) -> Verdict {
             let ((fewer, one), (more, two)) = (&pair[0], &pair[1]);
             if let Some(missing) = fewer.difference(more).next() {
                 let extra = more.difference(fewer).next().map_or("nothing else".to_owned(), ToString::to_string);
-                let reason = format!("one answer shows {missing} without {extra}, the other {extra} without {missing}");
+                let reason =
+                    format!("one response shows {missing} without {extra}, the other {extra} without {missing}");
                 return Impossible::new(reason, [*one, *two]).into();
             }
         }
@@ -60,6 +61,7 @@ fn reversed(shown: &Shown<'_>, prefix: &Bytes, creators: &Creators<'_>) -> Optio
     let (later, asked) = created.max_by_key(|(_, creator)| creator.invoked)?;
     let mut missing = creators.iter().filter(|(key, _)| !shown.pairs.contains_key(&key[..]));
     let (earlier, there) = missing.find(|(_, creator)| creator.returned.is_some_and(|at| at < asked.invoked))?;
-    let reason = format!("an answer shows {later} without {earlier}, which was there before anybody asked for {later}");
+    let reason =
+        format!("a response shows {later} without {earlier}, which existed before the write of {later} was invoked");
     Some((reason, [asked.id, there.id]))
 }

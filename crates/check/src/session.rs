@@ -28,7 +28,7 @@ pub fn check(history: &History, options: &Options) -> Verdict {
         if let Level::Session { min_revision } = operation.request.level()
             && revision < min_revision
         {
-            let reason = format!("an answer has revision {revision}, but at least {min_revision} was asked for");
+            let reason = format!("a response has revision {revision}, but at least {min_revision} was requested");
             return Impossible::new(reason, [operation.id]).into();
         }
         // A watch responds throughout its lifetime, and a lease is renewed before the header is built.
@@ -94,7 +94,7 @@ fn check_connection(mut answers: Vec<Answer<'_>>, is_one_store: bool) -> Result<
         if let Some((other, greatest)) = heard.floor(operation, is_one_store)
             && revision < greatest
         {
-            let reason = format!("answers went back from revision {greatest} to {revision} on one connection");
+            let reason = format!("responses went back from revision {greatest} to {revision} on one connection");
             return Err(Impossible::new(reason, [operation.id, other.id]));
         }
     }

@@ -44,7 +44,7 @@ fn same_answers(history: &History) -> Result<usize, Impossible> {
         let question = format!("{question:?}");
         let (first, by) = known.entry(question).or_insert((response, operation.id));
         if *first != response {
-            let reason = format!("two answers about revision {} differ", range.revision);
+            let reason = format!("two responses about revision {} differ", range.revision);
             return Err(Impossible::new(reason, [operation.id, *by]));
         }
     }
@@ -58,7 +58,7 @@ fn reached(history: &History) -> Result<usize, Impossible> {
         judged += 1;
         if range.revision > revision {
             let reason =
-                format!("an answer about revision {} comes from a node at revision {revision}", range.revision);
+                format!("a response about revision {} comes from a node at revision {revision}", range.revision);
             return Err(Impossible::new(reason, [operation.id]));
         }
     }
@@ -138,7 +138,8 @@ fn refusals(history: &History) -> Result<usize, Impossible> {
         if reason.contains("compacted") && history.header.numbering.has_all_writes() {
             judged += 1;
             if !history.operations.iter().any(|other| could_compact(other, operation, range.revision)) {
-                let reason = format!("revision {} was refused as compacted, but nobody compacted", range.revision);
+                let reason =
+                    format!("revision {} was refused as compacted, but no compaction was requested", range.revision);
                 return Err(Impossible::new(reason, [operation.id]));
             }
         }

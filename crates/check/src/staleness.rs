@@ -22,7 +22,7 @@ pub fn check(history: &History, options: &Options) -> Verdict {
         judged += 1;
         if let Some(known) = known.filter(|known| known.revision > revision) {
             let reason = format!(
-                "an answer has revision {revision}, but revision {} was known more than {bound_ms} ms before",
+                "a response has revision {revision}, but revision {} was known more than {bound_ms} ms before",
                 known.revision
             );
             return Impossible::new(reason, [operation.id, history.operations[known.at].id]).into();

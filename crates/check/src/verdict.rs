@@ -81,19 +81,19 @@ impl Property {
     #[must_use]
     pub const fn promise(self) -> &'static str {
         match self {
-            Self::RevisionOrder => "replayed in revision order, every answer comes out as it was given",
+            Self::RevisionOrder => "replaying in revision order reproduces every response",
             Self::Linearizable => "key by key there is an order that respects time, whatever the revisions say",
             Self::ListAppend => "transactions on lists have no cycle of dependencies and time",
             Self::Bank => "the sum of all accounts never changes",
             Self::WriteSkew => "of each pair at most one key exists",
             Self::LongFork => "reads agree on the order in which keys appeared, and it respects time",
-            Self::Session => "answers never go back within a connection, and a least revision is kept",
+            Self::Session => "revisions never decrease within a connection; a session's minimum holds",
             Self::Staleness => "a read with bounded staleness is no older than its bound",
-            Self::Snapshot => "reads of the past are exact, and refused only with reason",
+            Self::Snapshot => "historical reads are exact, and rejected only for a valid reason",
             Self::Watch => "watches deliver everything once, in order",
-            Self::Lease => "leases end neither early nor in parts",
-            Self::Lock => "a lock has one holder, who keeps it; tokens rise; old ones do nothing",
-            Self::CrossPartition => "an answer shows all writes of a transaction or none",
+            Self::Lease => "leases never expire early; their keys are deleted together",
+            Self::Lock => "a lock has one holder, who keeps it; tokens rise; stale ones are fenced",
+            Self::CrossPartition => "a response shows all writes of a transaction or none",
         }
     }
 }

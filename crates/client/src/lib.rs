@@ -49,12 +49,12 @@ pub enum Error {
     #[error("{}", .0.message())]
     Refused(tonic::Status),
     /// Every attempt conflicted with another write.
-    #[error("the transaction met a conflict {0} times: others change what it reads; try again later")]
+    #[error("the transaction conflicted with other writes {0} times; try again later")]
     Conflicts(u32),
     /// The user lacks a permission, perhaps the one for the record of this id. Nothing was written.
     #[error(
-        "permission denied: beside the permissions for its own keys, a transaction with a name needs read and write \
-         permission for its record, the key {key}",
+        "permission denied: in addition to the permissions for its own keys, a transaction with an id needs read and \
+         write permission for its record, the key {key}",
         key = .0.record()
     )]
     Denied(TxnId),
@@ -63,9 +63,9 @@ pub enum Error {
     Unknown(Option<TxnId>),
     /// The transaction is too large for one request.
     #[error(
-        "the transaction needs {guards} guards and writes {writes} keys, and the server takes fewer in one request \
-         (--max-txn-ops of each, 128 by default). Each key that was read needs a guard, also inside a range, and so do \
-         each range and a name: read or write less, raise the limit, or use snapshot isolation"
+        "the transaction needs {guards} guards and writes {writes} keys, which exceeds the server's limit for one \
+         request (--max-txn-ops of each, 128 by default). Each key that was read needs a guard, also inside a range, \
+         and so do each range and an id: read or write less, raise the limit, or use snapshot isolation"
     )]
     TooLarge {
         /// The number of conditions.
@@ -74,7 +74,7 @@ pub enum Error {
         writes: usize,
     },
     /// Another transaction was committed under this id. This one wrote nothing.
-    #[error("the name {id} was used before, by a transaction at revision {revision}: nothing was written now")]
+    #[error("the id {id} was already used by a transaction at revision {revision}: nothing was written")]
     IdUsed {
         /// The id.
         id: TxnId,
@@ -82,7 +82,7 @@ pub enum Error {
         revision: i64,
     },
     /// The outcome of this id was already queried, so nothing can be committed under it. Nothing was written.
-    #[error("the outcome of {0} was asked for before this commit came: nothing was written; use another name")]
+    #[error("the outcome of {0} was queried before this commit arrived: nothing was written; use another id")]
     IdClosed(TxnId),
     /// The address is invalid or unreachable.
     #[error("{0}")]

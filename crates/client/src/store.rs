@@ -104,7 +104,7 @@ impl Wire {
             }
         };
         let connected = tokio::time::timeout(connect_timeout, connecting).await;
-        connected.map_err(|_| failed(format!("no answer within {connect_timeout:?}")))?
+        connected.map_err(|_| failed(format!("no response within {connect_timeout:?}")))?
     }
 
     async fn sign_in(&self, credentials: &Credentials) -> Result<(), Status> {

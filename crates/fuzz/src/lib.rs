@@ -108,10 +108,10 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
-#[expect(clippy::print_stderr, reason = "a failing test tells what it failed on")]
+#[expect(clippy::print_stderr, reason = "a failing test prints its input")]
 fn complain(what: &str, input: &[u8]) {
     let hex: String = input.iter().take(4096).map(|byte| format!("{byte:02x}")).collect();
-    eprintln!("{what}; keep it as a file in the corpus once it is mended ({} bytes):\n{hex}", input.len());
+    eprintln!("{what}; add it to the corpus once the bug is fixed ({} bytes):\n{hex}", input.len());
 }
 
 #[cfg(test)]

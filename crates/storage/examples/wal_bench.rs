@@ -2,7 +2,7 @@
 //!
 //! `cargo run --release -p storage --example wal_bench [directory] [flushes]`
 
-#![expect(clippy::print_stdout, reason = "a benchmark talks to its user")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -42,7 +42,7 @@ impl DirWatch {
     pub fn verify(&self) -> Result<(), Fault> {
         for (path, before) in &self.known {
             match identity(path) {
-                Ok(now) if now != *before => return Err(self.lost(path, "is another directory now")),
+                Ok(now) if now != *before => return Err(self.lost(path, "was replaced by another directory")),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(self.lost(path, "is gone")),
                 // An I/O error says nothing about the directory, and the next write will report it.
                 Ok(_) | Err(_) => {}
@@ -51,16 +51,17 @@ impl DirWatch {
         // There is always a segment that is being written.
         let is_segment = |entry: fs::DirEntry| entry.path().extension().is_some_and(|extension| extension == "log");
         match fs::read_dir(&self.log).map(|entries| entries.flatten().any(is_segment)) {
-            Ok(false) => Err(self.lost(&self.log, "has no log any more")),
+            Ok(false) => Err(self.lost(&self.log, "no longer contains a log")),
             Ok(true) | Err(_) => Ok(()),
         }
     }
 
     fn lost(&self, path: &Path, what: &str) -> Fault {
         Fault::Refused(format!(
-            "the data directory was deleted, moved or replaced while this member ran: {} {what}. What it acknowledges \
-             now would be lost, so it stops. If {} still exists elsewhere (moved, not mounted), put it back and start \
-             the member; if not, remove the member from the cluster and add it again with an empty directory",
+            "the data directory was deleted, moved or replaced while this member was running: {} {what}. The member is \
+             stopping, because further writes would be lost. If {} still exists elsewhere (moved, not mounted), put it \
+             back and start the member; if not, remove the member from the cluster and add it again with an empty \
+             directory",
             path.display(),
             self.data_dir.display()
         ))
@@ -105,13 +106,13 @@ mod tests {
         fs::rename(&path, &aside).expect("moved");
         lost(&dir_watch, "data is gone");
         fs::create_dir(&path).expect("an empty one");
-        lost(&dir_watch, "is another directory now");
+        lost(&dir_watch, "was replaced by another directory");
         fs::remove_dir(&path).expect("removed");
         fs::rename(&aside, &path).expect("put back");
         dir_watch.verify().expect("in its place again");
 
         fs::remove_file(&segment).expect("removed");
-        lost(&dir_watch, "has no log any more");
+        lost(&dir_watch, "no longer contains a log");
         fs::remove_dir_all(path.join("wal")).expect("removed");
         lost(&dir_watch, "wal is gone");
     }

@@ -37,7 +37,7 @@ impl FirstMembers {
         decode(&contents).map(Some).ok_or_else(|| Fault::Corrupt {
             place: disk.describe(FILE),
             detail: String::from(
-                "the list of the first members is damaged; remove this one file, and start the member once with the \
+                "the list of initial members is damaged; remove only this file, and start the member once with the \
                  --initial-cluster that it was first started with",
             ),
         })

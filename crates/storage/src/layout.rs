@@ -303,7 +303,7 @@ fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
     match disk.list("")?.into_iter().find(|name| !ours(name)) {
         None => Ok(()),
         Some(name) => Err(Fault::Refused(format!(
-            "{} is not empty (it contains {name}) and is no data directory: {IDENTITY} is missing. Choose an empty \
+            "{} is not empty (it contains {name}) and is not a data directory: {IDENTITY} is missing. Choose an empty \
              directory; if this was a data directory, it is damaged: {}",
             path.display(),
             crate::advice::REPLACE
@@ -335,7 +335,7 @@ fn decode(disk: &OsDisk) -> Result<(Identity, bool, ClusterVersion), Fault> {
     let damaged = |detail: &str| Fault::Corrupt {
         place: place.clone(),
         detail: format!(
-            "{detail}; put the file back from a copy of this very directory, it hardly ever changes; or, {}",
+            "{detail}; restore the file from a backup of this same directory (it rarely changes); or, {}",
             crate::advice::REPLACE
         ),
     };
@@ -418,7 +418,7 @@ fn check(path: &Path, found: &Identity, expected: &Identity) -> Result<(), Fault
         )))
     };
     if found.cluster != expected.cluster {
-        let advice = "name the node's own directory with --data-dir";
+        let advice = "set --data-dir to this node's own directory";
         return refuse("cluster", format!("{:x}", found.cluster.0), format!("{:x}", expected.cluster.0), advice);
     }
     if found.node != expected.node {
@@ -428,7 +428,7 @@ fn check(path: &Path, found: &Identity, expected: &Identity) -> Result<(), Fault
     }
     if found.partitioning != expected.partitioning {
         let text = |identity: &Identity| identity.partitioning.clone().unwrap_or_else(|| String::from("1"));
-        let advice = "partitions are fixed when a cluster is created: leave the flags for them out";
+        let advice = "partitions are fixed when a cluster is created: omit the partition flags";
         return refuse("a cluster with partitions", text(found), text(expected), advice);
     }
     for (group, protocol, replica) in &expected.replicas {
@@ -436,8 +436,8 @@ fn check(path: &Path, found: &Identity, expected: &Identity) -> Result<(), Fault
             continue;
         };
         if stored_protocol != protocol {
-            let advice =
-                "the protocol is fixed when a cluster is created: leave --consensus out, or name the one it has";
+            let advice = "the protocol is fixed when a cluster is created: omit --consensus, or set it to the cluster's \
+                 protocol";
             let (found, expected) = (stored_protocol.to_string(), protocol.to_string());
             return refuse(&format!("group {group} with protocol"), found, expected, advice);
         }

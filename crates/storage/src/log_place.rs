@@ -31,7 +31,7 @@ pub fn check(data_dir: &Path) -> Result<(), Fault> {
     }
     let (target, data_dir) = (target.display(), data_dir.display());
     Err(Fault::Refused(format!(
-        "the log of {data_dir} is in {target}, and nothing is there: mount the disk that holds it and start again"
+        "the log of {data_dir} is in {target}, which is missing or empty: mount the disk that holds it and start again"
     )))
 }
 
@@ -52,23 +52,23 @@ pub fn keep_in(data: &DataDir, place: &Path) -> Result<(), Fault> {
         let found = fs::canonicalize(&link).unwrap_or_else(|_| link.clone());
         if place.is_dir() && !is_bare(&place).map_err(|error| io_fault("list", &place, &error))? {
             return Err(Fault::Refused(format!(
-                "--wal-dir is {}, but the log of this member is in {}, and what is in the other place is not its log, \
-                 though perhaps that of the data before a recovery: leave the flag out, or name an empty directory",
+                "--wal-dir is {}, but the log of this member is in {}, and the directory given contains a different \
+                 log, possibly from before a recovery: omit the flag, or specify an empty directory",
                 place.display(),
                 found.display()
             )));
         }
         let (found, place, link) = (found.display(), place.display(), link.display());
         return Err(Fault::Refused(format!(
-            "--wal-dir is {place}, but the log of this member is in {found}: name that directory, or move the log \
+            "--wal-dir is {place}, but the log of this member is in {found}: specify that directory, or move the log \
              while the member is stopped: mv {found}/* {place}/ && rm -d {link} && ln -s {place} {link}"
         )));
     }
     create_directories(&place)?;
     if !is_bare(&place).map_err(|error| io_fault("list", &place, &error))? {
         return Err(Fault::Refused(format!(
-            "--wal-dir: {} is not empty, and what is there is not the log of this member, which is new: remove it, or \
-             name an empty directory",
+            "--wal-dir: {} is not empty, but this member is new and has no log yet: remove the contents, or specify an \
+             empty directory",
             place.display()
         )));
     }
@@ -145,7 +145,7 @@ mod tests {
         // Nothing is to be moved over the log of other data.
         fs::create_dir_all(folder.path().join("fast")).expect("a place");
         fs::write(folder.path().join("fast/1.log"), "of other data").expect("a file");
-        refused(keep_in(&data, &folder.path().join("fast")), "name an empty directory");
+        refused(keep_in(&data, &folder.path().join("fast")), "specify an empty directory");
     }
 
     #[test]

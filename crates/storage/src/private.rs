@@ -41,7 +41,7 @@ pub(crate) fn tighten(root: &Path, directories: &[&str]) {
         note(&directory, closed);
     }
     if let Some((path, error)) = refused {
-        warn!(path = %path.display(), %error, "others than its owner may be able to read the data directory");
+        warn!(path = %path.display(), %error, "the data directory may be readable by users other than its owner");
     }
 }
 

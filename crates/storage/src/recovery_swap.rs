@@ -35,8 +35,8 @@ pub fn staging_dir(data_dir: &Path) -> Result<PathBuf, Fault> {
     for part in PARTS.map(|part| data_dir.join(part)) {
         if matches!((device(data_dir), device(&part)), (Ok(one), Ok(other)) if one != other) {
             return Err(Fault::Refused(format!(
-                "{part} is a disk of its own and cannot be put aside: copy the whole data directory to another place \
-                 (cp -a {from} NEW-DIR), recover it there, and start the member with --data-dir NEW-DIR",
+                "{part} is a mount point and cannot be moved aside: copy the whole data directory elsewhere (cp -a \
+                 {from} NEW-DIR), recover it there, and start the member with --data-dir NEW-DIR",
                 part = part.display(),
                 from = data_dir.display()
             )));

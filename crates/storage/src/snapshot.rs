@@ -124,7 +124,7 @@ impl SnapshotWriter {
             return Ok(self.complete);
         }
         if sequence > self.next || self.complete {
-            return Err(bad(format!("chunk {sequence} does not follow: {} is the next", self.next)));
+            return Err(bad(format!("chunk {sequence} is out of order: expected chunk {}", self.next)));
         }
         self.builder.ingest(rows)?;
         self.next += 1;
@@ -156,7 +156,7 @@ pub(crate) type Rows = Vec<(Bytes, Bytes)>;
 pub(crate) fn decode(bytes: Bytes) -> Result<(u32, bool, Rows), Fault> {
     let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
     if bytes.len() < HEADER_BYTES || word(0) != MAGIC {
-        return Err(bad("this is no snapshot chunk of format 1".to_owned()));
+        return Err(bad("not a snapshot chunk of format 1".to_owned()));
     }
     if word(4) != crc32c::crc32c(&bytes[8..]) || bytes[12] > FLAG_LAST {
         return Err(bad("a chunk's checksum does not match".to_owned()));

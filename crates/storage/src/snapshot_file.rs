@@ -88,7 +88,7 @@ impl<R: Read> SnapshotFile<R> {
         let found = file.fill(&mut magic)?;
         if found < magic.len() || &magic != SNAPSHOT_FILE_MAGIC {
             return Err(Fault::Refused(format!(
-                "{place} is no snapshot that `sinew snapshot save` made; snapshots of etcd cannot be read"
+                "{place} is not a snapshot created by `sinew snapshot save`; snapshots of etcd cannot be read"
             )));
         }
         Ok(file)
@@ -104,19 +104,19 @@ impl<R: Read> SnapshotFile<R> {
         }
         let mut length = [0; 4];
         if self.fill(&mut length)? < length.len() {
-            return Err(self.damaged("the file is cut short"));
+            return Err(self.damaged("the file is truncated"));
         }
         let length = u32::from_le_bytes(length) as usize;
         if length > CHUNK_BYTES_MAX {
-            return Err(self.damaged("a chunk has an impossible length"));
+            return Err(self.damaged("a chunk has an invalid length"));
         }
         let mut chunk = vec![0; length];
         if self.fill(&mut chunk)? < length {
-            return Err(self.damaged("the file is cut short"));
+            return Err(self.damaged("the file is truncated"));
         }
         let (sequence, last, rows) = decode(chunk.into()).map_err(|fault| self.damaged(&fault.to_string()))?;
         if sequence != self.next {
-            return Err(self.damaged(&format!("chunk {sequence} stands in the place of chunk {}", self.next)));
+            return Err(self.damaged(&format!("found chunk {sequence}, expected chunk {}", self.next)));
         }
         self.next += 1;
         self.complete = last;
@@ -130,13 +130,13 @@ impl<R: Read> SnapshotFile<R> {
         let expected = self.digest.clone().finalize();
         let mut digest = [0; DIGEST_BYTES];
         if !whole || self.fill(&mut digest)? < DIGEST_BYTES {
-            return Err(self.damaged("the file is cut short"));
+            return Err(self.damaged("the file is truncated"));
         }
         if digest[..] != expected[..] || zeros.iter().any(|byte| *byte != 0) {
-            return Err(self.damaged("its SHA-256 is another"));
+            return Err(self.damaged("the SHA-256 digest does not match"));
         }
         if self.fill(&mut [0])? > 0 {
-            return Err(self.damaged("something follows the last chunk"));
+            return Err(self.damaged("unexpected data after the last chunk"));
         }
         Ok(())
     }

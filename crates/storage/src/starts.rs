@@ -164,10 +164,10 @@ impl Starts {
 #[must_use]
 pub fn outdated(place: &str, me: NodeId) -> Fault {
     Fault::Refused(format!(
-        "{place} is an old copy of this member's data: others have met it with later data, and what it acknowledged since \
-         is missing here. If the later data still exists, start with that. If not, and the other members run, replace \
-         this one: `sinew member remove {id:x}`, then `sinew member add` and an empty data directory. If this copy is all \
-         that is left of the cluster: `sinew recover {place}`",
+        "{place} is an old copy of this member's data: other members have seen it with newer data, and the writes that \
+         it acknowledged since then are missing. If the newer data still exists, start with that. If not, and the \
+         other members are running, replace this one: `sinew member remove {id:x}`, then `sinew member add` and an \
+         empty data directory. If this copy is all that is left of the cluster: `sinew recover {place}`",
         id = me.0
     ))
 }

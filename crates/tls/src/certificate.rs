@@ -95,7 +95,7 @@ pub fn now() -> i64 {
 /// Formats a time given in seconds since 1970.
 #[must_use]
 pub fn date(seconds: i64) -> String {
-    ASN1Time::from_timestamp(seconds).map_or_else(|_| format!("second {seconds} since 1970"), |time| time.to_string())
+    ASN1Time::from_timestamp(seconds).map_or_else(|_| format!("{seconds} seconds since 1970"), |time| time.to_string())
 }
 
 /// Sanitizes untrusted text from a certificate for a log line or a terminal.

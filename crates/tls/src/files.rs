@@ -43,7 +43,7 @@ pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
     let labelled = PrivateKeyDer::from_pem_slice(pem).map_err(|_| {
         let is_locked = String::from_utf8_lossy(pem).contains("ENCRYPTED");
-        if is_locked { "its key has a password; store it without one" } else { "no private key in it" }
+        if is_locked { "the key is encrypted; store it without a password" } else { "no private key in it" }
     })?;
     Ok(PrivateKeyDer::try_from(labelled.secret_der().to_vec()).unwrap_or(labelled))
 }

@@ -53,7 +53,7 @@ impl fmt::Display for Flaw {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ShortKey { bits } => {
-                write!(out, "its RSA key has only {bits} bits; issue it again for a key of at least {RSA_BITS_MIN}")
+                write!(out, "its RSA key has only {bits} bits; reissue it with a key of at least {RSA_BITS_MIN} bits")
             }
             Self::ShortAuthorityKey { bits } => write!(
                 out,
@@ -76,9 +76,9 @@ impl fmt::Display for Flaw {
                 "the extended key usage of its authority excludes this side of a connection (clientAuth or serverAuth)",
             ),
             Self::ChainTooLong => out.write_str("its chain is longer than the path length of an authority allows"),
-            Self::Library(webpki::Error::UnsupportedCriticalExtension) => {
-                out.write_str("its chain has a critical extension that is not supported; issue it again without")
-            }
+            Self::Library(webpki::Error::UnsupportedCriticalExtension) => out.write_str(
+                "its chain has a critical extension that is not supported; reissue it without that extension",
+            ),
             Self::Library(webpki::Error::NameConstraintViolation) => {
                 out.write_str("it has a name that the name constraints of its authority exclude")
             }

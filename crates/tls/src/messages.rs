@@ -25,7 +25,7 @@ pub fn explain(error: &io::Error, shown: Option<&Facts>, side: Side) -> String {
         },
         Some(other) => handshake(other, side),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "it ended the connection during the TLS handshake; its own log may say why".to_owned()
+            "it closed the connection during the TLS handshake; its own log may say why".to_owned()
         }
         None => error.to_string(),
     }
@@ -37,22 +37,22 @@ fn problem(reason: &CertificateError, shown: &Facts) -> String {
             format!("it expired on {}", date(shown.not_after))
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            format!("it is valid only from {} on; compare the clocks of the two machines", date(shown.not_before))
+            format!("it is not valid before {}; compare the clocks of the two machines", date(shown.not_before))
         }
         CertificateError::Revoked => "it is on the revocation list".to_owned(),
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "no authority that is trusted here has signed it".to_owned()
+            "it is not signed by a trusted authority".to_owned()
         }
-        CertificateError::NotValidForName => wrong_host("the host that was asked for", shown),
+        CertificateError::NotValidForName => wrong_host("the requested host", shown),
         CertificateError::NotValidForNameContext { expected, .. } => wrong_host(&expected.to_str(), shown),
         CertificateError::ApplicationVerificationFailure => {
-            "its name is not among those allowed here (--peer-cert-allowed-cn, --peer-cert-allowed-hostname, \
+            "its name is not in the allowed list (--peer-cert-allowed-cn, --peer-cert-allowed-hostname, \
              --client-cert-allowed-hostname)"
                 .to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "it is not meant for this side of a connection: those who connect need the extended key usage clientAuth, \
-             those who accept need serverAuth"
+            "it is not meant for this side of a connection: clients need the extended key usage clientAuth, servers \
+             need serverAuth"
                 .to_owned()
         }
         CertificateError::Other(flaw) => flaw.to_string(),
@@ -67,14 +67,14 @@ fn wrong_host(asked: &str, shown: &Facts) -> String {
 
 fn handshake(error: &Error, side: Side) -> String {
     match error {
-        Error::NoCertificatesPresented => "it showed no certificate, and one is required here".to_owned(),
+        Error::NoCertificatesPresented => "it presented no certificate, but one is required".to_owned(),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => match side {
             Side::Dialling => "it does not speak TLS there; use http:// in the URL".to_owned(),
             Side::Accepting => "it does not speak TLS; use https:// in the URL".to_owned(),
         },
         Error::AlertReceived(alert) => refused(*alert, side),
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => "no cipher suite in common".to_owned(),
-        Error::PeerIncompatible(reason) => format!("no version of TLS, or of its parts, in common: {reason:?}"),
+        Error::PeerIncompatible(reason) => format!("no TLS version or parameters in common: {reason:?}"),
         other => other.to_string(),
     }
 }
@@ -91,22 +91,20 @@ fn refused(alert: AlertDescription, side: Side) -> String {
         }
         AlertDescription::CertificateExpired => format!("it refuses {mine}: expired, or its clock is wrong"),
         AlertDescription::CertificateRevoked => format!("it refuses {mine}: revoked"),
-        AlertDescription::CertificateRequired => {
-            "it requires a certificate of those who connect, and none was shown".to_owned()
-        }
-        AlertDescription::AccessDenied => format!("it refuses {mine}: the name in it is not among those allowed there"),
+        AlertDescription::CertificateRequired => "it requires a client certificate, and none was presented".to_owned(),
+        AlertDescription::AccessDenied => format!("it refuses {mine}: the name in it is not in its allowed list"),
         AlertDescription::UnsupportedCertificate => {
-            format!("it refuses {mine}: the extended key usage of the certificate does not fit")
+            format!("it refuses {mine}: the extended key usage of the certificate does not allow this use")
         }
         AlertDescription::CertificateUnknown => format!("it refuses {mine}, or its authority; its own log says why"),
         AlertDescription::BadCertificate => {
             format!("it refuses {mine}: perhaps because of the host name, or of an authority that it does not trust")
         }
-        AlertDescription::ProtocolVersion => "no version of TLS in common".to_owned(),
+        AlertDescription::ProtocolVersion => "no TLS version in common".to_owned(),
         AlertDescription::HandshakeFailure => {
-            "no cipher suite in common, or it requires a certificate and none was shown".to_owned()
+            "no cipher suite in common, or it requires a certificate and none was presented".to_owned()
         }
-        other => format!("it ended the connection: {other:?}"),
+        other => format!("it sent the alert {other:?}"),
     }
 }
 
@@ -128,13 +126,13 @@ mod tests {
         let certificate = |error: CertificateError| words(error.into(), Side::Accepting);
         for (text, expected) in [
             (certificate(CertificateError::Expired), "one (serial 1f, issued by ca) is refused: it expired on Jan  2"),
-            (certificate(CertificateError::UnknownIssuer), "no authority that is trusted here"),
+            (certificate(CertificateError::UnknownIssuer), "not signed by a trusted authority"),
             (certificate(CertificateError::NotValidForName), "it is for a.example, not for"),
             (certificate(CertificateError::Revoked), "revocation list"),
             (certificate(crate::flaw::Flaw::ChainTooLong.into()), "is refused: its chain is longer"),
             (words(Error::AlertReceived(AlertDescription::UnknownCA), Side::Dialling), "refuses our certificate"),
             (words(InvalidMessage::InvalidContentType.into(), Side::Dialling), "use http://"),
-            (words(Error::NoCertificatesPresented, Side::Accepting), "showed no certificate"),
+            (words(Error::NoCertificatesPresented, Side::Accepting), "presented no certificate"),
         ] {
             assert!(text.contains(expected), "{text}");
         }

@@ -292,9 +292,9 @@ fn authorities(settings: &Settings, trusted: Option<&[CertificateDer<'static>]>)
             // A system's store may hold certificates that cannot be parsed; the others still count.
             let found = rustls_native_certs::load_native_certs().certs;
             if found.into_iter().filter_map(|certificate| authorities.add(certificate).ok()).count() == 0 {
-                return Err("this system trusts no authority (package ca-certificates); name a file with the \
-                            certificate of yours: --cacert for clients, --trusted-ca-file and --peer-trusted-ca-file for \
-                            members"
+                return Err("the system has no trusted certificate authorities (package ca-certificates); specify a \
+                 file with your CA certificate: --cacert for clients, --trusted-ca-file and \
+                 --peer-trusted-ca-file for members"
                     .to_owned());
             }
         }

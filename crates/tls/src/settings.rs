@@ -132,7 +132,10 @@ impl Suites {
             return Err("--tls-min-version is greater than --tls-max-version; no version is left".to_owned());
         }
         if min == 3 && !ciphers.is_empty() {
-            return Err("--cipher-suites: there is no choice with TLS1.3 alone; remove the flag".to_owned());
+            return Err(
+                "--cipher-suites: cipher suites cannot be configured when only TLS1.3 is enabled; remove the flag"
+                    .to_owned(),
+            );
         }
         let versions = [(3, &version::TLS13), (2, &version::TLS12)];
         let versions = versions.into_iter().filter(|(number, _)| (min..=max).contains(number));
@@ -170,7 +173,7 @@ fn choose(suites: &mut Vec<SupportedCipherSuite>, names: &[String]) -> Result<Ve
     if chosen.is_empty() && !weak.is_empty() {
         let names: Vec<String> = old.iter().map(name_of).collect();
         return Err(format!(
-            "--cipher-suites: {} have no forward secrecy or no authenticated encryption, and are not spoken here; name \
+            "--cipher-suites: {} have no forward secrecy or no authenticated encryption, and are not supported; use \
              one of {}",
             weak.join(", "),
             names.join(", ")
@@ -208,7 +211,7 @@ mod tests {
             ("TLS1.3", "TLS1.2", &[], "no version is left"),
             ("TLS1.3", "", &[good], "remove the flag"),
             ("", "", &["AES"], "'AES' is unknown"),
-            ("", "", &[weak], "name one of"),
+            ("", "", &[weak], "use one of"),
         ] {
             let error = parse(min, max, ciphers).expect_err(expected);
             assert!(error.contains(expected), "{error}");

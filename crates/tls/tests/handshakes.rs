@@ -85,8 +85,8 @@ async fn who_is_not_trusted_is_refused_and_both_sides_are_told() {
     let nobody = Settings { certificate: Certificate::None, ..good.clone() };
     for (client, here, there) in [
         (expired, "certificate expired (serial ", "refuses our certificate: expired"),
-        (stranger, "no authority that is trusted here", "does not trust the authority"),
-        (nobody, "showed no certificate", "requires a certificate"),
+        (stranger, "not signed by a trusted authority", "does not trust the authority"),
+        (nobody, "presented no certificate", "requires a client certificate"),
     ] {
         let (accepted, connected) = meet(&accepting, &load(client)).await.expect_err(here);
         assert!(accepted.contains(here) && connected.contains(there), "{accepted} / {connected}");
@@ -98,10 +98,10 @@ async fn who_is_not_trusted_is_refused_and_both_sides_are_told() {
 
     let allowed = Settings { allowed: Allowed::CommonNames(vec!["else".into()]), ..settings(&server, &trusted) };
     let (accepted, _) = meet(&load(allowed), &load(good.clone())).await.expect_err("not allowed");
-    assert!(accepted.contains("not among those allowed here"), "{accepted}");
+    assert!(accepted.contains("not in the allowed list"), "{accepted}");
     let allowed = Settings { allowed: Allowed::CommonNames(vec!["else".into()]), ..good.clone() };
     let (_, connected) = meet(&accepting, &load(allowed)).await.expect_err("not allowed either");
-    assert!(connected.contains("not among those allowed here"), "{connected}");
+    assert!(connected.contains("not in the allowed list"), "{connected}");
     let certificate = tls::files::certificates(&folder.file("good.crt")).expect("read").remove(0);
     std::fs::write(folder.file("crl"), ca.revoke(&[certificate]).expect("made")).expect("written");
     let revoking = Settings { revoked: Some(folder.file("crl")), ..settings(&server, &trusted) };
@@ -188,7 +188,7 @@ async fn unsafe_chains_are_refused_on_both_sides_with_the_reason() {
         ("of-mail-ca", "the extended key usage of its authority"),
         ("of-constrained-ca", "name constraints"),
         ("of-rsa-1024-ca", "has only 1024 bits"),
-        ("forged-v1", "no authority that is trusted here"),
+        ("forged-v1", "not signed by a trusted authority"),
         ("unknown-critical", "critical extension"),
         ("sha-1", "SHA-1"),
     ] {

@@ -113,8 +113,9 @@ impl Serialize for Bytes {
 
 impl<'de> Deserialize<'de> for Bytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let form = Form::deserialize(deserializer)
-            .map_err(|_| D::Error::custom("bytes are a string, or {\"base64\": \"...\"} when they are not UTF-8"))?;
+        let form = Form::deserialize(deserializer).map_err(|_| {
+            D::Error::custom("bytes must be a string, or {\"base64\": \"...\"} when they are not UTF-8")
+        })?;
         match form {
             Form::Text(text) => Ok(Self::from(&*text)),
             Form::Binary(binary) => STANDARD

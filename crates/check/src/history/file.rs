@@ -102,7 +102,7 @@ impl<R: BufRead> Reader<R> {
             let read = self.input.by_ref().take(bound).read_until(b'\n', &mut self.buffer);
             let count = read.map_err(|error| self.error(format!("cannot be read: {error}")))?;
             if count > LINE_BYTES_MAX {
-                return Err(self.error(format!("longer than {LINE_BYTES_MAX} bytes; record smaller answers")));
+                return Err(self.error(format!("longer than {LINE_BYTES_MAX} bytes; record smaller responses")));
             }
             if count == 0 {
                 return Ok(false);
@@ -126,7 +126,7 @@ impl<R: BufRead> Reader<R> {
             let advice = if error.is_eof() && !is_whole {
                 "the recorder was stopped in the middle of it; remove the line"
             } else {
-                "see docs/formats/history.md for what a line holds"
+                "see docs/formats/history.md for the line format"
             };
             self.error(format!("not an operation: {error}; {advice}"))
         })?;
@@ -153,7 +153,7 @@ pub fn read(input: impl BufRead) -> Result<History, ReadError> {
     let mut ids = std::collections::BTreeSet::new();
     while let Some(operation) = reader.operation()? {
         if !ids.insert(operation.id) {
-            return Err(reader.error(format!("operation {} is there twice; ids must be unique", operation.id)));
+            return Err(reader.error(format!("operation {} appears twice; ids must be unique", operation.id)));
         }
         operations.push(operation);
     }

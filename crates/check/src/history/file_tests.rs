@@ -221,12 +221,12 @@ fn what_is_not_a_history_is_refused_with_line_and_advice() {
     refused(&[r#"{"format":"sinew-history","version":2}"#], 1, "version 2 of the format");
     refused(&[HEADER, "", &fine[..50]], 3, "stopped in the middle");
     refused(&[HEADER, &fine[..50], fine], 2, "see docs/formats/history.md");
-    refused(&[HEADER, fine, fine], 3, "operation 1 is there twice");
+    refused(&[HEADER, fine, fine], 3, "operation 1 appears twice");
     refused(&[HEADER, &fine.replace("\"count\"", "\"county\"")], 2, "unknown field `county`");
     refused(&[HEADER, &fine.replace("\"id\":1", "\"id\":1,\"mood\":\"good\"")], 2, "unknown field `mood`");
     refused(&[HEADER, &fine.replace("\"returned\":20,", "")], 2, "done, but `returned` is missing");
     refused(&[HEADER, &fine.replace("\"returned\":20", "\"returned\":2")], 2, "returned (2) before it was invoked");
-    refused(&[HEADER, &fine.replace("{\"range\":{\"key\":\"k\"}}", "{\"put\":{\"key\":\"k\"}}")], 2, "another kind");
+    refused(&[HEADER, &fine.replace("{\"range\":{\"key\":\"k\"}}", "{\"put\":{\"key\":\"k\"}}")], 2, "different kind");
     refused(&[HEADER, &golden()[3].1.replace(",{\"txn\":{\"succeeded\":true}}", "")], 2, "1 responses to 2 operations");
     refused(&[HEADER, &fine.replace("\"key\":\"k\"}}", "\"key\":{\"base64\":\"!\"}}}")], 2, "not base64");
 }

@@ -140,7 +140,7 @@ pub struct Operation {
     pub outcome: Outcome,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde wants")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde requires")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -199,7 +199,7 @@ impl History {
         let mut ids = std::collections::BTreeSet::new();
         for operation in &self.operations {
             if !ids.insert(operation.id) {
-                return Err(format!("operation {} is there twice", operation.id));
+                return Err(format!("operation {} appears twice", operation.id));
             }
             operation.validate().map_err(|reason| format!("operation {}: {reason}", operation.id))?;
         }

@@ -211,7 +211,7 @@ impl Response {
             | (Request::Lease(_), Self::Lease { .. })
             | (Request::Lock(_), Self::Lock { .. }) => Ok(()),
             (Request::Txn(txn), Self::Txn { succeeded, responses }) => answers_txn(txn, *succeeded, responses),
-            _ => Err("the response is of another kind than the request".to_owned()),
+            _ => Err("the response is of a different kind from the request".to_owned()),
         }
     }
 }
@@ -227,7 +227,7 @@ fn answers_txn(txn: &Txn, succeeded: bool, responses: &[Response]) -> Result<(),
             | (Op::Put(_), Response::Put { .. })
             | (Op::DeleteRange(_), Response::DeleteRange { .. }) => {}
             (Op::Txn(nested), Response::Txn { succeeded, responses }) => answers_txn(nested, *succeeded, responses)?,
-            _ => return Err("a response in the transaction is of another kind than its operation".to_owned()),
+            _ => return Err("a response in the transaction is of a different kind from its operation".to_owned()),
         }
     }
     Ok(())

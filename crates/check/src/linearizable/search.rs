@@ -75,7 +75,7 @@ pub(super) fn search(group: &Group<'_>, options: &Options) -> Result<usize, Verd
 
 fn refuted((count, waiting, state): &Attempt) -> Impossible {
     let reason = format!(
-        "no order respects time and explains every answer; the longest attempt explains {count} operations, reaches \
+        "no order respects time and explains every response; the longest attempt explains {count} operations, reaches \
          the state [{state}], and then none of these can be next"
     );
     Impossible::new(reason, waiting.iter().copied())

@@ -116,7 +116,7 @@ fn describe(graph: &Graph, class: Class, cycle: &Cycle<'_>) -> Impossible {
             Kind::Ww(key) => format!("was extended in {key} by"),
             Kind::Wr(key) => format!("was seen in {key} by"),
             Kind::Rw(key) => format!("did not see in {key} what was appended by"),
-            Kind::Time => "was answered before the request of".to_owned(),
+            Kind::Time => "returned before the invocation of".to_owned(),
         };
         text.push_str(&format!(" #{} {edge}", graph.ids[node]));
     }

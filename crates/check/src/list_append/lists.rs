@@ -221,7 +221,7 @@ fn unexplained(history: &History, id: u64, key: &Bytes, element: Element, doubtf
             let reason = format!("G1a, aborted read: {element} of {key} was appended by a transaction that failed");
             Impossible::new(reason, [id, history.operations[write.at].id])
         }
-        None => Impossible::new(format!("{element} of {key} was appended by nobody"), [id]),
+        None => Impossible::new(format!("{element} of {key} was not appended by any transaction"), [id]),
     }
 }
 

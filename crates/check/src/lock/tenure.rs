@@ -33,7 +33,7 @@ pub(super) fn check(history: &History, options: &Options) -> Result<(), Impossib
             let early_ms = (until - gone) / 1_000_000;
             let (name, key) = (show(name), contender.1);
             let reason = format!(
-                "lock {name}: {key} lost it {early_ms} ms before the end of lease {lease}, and nobody gave it back"
+                "lock {name}: {key} lost it {early_ms} ms before the end of lease {lease}, and it was not released"
             );
             return Err(Impossible::new(reason, [operation.id, by, *renewal]));
         }

@@ -16,9 +16,9 @@ impl Search<'_> {
             None => ("but no operation writes that".to_owned(), None),
             Some(writer) => {
                 let why = match &writer.outcome {
-                    Outcome::Failed { .. } => "but the write was reported as not done".to_owned(),
+                    Outcome::Failed { .. } => "but the write was reported as not applied".to_owned(),
                     Outcome::Done { revision, .. } => format!("but the write was acknowledged at revision {revision}"),
-                    Outcome::Unknown => "but that revision was known before the write was asked for".to_owned(),
+                    Outcome::Unknown => "but that revision was known before the write was invoked".to_owned(),
                 };
                 (why, Some(writer.id))
             }
@@ -55,7 +55,8 @@ impl Search<'_> {
         expected: &Response,
         got: &Response,
     ) -> Impossible {
-        let reason = format!("at revision {revision} a correct store answers `{expected}`, but the answer was `{got}`");
+        let reason =
+            format!("at revision {revision} a correct store returns `{expected}`, but the response was `{got}`");
         let mut revisions = Vec::new();
         pairs_revisions(expected, &mut revisions);
         pairs_revisions(got, &mut revisions);

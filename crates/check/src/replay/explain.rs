@@ -104,7 +104,7 @@ impl Search<'_> {
                 }
                 self.revoke(kept);
                 let restored = self.carry_out_to(at);
-                assert!(restored, "what was carried out before cannot be repeated");
+                assert!(restored, "the items executed before cannot be replayed");
             }
             let Some(previous) = previous.filter(|_| item.is_some()) else { return };
             tried += 1;

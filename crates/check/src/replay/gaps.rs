@@ -43,8 +43,8 @@ impl<'a> Search<'a> {
             Ok(None) => Ok(()),
             Ok(Some(gap)) => {
                 let reason = format!(
-                    "revision {gap} was made by nobody: no write was acknowledged there, and no write of unknown \
-                     outcome can have been there unseen"
+                    "revision {gap} has no writer: no write was acknowledged there, and no write of unknown outcome \
+                     can have happened there unobserved"
                 );
                 // The operation that observed this revision or a later one.
                 let told = self.history.operations.iter().filter(|operation| operation.revision() >= Some(gap));

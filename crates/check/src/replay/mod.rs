@@ -40,7 +40,7 @@ pub fn check(history: &History, options: &Options) -> Verdict {
     let history = match &followed {
         Ok(history) => &**history,
         Err(id) => {
-            let why = format!("operation {id} is about a lease that may end unseen, which cannot be followed");
+            let why = format!("operation {id} concerns a lease that may expire unobserved, which cannot be tracked");
             return Verdict::Undecided { why };
         }
     };
@@ -80,9 +80,9 @@ fn check_time(history: &History, numbering: Numbering, floors: &[Option<Floor>])
         let modified = timeline::modifies(operation);
         if revision < floor.revision || (modified && revision == floor.revision) {
             let earlier = history.operations[floor.at].id;
-            let what = if modified { "write" } else { "strict answer" };
+            let what = if modified { "write" } else { "strict response" };
             let reason = format!(
-                "a {what} has revision {revision}, but revision {} was known before it was asked",
+                "a {what} has revision {revision}, but revision {} was known before it was invoked",
                 floor.revision
             );
             return Err(Impossible::new(reason, [operation.id, earlier]));

@@ -402,7 +402,7 @@ impl<'a> Search<'a> {
             return Verdict::Undecided { why };
         }
         if at == self.timeline.items.len() && (!is_dense || self.could_fill_gaps()) {
-            let why = format!("not all ways were tried to give unknown writes their revisions; {}", impossible.reason);
+            let why = format!("not all assignments of revisions to unknown writes were tried; {}", impossible.reason);
             return Verdict::Undecided { why };
         }
         let spans = self.timeline.items.get(at).map_or_else(Vec::new, |item| self.spans(item));

@@ -239,7 +239,7 @@ impl<'a> Timeline<'a> {
                     return Err(Impossible::new(reason, [seen_by]));
                 }
                 if let Some(other) = facts[..at].iter().find(|other| other.key == fact.key) {
-                    let reason = format!("two answers disagree on what revision {revision} wrote to {}", fact.key);
+                    let reason = format!("two responses disagree on what revision {revision} wrote to {}", fact.key);
                     return Err(Impossible::new(reason, [seen_by, history.operations[other.by].id]));
                 }
             }

@@ -45,11 +45,11 @@ impl<'a> Claims<'a> {
         let Some(change) = self.changes.at(revision) else { return self.is_said(course, at, event) };
         let writer = Some(change.writer.id);
         if at < change.writer.invoked {
-            return Err(wrong(format!("{key} at revision {revision} came before it was asked for"), writer));
+            return Err(wrong(format!("{key} at revision {revision} arrived before its write was invoked"), writer));
         }
         match change.keys.get(key) {
             Some(after) if agrees(event, after) => Ok(()),
-            Some(_) => Err(wrong(format!("{key} at revision {revision} was written otherwise"), writer)),
+            Some(_) => Err(wrong(format!("{key} at revision {revision} differs from the acknowledged write"), writer)),
             None if change.is_whole => Err(wrong(format!("revision {revision} did not touch {key}"), writer)),
             None => Ok(()),
         }
@@ -103,7 +103,11 @@ impl<'a> Claims<'a> {
         let wrong = |what: &str| Err(course.wrong("prev-kv", format!("{key} at revision {revision} {what}")));
         let creates = matches!(event, Event::Put { kv, .. } if kv.create_revision == kv.mod_revision);
         if before.is_some() && (creates || !course.watch.prev_kv) {
-            return wrong(if creates { "is new, and shows a pair before" } else { "shows the pair before unasked" });
+            return wrong(if creates {
+                "is new, but has a previous pair"
+            } else {
+                "has a previous pair that was not requested"
+            });
         }
         if !course.watch.prev_kv || creates {
             return Ok(());
@@ -111,18 +115,18 @@ impl<'a> Claims<'a> {
         let Some(before) = before else {
             let may_be_gone = !self.history.header.numbering.has_all_writes()
                 || compactions(self.history, at).any(|floor| floor >= revision);
-            return if may_be_gone { Ok(()) } else { wrong("does not show the pair before") };
+            return if may_be_gone { Ok(()) } else { wrong("lacks the previous pair") };
         };
         if before.key != *key || before.mod_revision >= revision {
-            return wrong("shows another pair as the one before");
+            return wrong("has the wrong previous pair");
         }
         if let Event::Put { kv, .. } = event
             && (kv.create_revision, kv.version) != (before.create_revision, before.version + 1)
         {
-            return wrong("does not follow the pair it shows as the one before");
+            return wrong("does not follow its previous pair");
         }
         if self.changes.before(key, revision).is_some_and(|(at, _)| at > before.mod_revision) {
-            return wrong("shows an older pair than the one before");
+            return wrong("has an outdated previous pair");
         }
         let known = self.changes.of(key, before.mod_revision);
         let shown = Event::Put { kv: before.clone(), prev_kv: None };
@@ -130,7 +134,7 @@ impl<'a> Claims<'a> {
         if known.is_some_and(|known| !agrees(&shown, known))
             || exact.is_some_and(|exact| exact.1.as_ref() != Some(before))
         {
-            return wrong("shows a pair that was not there");
+            return wrong("has a previous pair that did not exist");
         }
         Ok(())
     }
@@ -193,10 +197,10 @@ fn same(one: &Event, two: &Event) -> bool {
 fn contradiction(kv: &KeyValue, at: Revision, after: &After) -> Option<&'static str> {
     let is_new = kv.create_revision > at;
     match (&after.put, &after.exact) {
-        (None, _) if !is_new => Some("goes on with a key that was deleted"),
+        (None, _) if !is_new => Some("updates a key that was deleted"),
         (Some(_), Some((Some(known), _))) if !is_new => {
             let follows = kv.create_revision == known.create_revision && kv.version > known.version;
-            (!follows).then_some("does not follow what was there")
+            (!follows).then_some("does not follow the key's previous state")
         }
         _ => None,
     }

@@ -79,7 +79,7 @@ impl<'a> Course<'a> {
 
     fn created(&mut self, at: usize, batch: &WatchBatch) -> Result<(), Impossible> {
         if at > 0 {
-            return Err(self.wrong("ordered", "something came before the watch was said to stand".to_owned()));
+            return Err(self.wrong("ordered", "a batch arrived before the watch was created".to_owned()));
         }
         // From now on: behind the revision that the server had then.
         self.start = self.start.or(Some(batch.revision + 1));
@@ -91,7 +91,7 @@ impl<'a> Course<'a> {
         for event in &batch.events {
             let (key, revision) = (event.key(), event.revision());
             if !self.wants(key, matches!(event, Event::Put { .. })) {
-                return Err(self.wrong("filter", format!("{key} at revision {revision} was not asked for")));
+                return Err(self.wrong("filter", format!("{key} at revision {revision} was not requested")));
             }
             if let Some(start) = self.start.filter(|start| revision < *start) {
                 let what = format!("{key} at revision {revision}, but the watch starts at revision {start}");
@@ -143,7 +143,7 @@ impl<'a> Course<'a> {
             return Err(self.wrong("cancel", what));
         }
         if history.header.numbering.has_all_writes() && !was_asked(history, floor, batch.at) {
-            return Err(self.wrong("cancel", format!("it ended for compaction {floor}, which nobody asked for")));
+            return Err(self.wrong("cancel", format!("it ended for compaction {floor}, which was never requested")));
         }
         Ok(())
     }

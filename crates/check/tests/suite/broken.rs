@@ -39,7 +39,7 @@ broken! {
         h.put(2..3, 3, "a", "2");
         h.get(4..5, 2, "a", &[kv("a", "1", 2, 2, 1)]);
     }
-    a_strict_read_has_a_new_header_and_an_old_value: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_strict_read_has_a_new_header_and_an_old_value: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 3, "a", "2");
         h.get(4..5, 3, "a", &[kv("a", "1", 2, 2, 1)]);
@@ -56,15 +56,15 @@ broken! {
         h.get(0..1, 7, "a", &[]);
         h.put(2..3, 7, "a", "1");
     }
-    a_revision_nobody_made: RevisionOrder, "revision 3 was made by nobody", Build::dense(), |h| {
+    a_revision_nobody_made: RevisionOrder, "revision 3 has no writer", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 4, "a", "2");
     }
-    an_acknowledged_write_is_lost: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    an_acknowledged_write_is_lost: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.get(2..3, 2, "a", &[]);
     }
-    a_failed_write_is_visible: RevisionOrder, "reported as not done", Build::rising(), |h| {
+    a_failed_write_is_visible: RevisionOrder, "reported as not applied", Build::rising(), |h| {
         h.failed_put(0..1, "a", "1");
         h.get(2..3, 2, "a", &[kv("a", "1", 2, 2, 1)]);
     }
@@ -85,21 +85,21 @@ broken! {
         h.get(2..3, 2, "a", &[kv("a", "1", 2, 2, 1)]);
         h.get(4..5, 4, "a", &[kv("a", "1", 2, 4, 2)]);
     }
-    an_unknown_write_comes_and_goes: RevisionOrder, "a correct store answers", Build::rising(), |h| {
+    an_unknown_write_comes_and_goes: RevisionOrder, "a correct store returns", Build::rising(), |h| {
         h.lost_put(0, "a", "1");
         h.get(2..3, 5, "a", &[kv("a", "1", 2, 2, 1)]);
         h.get(4..5, 6, "a", &[]);
     }
-    a_deleted_key_is_still_there: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_deleted_key_is_still_there: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.delete(2..3, 3, "a", 1);
         h.get(4..5, 3, "a", &[kv("a", "1", 2, 2, 1)]);
     }
-    a_delete_of_nothing_takes_a_revision: RevisionOrder, "made by nobody", Build::dense(), |h| {
+    a_delete_of_nothing_takes_a_revision: RevisionOrder, "has no writer", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.delete(2..3, 3, "b", 0);
     }
-    a_delete_counts_wrong: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_delete_counts_wrong: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a/1", "1");
         h.put(2..3, 3, "a/2", "1");
         let response = Response::DeleteRange { deleted: 1, prev_kvs: vec![] };
@@ -121,29 +121,29 @@ broken! {
         h.get(2..3, 2, "a", &[kv("a", "1", 2, 2, 1)]);
         h.get(4..5, 2, "a", &[kv("a", "1", 2, 2, 2)]);
     }
-    a_swap_succeeds_against_a_changed_key: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_swap_succeeds_against_a_changed_key: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 3, "a", "2");
         h.swap(4..5, 4, "a", 2, "3", true);
     }
-    a_swap_fails_against_an_unchanged_key: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_swap_fails_against_an_unchanged_key: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.swap(4..5, 2, "a", 2, "3", false);
     }
-    two_swaps_of_one_version_succeed: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    two_swaps_of_one_version_succeed: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.swap(2..9, 3, "a", 2, "x", true);
         h.swap(2..9, 4, "a", 2, "y", true);
     }
-    half_a_transaction_is_visible: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    half_a_transaction_is_visible: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.txn(0..1, 2, vec![Op::Put(put("a/1", "1")), Op::Put(put("a/2", "1"))], vec![PUT, PUT]);
         h.all(2..3, 2, "a/", &[kv("a/1", "1", 2, 2, 1)]);
     }
-    a_transaction_takes_two_revisions: RevisionOrder, "a correct store answers", Build::rising(), |h| {
+    a_transaction_takes_two_revisions: RevisionOrder, "a correct store returns", Build::rising(), |h| {
         h.txn(0..1, 2, vec![Op::Put(put("a/1", "1")), Op::Put(put("a/2", "1"))], vec![PUT, PUT]);
         h.stale_get(2..3, 3, "a/2", &[]);
     }
-    a_replaced_pair_was_not_there: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_replaced_pair_was_not_there: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         let response = Response::Put { prev_kv: None };
         h.done(2..3, 3, put_previous("a", "2"), response);
@@ -152,20 +152,20 @@ broken! {
         let keep = check::history::Put { ignore_value: true, ..put("a", "") };
         h.done(0..1, 2, Request::Put(keep), PUT);
     }
-    a_limit_is_not_kept: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_limit_is_not_kept: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a/1", "1");
         h.put(2..3, 3, "a/2", "1");
         let request = Request::Range(Range { limit: 1, ..prefix("a/") });
         h.done(4..5, 3, request, range(&[kv("a/1", "1", 2, 2, 1), kv("a/2", "1", 3, 3, 1)]));
     }
-    a_serializable_read_mixes_two_moments: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_serializable_read_mixes_two_moments: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a/1", "1");
         h.put(2..3, 3, "a/2", "1");
         h.put(4..5, 4, "a/1", "2");
         let request = Request::Range(Range { level: Level::Serializable, ..prefix("a/") });
         h.done(6..7, 3, request, range(&[kv("a/1", "2", 2, 4, 2), kv("a/2", "1", 3, 3, 1)]));
     }
-    the_past_has_changed: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    the_past_has_changed: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 3, "a", "2");
         h.past(4..5, 3, 2, "a", &[]);
@@ -252,7 +252,7 @@ broken! {
         h.lists(0..100, &[], &[("list/x", "1")]);
         h.lists(0..100, &[("list/x", "1,1")], &[]);
     }
-    an_element_nobody_appended: ListAppend, "by nobody", lists(), |h| {
+    an_element_nobody_appended: ListAppend, "not appended by any transaction", lists(), |h| {
         h.lists(0..100, &[("list/x", "7")], &[]);
     }
     two_orders_of_one_list: ListAppend, "no order of", lists(), |h| {
@@ -267,7 +267,7 @@ broken! {
     an_account_is_missing: Bank, "1 of 2 accounts", bank(), |h| {
         h.all(2..3, 3, "bank/", &[kv("bank/0", "5", 2, 2, 1)]);
     }
-    a_balance_is_no_number: Bank, "no balance", bank(), |h| {
+    a_balance_is_no_number: Bank, "not a balance", bank(), |h| {
         h.all(2..3, 3, "bank/", &[kv("bank/0", "five", 2, 2, 1), kv("bank/1", "5", 2, 2, 1)]);
     }
     both_keys_of_a_pair: WriteSkew, "both keys of the pair \"pair/1\"", Build::rising().with(Workload::WriteSkew { prefix: "pair/".into() }), |h| {
@@ -278,19 +278,19 @@ broken! {
         h.create_in_empty(0..100, 3, "pair/1/", "b");
         h.all(101..102, 3, "pair/", &[kv("pair/1/a", "1", 2, 2, 1), kv("pair/1/b", "1", 3, 3, 1)]);
     }
-    a_phantom_by_revision: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_phantom_by_revision: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.create_in_empty(0..100, 2, "pair/1/", "a");
         h.create_in_empty(0..100, 3, "pair/1/", "b");
     }
     both_keys_of_a_pair_in_directories: WriteSkew, "both keys of the pair \"pair:1:\"", Build::rising().with(Workload::WriteSkew { prefix: "pair:".into() }), |h| {
         h.all(2..3, 3, "pair:", &[kv("pair:1:a/", "1", 2, 2, 1), kv("pair:1:b/", "1", 3, 3, 1)]);
     }
-    a_causal_reverse: LongFork, "was there before anybody asked", Build::rising().with(Workload::LongFork { prefix: "fork/".into() }), |h| {
+    a_causal_reverse: LongFork, "existed before the write of", Build::rising().with(Workload::LongFork { prefix: "fork/".into() }), |h| {
         h.put(0..1, 2, "fork/1", "1");
         h.put(2..3, 3, "fork/2", "1");
         h.all(0..100, 3, "fork/", &[kv("fork/2", "1", 3, 3, 1)]);
     }
-    half_a_transaction_beside_something_later: CrossPartition, "without what a transaction wrote at 4", Build::rising(), |h| {
+    half_a_transaction_beside_something_later: CrossPartition, "misses a transaction's write at 4", Build::rising(), |h| {
         h.put(0..1, 2, "kx", "1");
         h.txn(2..3, 4, vec![Op::Put(put("kx", "2")), Op::Put(put("ky", "2"))], vec![PUT, PUT]);
         h.all(0..100, 4, "k", &[kv("kx", "1", 2, 2, 1), kv("ky", "2", 4, 4, 1)]);
@@ -340,11 +340,11 @@ broken! {
         let reason = "etcdserver: mvcc: required revision is a future revision".to_owned();
         h.add(2..3, Request::Range(Range { revision: 7, ..get("a") }), Outcome::Failed { reason });
     }
-    a_compaction_nobody_asked_for: Snapshot, "nobody compacted", Build::dense(), |h| {
+    a_compaction_nobody_asked_for: Snapshot, "no compaction was requested", Build::dense(), |h| {
         let reason = "etcdserver: mvcc: required revision has been compacted".to_owned();
         h.add(2..3, Request::Range(Range { revision: 7, ..get("a") }), Outcome::Failed { reason });
     }
-    a_delete_answers_with_the_wrong_pair: RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    a_delete_answers_with_the_wrong_pair: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 3, "a", "2");
         let request = DeleteRange { key: "a".into(), prev_kv: true, ..DeleteRange::default() };

@@ -38,7 +38,7 @@ broken! {
         h.grant(0..1, 7, 100);
         look(h, 97, -1);
     }
-    a_read_is_stale_beside_a_lease_that_ends_unseen: Property::RevisionOrder, "a correct store answers", Build::rising(), |h| {
+    a_read_is_stale_beside_a_lease_that_ends_unseen: Property::RevisionOrder, "a correct store returns", Build::rising(), |h| {
         h.grant(0..1, 7, 5);
         h.leased_put(2..3, 2, "held", "1", 7);
         h.put(4..5, 3, "a", "1");
@@ -78,7 +78,7 @@ broken! {
         expire(h, 6, 1);
         h.leased_put(7 * S..8 * S, 2, "a", "1", 7);
     }
-    a_key_outlives_its_lease: Leases, "is there after its lease", Build::dense(), |h| {
+    a_key_outlives_its_lease: Leases, "exists after its lease", Build::dense(), |h| {
         h.grant(0..1, 7, 5);
         h.leased_put(2..3, 2, "a", "1", 7);
         h.leased_put(4..5, 3, "b", "1", 7);
@@ -89,7 +89,7 @@ broken! {
         h.grant(0..1, 7, 5);
         h.grant(S..2 * S, 7, 5);
     }
-    the_keys_of_a_lease_go_at_two_revisions: Property::RevisionOrder, "a correct store answers", Build::dense(), |h| {
+    the_keys_of_a_lease_go_at_two_revisions: Property::RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.grant(0..1, 7, 5);
         h.leased_put(2..3, 2, "a", "1", 7);
         h.leased_put(4..5, 3, "b", "1", 7);

@@ -106,7 +106,7 @@ broken! {
         acquire(h, 6..9, 3, 2, 3);
         h.get(10..11, 5, "lock/1", &[contender(1, 2)]);
     }
-    a_later_grant_has_a_smaller_token: Locks, "which was before it, is told to hold it", Build::rising(), |h| {
+    a_later_grant_has_a_smaller_token: Locks, "which preceded it, is granted the lock", Build::rising(), |h| {
         acquire(h, 0..1, 5, 2, 5);
         acquire(h, 2..3, 6, 1, 4);
     }
@@ -121,7 +121,7 @@ broken! {
         revoke(h, 4..5, 5, 1);
         acquire(h, 2..9, 5, 2, 3);
     }
-    the_key_was_deleted_while_its_client_waited: Locks, "is told to hold it at revision 5", Build::rising(), |h| {
+    the_key_was_deleted_while_its_client_waited: Locks, "is granted the lock at revision 5", Build::rising(), |h| {
         join(h, 2..3, 3, 2);
         leave(h, 4..5, 4, 2);
         acquire(h, 2..9, 5, 2, 3);
@@ -162,7 +162,7 @@ broken! {
         h.put(2..3, 2, "fence/a", "7");
         h.put(4..5, 3, "fence/a", "5");
     }
-    a_fenced_value_is_no_token: Locks, "which is no token", leases(), |h| {
+    a_fenced_value_is_no_token: Locks, "which is not a token", leases(), |h| {
         h.put(2..3, 2, "fence/a", "mine");
     }
     a_restore_hands_out_a_token_again: Locks, "token 5 is granted to \"lock/1\" and to \"lock/2\"", unseen(), |h| {
@@ -192,26 +192,26 @@ broken! {
         acquire(h, 2..3, 2, 1, 2);
         write_refused(h, 4..5, 3, 1, 2);
     }
-    the_next_is_granted_the_lock_while_the_lease_lives: Locks, "nobody gave it back", unseen(), |h| {
+    the_next_is_granted_the_lock_while_the_lease_lives: Locks, "it was not released", unseen(), |h| {
         acquire(h, 2..3, 2, 1, 2);
         acquire(h, 4..5, 4, 2, 3);
     }
-    a_watch_sees_a_holder_go_while_its_lease_lives: Locks, "nobody gave it back", unseen(), |h| {
+    a_watch_sees_a_holder_go_while_its_lease_lives: Locks, "it was not released", unseen(), |h| {
         acquire(h, 2..3, 2, 1, 2);
         watch(h, 4, vec![joined(1, 2), left(1, 3)]);
     }
-    a_holder_loses_what_it_gave_back_before_it_had_it: Locks, "nobody gave it back", unseen(), |h| {
+    a_holder_loses_what_it_gave_back_before_it_had_it: Locks, "it was not released", unseen(), |h| {
         release(h, 2..3, 2, 1, 0);
         acquire(h, 4..5, 3, 1, 3);
         write_refused(h, 6..7, 4, 1, 3);
     }
-    a_renewal_saves_a_lease_and_not_its_lock: Locks, "nobody gave it back", unseen(), |h| {
+    a_renewal_saves_a_lease_and_not_its_lock: Locks, "it was not released", unseen(), |h| {
         acquire(h, 2..3, 2, 1, 2);
         let renew = Request::Lease(Lease::KeepAlive { id: 1 });
         h.done(59_000_000_000..59_000_000_001, 2, renew, Response::Lease { id: 1, ttl: 60 });
         write_refused(h, 61_000_000_000..61_000_000_001, 3, 1, 2);
     }
-    a_write_under_a_token_is_lost: Property::RevisionOrder, "a correct store answers", unseen(), |h| {
+    a_write_under_a_token_is_lost: Property::RevisionOrder, "a correct store returns", unseen(), |h| {
         acquire(h, 2..3, 2, 1, 2);
         write(h, 4..5, 3, 1, 2);
         h.get(6..7, 4, "fence/a", &[]);

@@ -66,7 +66,7 @@ const MUTATIONS: [(&str, Mutation); 14] = [
     ("two writes at one revision", duplicate_revision),
     ("revisions of two writes exchanged", exchange_revisions),
     ("count of deleted keys wrong", wrong_count),
-    ("pair missing from an answer", lose_pair),
+    ("pair missing from a response", lose_pair),
     ("value nobody wrote", ghost_value),
     ("version off by one", wrong_version),
     ("write answered long after it could be", late_write),

@@ -42,12 +42,12 @@ broken! {
         h.put(0..1, 10, "kx", "1");
         h.get(2..3, 7, "ky", &[]);
     }
-    a_read_over_partitions_shows_the_later_write_alone: RevisionOrder, "a correct store answers", Build::sparse(), |h| {
+    a_read_over_partitions_shows_the_later_write_alone: RevisionOrder, "a correct store returns", Build::sparse(), |h| {
         h.put(0..100, 5, "kx", "1");
         h.put(0..100, 9, "ky", "1");
         h.all(0..100, 9, "k", &[kv("ky", "1", 9, 9, 1)]);
     }
-    a_read_over_partitions_shows_what_came_later: RevisionOrder, "a correct store answers", Build::sparse(), |h| {
+    a_read_over_partitions_shows_what_came_later: RevisionOrder, "a correct store returns", Build::sparse(), |h| {
         h.put(0..100, 5, "kx", "1");
         h.put(0..100, 9, "ky", "1");
         h.all(0..100, 7, "k", &[kv("kx", "1", 5, 5, 1), kv("ky", "1", 9, 9, 1)]);
@@ -56,7 +56,7 @@ broken! {
         h.put(0..100, 5, "kx", "1");
         h.put(0..100, 5, "ky", "1");
     }
-    a_compaction_nobody_asked_for_in_any_partition: Snapshot, "nobody compacted", Build::sparse(), |h| {
+    a_compaction_nobody_asked_for_in_any_partition: Snapshot, "no compaction was requested", Build::sparse(), |h| {
         h.put(0..1, 9, "kx", "1");
         let reason = "etcdserver: mvcc: required revision has been compacted".to_owned();
         h.add(2..3, Request::Range(Range { revision: 4, ..get("kx") }), Outcome::Failed { reason });

@@ -173,7 +173,7 @@ broken! {
         let (one, _) = two_puts(h);
         watch(h, Asked { start_revision: 0, ..on("a") }, vec![created(4, 3), batch(5, 3, vec![one])]);
     }
-    a_watch_delivers_another_value: Watch, "written otherwise", Build::dense(), |h| {
+    a_watch_delivers_another_value: Watch, "differs from the acknowledged write", Build::dense(), |h| {
         two_puts(h);
         watch(h, on("a"), vec![batch(5, 2, vec![was_put(kv("a", "x", 2, 2, 1))])]);
     }
@@ -184,7 +184,7 @@ broken! {
         two_puts(h);
         watch(h, on("b"), vec![batch(5, 2, vec![was_put(kv("b", "1", 2, 2, 1))])]);
     }
-    a_watch_delivers_a_write_before_it_was_asked_for: Watch, "before it was asked for", Build::dense(), |h| {
+    a_watch_delivers_a_write_before_it_was_asked_for: Watch, "before its write was invoked", Build::dense(), |h| {
         h.put(10..20, 2, "a", "1");
         watch(h, on("a"), vec![batch(9, 2, vec![was_put(kv("a", "1", 2, 2, 1))])]);
     }
@@ -212,7 +212,7 @@ broken! {
         h.compact(4..5, 3, 3);
         watch(h, Asked { start_revision: 3, ..on("a") }, vec![created(6, 3), compacted(7, 3)]);
     }
-    a_watch_ends_for_a_compaction_nobody_asked_for: Watch, "nobody asked for", Build::dense(), |h| {
+    a_watch_ends_for_a_compaction_nobody_asked_for: Watch, "was never requested", Build::dense(), |h| {
         two_puts(h);
         watch(h, on("a"), vec![created(6, 3), compacted(7, 3)]);
     }

@@ -4,7 +4,7 @@
 //! `cargo run --release -p storage --example engine_bench apply [puts] [directory] [buffer MiB]`: the load of a
 //! node.
 
-#![expect(clippy::print_stdout, reason = "a benchmark talks to its user")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod apply;
 

@@ -24,7 +24,7 @@ impl UnchangedDisk {
 
 impl Disk for UnchangedDisk {
     fn create(&self, name: &str) -> Result<Arc<dyn File>, Fault> {
-        let why = "these files are only looked at";
+        let why = "these files are opened read-only";
         Err(Fault::Io { operation: "create", path: self.describe(name), cause: why.to_owned() })
     }
 

@@ -77,7 +77,9 @@ pub(super) fn open_tree(
         .filter_block_pinning_policy(PinningPolicy::new([true, false]));
     match config.open() {
         Ok(AnyTree::Standard(tree)) => Ok(tree),
-        Ok(AnyTree::Blob(_)) => Err(damaged(path, "the tree stores its values apart, which this program never does")),
+        Ok(AnyTree::Blob(_)) => {
+            Err(damaged(path, "the tree uses key-value separation, which this program never enables"))
+        }
         Err(error) => Err(fault("open", path, &error)),
     }
 }
@@ -138,7 +140,7 @@ pub(super) fn fault(operation: &'static str, path: &Path, error: &lsm_tree::Erro
             crate::disk::io_fault(operation, path, error)
         }
         // The tree reads only files that it has written in full: an early end is damage.
-        lsm_tree::Error::Io(error) => damaged(path, &format!("{operation}: a file is missing or cut off ({error})")),
+        lsm_tree::Error::Io(error) => damaged(path, &format!("{operation}: a file is missing or truncated ({error})")),
         lsm_tree::Error::Unrecoverable => damaged(path, &format!("{operation}: a file is missing or damaged")),
         other => damaged(path, &format!("{operation}: {other}")),
     }

@@ -33,8 +33,8 @@ pub(super) fn put_aside(root: &Path, path: &Path) -> Result<(), Fault> {
         let aside = free_name(&root.join(ASIDE), &name);
         std::fs::create_dir_all(root.join(ASIDE))
             .and_then(|()| std::fs::rename(&found, &aside))
-            .map_err(|error| io_fault("put aside", &found, &error))?;
-        warn!(found = %found.display(), aside = %aside.display(), "this is no table of the engine: put aside");
+            .map_err(|error| io_fault("move aside", &found, &error))?;
+        warn!(found = %found.display(), aside = %aside.display(), "moved aside a file that is not a table of the engine");
     }
     Ok(())
 }

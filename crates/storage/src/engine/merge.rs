@@ -127,7 +127,7 @@ impl<'a> Merge<'a> {
             }
         }
         let Some((number, _)) = best else { return Ok(None) };
-        let found = self.sources[number].end_mut(backwards).take().expect("it was just looked at");
+        let found = self.sources[number].end_mut(backwards).take().expect("the row was just peeked");
         for source in &mut self.sources[number + 1..] {
             if source.end(backwards).is_some_and(|hidden| hidden.key() == found.key()) {
                 *source.end_mut(backwards) = None;

@@ -37,7 +37,7 @@ impl<'a> Changes<'a> {
                 (Some(old), Some(new)) if old == new => {}
                 (_, Some((key, value))) => return Ok(Some((key, Some(value)))),
                 (Some((key, _)), None) => return Ok(Some((key, None))),
-                (None, None) => unreachable!("one of both was there"),
+                (None, None) => unreachable!("one of the two iterators has a row"),
             }
         }
     }

@@ -142,7 +142,7 @@ impl ResidentGroup {
 
     /// Adds a row behind the last one.
     fn push(&mut self, key: &[u8], value: &[u8]) {
-        let number = u32::try_from(self.values.len()).expect("the bytes are bounded far below");
+        let number = u32::try_from(self.values.len()).expect("the memory limit keeps the count far smaller");
         let at = self.keys.search(&self.arena, key).expect_err("rows come in order, each once");
         let key = self.arena.push(key);
         self.keys.insert(&self.arena, at, key, number);

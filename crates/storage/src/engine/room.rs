@@ -113,7 +113,7 @@ impl Room {
 
     /// Records that the work ran out of space. The caller must not hold the guard.
     pub(super) fn failed(&self, work: Work, fault: &Fault) {
-        debug!(?work, %fault, "no room for this now");
+        debug!(?work, %fault, "not enough disk space; backing off");
         let mut failures = self.failures.lock();
         let last = &mut failures[work as usize];
         let rest = match last {
@@ -208,7 +208,7 @@ mod tests {
         room.failed(Work::Flush, &fault);
         assert_eq!(left(), BTreeSet::from([1, 2, 3]));
         assert_eq!(room.enter(Work::Flush).map(drop), Err(fault), "too early");
-        room.enter(Work::Compaction).map(drop).expect("compactions may have room");
+        room.enter(Work::Compaction).map(drop).expect("compactions may have space");
         room.done(Work::Flush);
         assert!(!room.is_short());
     }

@@ -249,8 +249,8 @@ impl Wal {
                 operation,
                 path,
                 cause: format!(
-                    "{cause}; the log needs {} more bytes. Nothing that was acknowledged is lost: free that much and \
-                     start the node again",
+                    "{cause}; the log needs {} more bytes. Nothing that was acknowledged is lost: free that much space \
+                     and restart the node",
                     self.spare_bytes()
                 ),
             },

@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(index.groups[&group].hole(), None);
         index.apply(group, &entry(6, 2), at(2, 40)).expect("a replay may see holes");
         assert_eq!(index.groups[&group].hole(), Some(Index(5)));
-        assert!(index.apply(group, &entry(1 << 40, 2), at(2, 50)).is_err(), "but not absurd ones");
+        assert!(index.apply(group, &entry(1 << 40, 2), at(2, 50)).is_err(), "but not arbitrarily large ones");
         index.apply(group, &Change::Compact { base, keep_suffix: false }, at(2, 60)).expect("compact");
         assert_eq!((index.live(), index.groups[&group].last()), (0, Index(2)));
         index.apply(group, &Change::Forget, at(2, 70)).expect("forget");

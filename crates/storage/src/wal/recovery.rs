@@ -89,7 +89,7 @@ fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered,
     let index = index.read();
     let Some(log) = index.groups.get(&group) else {
         if position.index.0 > 0 {
-            let detail = format!("nothing is left of it, but entries up to {} are applied", position.index);
+            let detail = format!("it is missing, but entries up to {} are applied", position.index);
             return Err(lost(group, &detail));
         }
         return Ok(Recovered { mark, ..Recovered::default() });
@@ -169,7 +169,7 @@ pub(super) fn open(
     for number in &numbers {
         let (segment, size) = open_segment(&*disk, identity, *number)?;
         if u32::try_from(*number).is_err() || size > super::SEGMENT_BYTES_MAX {
-            return Err(damaged(&segment.place(&*disk), 0, "impossible segment number or size"));
+            return Err(damaged(&segment.place(&*disk), 0, "invalid segment number or size"));
         }
         segments.push((Arc::new(segment), size));
     }

@@ -243,7 +243,7 @@ impl Staging {
     /// Publishes a durable flush in the index and clears the staging buffer.
     pub(crate) fn finish(&mut self, index: &mut LogIndex, locations: &[Location]) {
         let whole = locations.len() == self.records.len() || planted(Defect::HalfBatch);
-        assert!(whole, "a record without a place");
+        assert!(whole, "a record has no location");
         for (record, at) in self.records.iter().zip(locations) {
             index.apply(record.group, &record.change, *at).expect("continuity was asserted when it was staged");
         }

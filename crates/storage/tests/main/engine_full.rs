@@ -48,7 +48,7 @@ fn patiently(mut piece: impl FnMut() -> Result<(), Fault>) {
             done => return done.expect("a full disk breaks nothing"),
         }
     }
-    panic!("there is room, and it is not used");
+    panic!("free space is not used");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_full_disk_breaks_nothing_and_is_emptied_with_a_small_reserve() {
         return eprintln!("SKIPPED: mounting a tmpfs is not permitted here, so no disk can be filled");
     };
     let reserve = ReserveFile::of(&disk.0);
-    assert!(reserve.take(RESERVE_BYTES).expect("there is room"), "a tmpfs gives space in advance");
+    assert!(reserve.take(RESERVE_BYTES).expect("there is space"), "a tmpfs gives space in advance");
     let engine = LsmEngine::open(disk.0.join("engine"), OPTIONS).expect("open");
     let mut model = BTreeMap::new();
     let mut at = 0;

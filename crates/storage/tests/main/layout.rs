@@ -170,5 +170,5 @@ fn a_directory_with_several_partitions_is_not_for_the_first_release() {
     assert!(text.starts_with("sinew-data 2\n") && text.contains("\npartitions 4 1 a%20/=keys\nreplica "), "{text}");
     assert_eq!(*open(root.path(), &many).expect("opened again").identity(), many);
     let text = refusal(root.path(), &identity());
-    assert!(text.contains("partitions 4 1 a%20/=keys") && text.contains("leave the flags for them out"), "{text}");
+    assert!(text.contains("partitions 4 1 a%20/=keys") && text.contains("omit the partition flags"), "{text}");
 }

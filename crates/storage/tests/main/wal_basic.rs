@@ -49,7 +49,7 @@ fn run_maintenance(wal: &mut Wal) {
             return;
         }
     }
-    panic!("upkeep never comes to rest");
+    panic!("maintenance never finishes");
 }
 
 #[test]
@@ -159,12 +159,12 @@ fn a_log_on_a_full_disk_says_so_before_it_fails_and_goes_on_when_it_can() {
     write(&mut wal, GROUP, vec![Record::Compact { base, keep_suffix: true }]);
     for _ in 0..10 {
         run_maintenance(&mut wal);
-        wal.sync().expect("there is room for that");
+        wal.sync().expect("there is space for that");
     }
     assert!(append(&mut wal, fitting + 1), "{:?}", wal.stats());
     let last = (fitting + 1..).find(|last| !append(&mut wal, last + 1)).expect("full again");
     disk.set_capacity(None);
-    assert!(append(&mut wal, last + 1), "there is room again");
+    assert!(append(&mut wal, last + 1), "there is space again");
     drop(wal);
     let (mut wal, recovered) = Wal::open(Arc::new(disk), IDENTITY, ROOMY).expect("open");
     let state = recovered.group(&mut wal, GROUP, mark(fitting - 5, 1)).expect("recover");
@@ -194,7 +194,7 @@ fn a_log_without_any_room_gets_a_small_segment_and_keeps_it_over_a_restart() {
 
     disk.set_capacity(Some(disk.used() + (12 << 20)));
     run_maintenance(&mut wal);
-    assert!(wal.is_full(), "there is no room for more");
+    assert!(wal.is_full(), "there is no space for more");
     let files = disk.list("wal").expect("list");
     drop(wal);
     let (mut wal, _) = open();

@@ -77,7 +77,7 @@ fn lost_misdirected_and_refused_writes() {
     assert_eq!((contents[0], contents[BLOCK_BYTES], contents[2 * BLOCK_BYTES]), (1, 1, 6));
     disk.set_capacity(Some(3 * BLOCK_BYTES as u64));
     let handle = disk.open("f").expect("open");
-    handle.write_at(0, &[9; BLOCK_BYTES]).expect("an overwrite needs no room");
+    handle.write_at(0, &[9; BLOCK_BYTES]).expect("an overwrite needs no space");
     let Err(full) = handle.write_at(3 * BLOCK_BYTES as u64, &[9]) else { panic!("wrote beyond the capacity") };
     assert!(crate::disk::is_full(&full));
 }

@@ -91,7 +91,7 @@ fn outcome(image: &Image, contents: &[u8], allowed: &[usize]) -> Result<Option<u
     drop(wal);
     disk.crash_hard();
     let (mut wal, recovered) = open(&disk);
-    model.compare(&mut wal, &recovered).map_err(|problem| format!("after going on: {problem}"))?;
+    model.compare(&mut wal, &recovered).map_err(|problem| format!("after further writes: {problem}"))?;
     Ok(Some(state))
 }
 
