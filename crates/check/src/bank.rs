@@ -4,7 +4,7 @@
 //! to the total, or no accounts exist yet. O(size of the responses).
 
 use crate::history::{Bytes, History, Operation, Workload};
-use crate::shown::shown;
+use crate::observed::shown;
 use crate::verdict::{Impossible, Verdict};
 
 /// Checks `history`.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::history::{Bytes, History, Revision};
-use crate::shown::{Shown, put_keys, shown};
+use crate::observed::{Shown, put_keys, shown};
 use crate::verdict::{Impossible, Verdict};
 
 /// The transactions that have written a key, by revision.

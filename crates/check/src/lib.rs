@@ -6,16 +6,16 @@
 pub mod bank;
 mod changes;
 pub mod cross_partition;
-mod fleeting;
+mod ephemeral;
 pub mod history;
 pub mod lease;
 pub mod linearizable;
 pub mod list_append;
 pub mod lock;
 pub mod long_fork;
+mod observed;
 pub mod replay;
 pub mod session;
-mod shown;
 pub mod snapshot;
 pub mod staleness;
 mod store;

@@ -26,7 +26,7 @@ mod tenure;
 use std::collections::BTreeMap;
 
 use crate::changes::Changes;
-use crate::fleeting::name_of;
+use crate::ephemeral::name_of;
 use crate::history::{
     Bytes, Compare, CompareResult, CompareTarget, Event, History, KeyValue, Lock, Op, Operation, Request, Response,
     Revision, Txn, Workload,

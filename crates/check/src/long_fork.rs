@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Bytes, History, Operation, Workload};
-use crate::shown::{Shown, put_keys, shown};
+use crate::observed::{Shown, put_keys, shown};
 use crate::verdict::{Impossible, Verdict};
 
 /// Who has created a key.

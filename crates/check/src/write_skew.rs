@@ -4,7 +4,7 @@
 //! Every response that shows both keys of a pair shows at most one that exists. O(size of the responses).
 
 use crate::history::{Bytes, History, Span, Workload};
-use crate::shown::{Shown, shown};
+use crate::observed::{Shown, shown};
 use crate::verdict::{Impossible, Verdict};
 
 /// Checks `history`.

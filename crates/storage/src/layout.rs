@@ -7,7 +7,7 @@
 //! PEERS      the incarnations of the other nodes, see [`crate::peers`]
 //! STARTS     the latest starts of this member, see [`crate::starts`]
 //! RESERVE    space set aside for a full disk, see [`crate::free_space`]
-//! wal/       the write-ahead log, or a link to it, see [`crate::log_place`]
+//! wal/       the write-ahead log, or a link to it, see [`crate::wal_dir`]
 //! engine/    the state machine's rows      snapshot/  scratch space for transfers
 //! fixtures/  certificates that the member generates for itself, before any other file exists
 //! ```

@@ -6,7 +6,7 @@
 //! - [`engine`]: the state machine's rows in an LSM tree, without a log of its own.
 //! - [`layout`]: the data directory: its identity and its lock.
 //! - [`first_members`]: the initial members of the cluster.
-//! - [`log_place`]: a write-ahead log on a separate disk.
+//! - [`wal_dir`]: a write-ahead log on a separate disk.
 //! - [`free_space`]: reserves disk space; [`dir_watch`]: detects a data directory that disappears.
 //! - [`peers`]: recognizes a node that returned with an empty disk.
 //! - [`starts`]: recognizes a node that returned with an old copy of its data.
@@ -22,7 +22,6 @@ pub mod engine;
 pub mod first_members;
 pub mod free_space;
 pub mod layout;
-pub mod log_place;
 pub mod peers;
 mod private;
 pub mod recovery_swap;
@@ -30,6 +29,7 @@ pub mod snapshot;
 pub mod snapshot_file;
 pub mod starts;
 pub mod wal;
+pub mod wal_dir;
 
 pub use dir_watch::DirWatch;
 pub use disk::{Disk, File, FreeSpace, MemDisk, OsDisk};

@@ -11,8 +11,8 @@ use rustls::{CertificateError, DistinguishedName, RootCertStore};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
-use crate::flaw::{Flaw, short_key_bits};
 use crate::normalize::{OverOriginal, Rewrites, Role};
+use crate::rejection::{Flaw, short_key_bits};
 
 /// What the leaf is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

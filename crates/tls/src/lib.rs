@@ -7,7 +7,7 @@
 //! | [`certificate`] | the names and validity period of a certificate |
 //! | [`normalize`] | rewrites certificates that etcd accepts into the profile that `webpki` parses |
 //! | [`chain`] | verifies that a chain leads to a trusted authority |
-//! | [`flaw`] | reasons to reject a certificate for which `rustls` has no error |
+//! | [`rejection`] | reasons to reject a certificate for which `rustls` has no error |
 //! | [`rules`] | checks beyond a valid chain: revocation, allowed names |
 //! | [`verify`] | verifies the chain, then the rules; remembers rejected certificates |
 //! | [`messages`] | error messages for failed handshakes that say what to do |
@@ -21,10 +21,10 @@
 pub mod certificate;
 mod chain;
 pub mod files;
-mod flaw;
 pub mod issue;
 pub mod messages;
 mod normalize;
+mod rejection;
 pub mod reload;
 pub mod rules;
 pub mod settings;

@@ -129,7 +129,7 @@ mod tests {
             (certificate(CertificateError::UnknownIssuer), "not signed by a trusted authority"),
             (certificate(CertificateError::NotValidForName), "it is for a.example, not for"),
             (certificate(CertificateError::Revoked), "revocation list"),
-            (certificate(crate::flaw::Flaw::ChainTooLong.into()), "is refused: its chain is longer"),
+            (certificate(crate::rejection::Flaw::ChainTooLong.into()), "is refused: its chain is longer"),
             (words(Error::AlertReceived(AlertDescription::UnknownCA), Side::Dialling), "refuses our certificate"),
             (words(InvalidMessage::InvalidContentType.into(), Side::Dialling), "use http://"),
             (words(Error::NoCertificatesPresented, Side::Accepting), "presented no certificate"),

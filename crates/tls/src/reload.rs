@@ -20,8 +20,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::certificate::Facts;
 use crate::chain::Authorities;
-use crate::flaw::Flaw;
 use crate::messages::{Side, explain};
+use crate::rejection::Flaw;
 use crate::rules::Rules;
 use crate::settings::{Certificate, Pair, Settings};
 use crate::socket::Socket;

@@ -14,8 +14,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::certificate::Facts;
 use crate::chain::{Authorities, Purpose};
-use crate::flaw::Flaw;
 use crate::normalize::{Rewrites, Role};
+use crate::rejection::Flaw;
 use crate::rules::{Rules, is_for};
 
 /// The certificate that the peer presented.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::state::State;
-use crate::fleeting::Fleeting;
+use crate::ephemeral::Fleeting;
 use crate::history::{
     Bytes, Compare, CompareResult, CompareTarget, DeleteRange, History, KeyValue, Level, Op, Operation, Outcome, Put,
     Range, Request, Response, Span, Txn,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Bytes, History, Op, Operation, Outcome, Request, Response, Span, Txn};
-use crate::shown::shown;
+use crate::observed::shown;
 use crate::verdict::Impossible;
 
 /// An element of a list.

@@ -18,7 +18,7 @@ mod gaps;
 mod search;
 mod slots;
 pub(crate) mod timeline;
-mod unseen;
+mod trackable;
 
 use std::borrow::Cow;
 
@@ -36,7 +36,7 @@ pub fn check(history: &History, options: &Options) -> Verdict {
     if let Err(impossible) = check_time(history, numbering, &floors(&history.operations)) {
         return impossible.into();
     }
-    let followed = if numbering.has_all_writes() { complete(history) } else { unseen::followed(history) };
+    let followed = if numbering.has_all_writes() { complete(history) } else { trackable::followed(history) };
     let history = match &followed {
         Ok(history) => &**history,
         Err(id) => {

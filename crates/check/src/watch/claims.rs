@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use super::course::{Course, compactions};
+use super::delivery::{Course, compactions};
 use crate::changes::{After, Changes};
-use crate::fleeting::Fleeting;
+use crate::ephemeral::Fleeting;
 use crate::history::{Bytes, Event, History, KeyValue, Op, Operation, Outcome, Request, Revision, Span, Txn};
 use crate::verdict::Impossible;
 

@@ -10,13 +10,13 @@
 //! watch the events of the revisions it covers.
 
 mod claims;
-mod course;
+mod delivery;
 
 use crate::changes::Changes;
 use crate::history::{History, Operation, Request, Response, Watch, WatchBatch};
 use crate::verdict::{Impossible, Verdict};
 use claims::Claims;
-use course::Course;
+use delivery::Course;
 
 /// Checks `history`.
 #[must_use]

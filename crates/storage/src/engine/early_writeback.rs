@@ -14,7 +14,7 @@ use std::time::Duration;
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 use rustix::fs::{Advice, fadvise};
 
-use super::room::free_beyond;
+use super::disk_full::free_beyond;
 
 /// The tree's directory of tables; each file is named by its number.
 pub(super) const TABLES: &str = "tables";

@@ -20,7 +20,7 @@
 //! - `layers`: the write buffers in front of a tree. `buffer`: one of them, made of `sorted_keys` and `arena` (bytes).
 //! - `view`: snapshots. `merge`: their scans.
 //! - `row_cache`: the latest value of rows that are read by key. `resident`: all current rows, while the tree is small.
-//! - `room`: handles a full disk.
+//! - `disk_full`: handles a full disk.
 //! - `early_writeback`: tables go to the disk while they are written, not all at once.
 //! - `pointer`: which directory is the current tree.
 //! - `copy`: the same state in another directory.
@@ -32,6 +32,7 @@ mod buffer;
 mod builder;
 mod config;
 mod copy;
+mod disk_full;
 mod early_writeback;
 mod foreign;
 mod layers;
@@ -39,7 +40,6 @@ mod merge;
 mod pointer;
 mod replacement;
 mod resident;
-mod room;
 mod row_cache;
 mod sorted_keys;
 mod store;

@@ -27,6 +27,7 @@ use super::config::{
     Caches, LEVEL0_RUNS_FULL, LEVEL0_RUNS_HIGH, TABLE_BYTES, fault, frugal_strategy, open_tree, strategy,
     verify_version, version_in_force,
 };
+use super::disk_full::{Room, Work};
 use super::early_writeback::EarlyWriteback;
 use super::foreign;
 use super::layers::{Layers, newest_first, newest_rows, tree_row};
@@ -34,7 +35,6 @@ use super::merge::copy;
 use super::pointer::tree_path;
 use super::replacement::Changes;
 use super::resident::{GROUPS, ResidentGroup, ResidentRows};
-use super::room::{Room, Work};
 use super::row_cache::RowCache;
 use super::{EngineOptions, EngineStats, MARK_KEY, Pressure};
 use crate::disk::{io_fault, is_full};

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use crate::fleeting::Fleeting;
+use crate::ephemeral::Fleeting;
 use crate::history::{Compare, History, Operation, Outcome, Request, Response, Span, Txn};
 
 /// The operations that involve ephemeral keys at most in a condition.
