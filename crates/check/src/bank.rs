@@ -4,7 +4,7 @@
 //! to the total, or no accounts exist yet. O(size of the responses).
 
 use crate::history::{Bytes, History, Operation, Workload};
-use crate::observed::shown;
+use crate::observed::observed;
 use crate::verdict::{Impossible, Verdict};
 
 /// Checks `history`.
@@ -25,7 +25,7 @@ pub fn check(history: &History) -> Verdict {
 
 /// Whether the response shows all accounts.
 fn judge(operation: &Operation, prefix: &Bytes, accounts: u64, total: i64) -> Result<bool, String> {
-    let Some(shown) = shown(operation) else { return Ok(false) };
+    let Some(shown) = observed(operation) else { return Ok(false) };
     let mut sum = 0i64;
     let mut count = 0;
     for pair in shown.with_prefix(prefix) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::history::{Bytes, History, Revision};
-use crate::observed::{Shown, put_keys, shown};
+use crate::observed::{Observed, observed, put_keys};
 use crate::verdict::{Impossible, Verdict};
 
 /// The transactions that have written a key, by revision.
@@ -20,7 +20,7 @@ pub fn check(history: &History) -> Verdict {
     let writers = writers(history);
     let mut judged = 0;
     for operation in &history.operations {
-        let Some(shown) = shown(operation).filter(|shown| shown.pairs.len() > 1) else { continue };
+        let Some(shown) = observed(operation).filter(|shown| shown.pairs.len() > 1) else { continue };
         if let Some((reason, writer)) = missed(&shown, &writers) {
             return Impossible::new(reason, [operation.id, writer]).into();
         }
@@ -42,7 +42,7 @@ fn writers(history: &History) -> Writers<'_> {
 }
 
 /// A write of a transaction that a response misses, though it shows a later moment.
-fn missed(shown: &Shown<'_>, writers: &Writers<'_>) -> Option<(String, u64)> {
+fn missed(shown: &Observed<'_>, writers: &Writers<'_>) -> Option<(String, u64)> {
     let latest = shown.pairs.values().max_by_key(|pair| pair.mod_revision)?;
     shown.pairs.values().find_map(|pair| {
         let later = (Bound::Excluded(pair.mod_revision), Bound::Included(latest.mod_revision));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::history::{Bytes, History, Lock, Request, Span};
 
 /// The ephemeral keys of a history.
-pub(crate) struct Fleeting<'a> {
+pub(crate) struct EphemeralKeys<'a> {
     /// Keys that were ever attached to a lease.
     leased: BTreeSet<&'a Bytes>,
     /// By the name of a lock: the leases that asked for it, and when.
@@ -20,7 +20,7 @@ pub(crate) fn name_of(key: &Bytes) -> Option<&[u8]> {
     key.iter().rposition(|byte| *byte == b'/').map(|at| &key[..at])
 }
 
-impl<'a> Fleeting<'a> {
+impl<'a> EphemeralKeys<'a> {
     pub(crate) fn of(history: &'a History) -> Self {
         let leased = history.operations.iter().flat_map(|operation| operation.request.attached()).collect();
         let mut queues: BTreeMap<&[u8], Vec<(i64, u64)>> = BTreeMap::new();

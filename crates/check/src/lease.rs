@@ -20,11 +20,11 @@ pub fn check(history: &History, options: &Options) -> Verdict {
     let result = lives.iter().try_for_each(|(id, life)| {
         life.is_granted_once(*id, options)?;
         life.lasts(*id, options)?;
-        life.stays_over(*id)?;
-        life.takes_its_keys(*id, seen.get(id).map_or(&[][..], |seen| seen))
+        life.stays_ended(*id)?;
+        life.deletes_its_keys(*id, seen.get(id).map_or(&[][..], |seen| seen))
     });
     match result {
-        Ok(()) => Verdict::Possible { judged: lives.values().map(Life::operations).sum() },
+        Ok(()) => Verdict::Possible { judged: lives.values().map(LeaseHistory::operations).sum() },
         Err(impossible) => impossible.into(),
     }
 }
@@ -34,7 +34,7 @@ pub fn check(history: &History, options: &Options) -> Verdict {
 pub(crate) fn lives_until(history: &History, options: &Options) -> BTreeMap<i64, (u64, u64)> {
     let mut until = BTreeMap::new();
     for (id, life) in lives(history) {
-        let renewals = life.renewals.iter().map(|renewal| (Life::until(*renewal, options), renewal.0.id));
+        let renewals = life.renewals.iter().map(|renewal| (LeaseHistory::until(*renewal, options), renewal.0.id));
         if life.grants.len() + life.open_grants.len() == 1 {
             until.extend(renewals.max().map(|last| (id, last)));
         }
@@ -44,7 +44,7 @@ pub(crate) fn lives_until(history: &History, options: &Options) -> BTreeMap<i64,
 
 /// The operations that concern one lease.
 #[derive(Default)]
-struct Life<'a> {
+struct LeaseHistory<'a> {
     /// Granted or renewed, with the seconds it has from then on.
     renewals: Vec<(&'a Operation, i64)>,
     grants: Vec<&'a Operation>,
@@ -60,8 +60,8 @@ struct Life<'a> {
     attachments: Vec<&'a Operation>,
 }
 
-fn lives(history: &History) -> BTreeMap<i64, Life<'_>> {
-    let mut lives: BTreeMap<i64, Life<'_>> = BTreeMap::new();
+fn lives(history: &History) -> BTreeMap<i64, LeaseHistory<'_>> {
+    let mut lives: BTreeMap<i64, LeaseHistory<'_>> = BTreeMap::new();
     for operation in &history.operations {
         if matches!(operation.outcome, Outcome::Failed { .. }) {
             continue;
@@ -120,11 +120,11 @@ fn attached(operation: &Operation) -> Vec<i64> {
 }
 
 /// A pair that a response shows, and the revision of the state it shows.
-type Seen<'a> = (&'a Operation, &'a KeyValue, Revision);
+type ObservedPair<'a> = (&'a Operation, &'a KeyValue, Revision);
 
 /// Pairs on leases that reads show, by lease.
-fn seen(history: &History) -> BTreeMap<i64, Vec<Seen<'_>>> {
-    let mut seen: BTreeMap<i64, Vec<Seen<'_>>> = BTreeMap::new();
+fn seen(history: &History) -> BTreeMap<i64, Vec<ObservedPair<'_>>> {
+    let mut seen: BTreeMap<i64, Vec<ObservedPair<'_>>> = BTreeMap::new();
     for operation in &history.operations {
         let (Request::Range(range), Some(Response::Range { kvs, .. })) = (&operation.request, operation.response())
         else {
@@ -144,7 +144,7 @@ fn returned(operation: &Operation) -> u64 {
     operation.returned.unwrap_or(u64::MAX)
 }
 
-impl Life<'_> {
+impl LeaseHistory<'_> {
     fn operations(&self) -> usize {
         self.renewals.len() + self.expiries.len() + self.revocations.len() + self.denials.len() + self.attachments.len()
     }
@@ -202,7 +202,7 @@ impl Life<'_> {
     }
 
     /// Checks that the lease is neither renewed nor attached to after it has ended.
-    fn stays_over(&self, id: i64) -> Result<(), Impossible> {
+    fn stays_ended(&self, id: i64) -> Result<(), Impossible> {
         let acknowledged = self.revocations.iter().filter(|operation| operation.response().is_some());
         for end in self.expiries.iter().chain(&self.denials).chain(acknowledged) {
             let over = returned(end);
@@ -218,7 +218,7 @@ impl Life<'_> {
     }
 
     /// Checks that no key outlives the lease.
-    fn takes_its_keys(&self, id: i64, seen: &[Seen<'_>]) -> Result<(), Impossible> {
+    fn deletes_its_keys(&self, id: i64, seen: &[ObservedPair<'_>]) -> Result<(), Impossible> {
         let acknowledged = self.revocations.iter().filter(|operation| operation.response().is_some());
         for end in self.expiries.iter().chain(acknowledged) {
             let Some(ended) = end.revision() else { continue };

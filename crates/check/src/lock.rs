@@ -53,7 +53,7 @@ fn judge(history: &History, options: &Options) -> Result<usize, Impossible> {
     let changes = if locks.by_name.is_empty() { Changes::default() } else { Changes::new(history) };
     for (name, lock) in &locks.by_name {
         lock.tokens_are_own(name, &changes)?;
-        lock.nobody_is_back(name, &changes)?;
+        lock.no_contender_reappears(name, &changes)?;
         lock.holders_are_first(name)?;
     }
     tenure::check(history, options)?;
@@ -65,7 +65,7 @@ type Contender<'a> = (Revision, &'a Bytes);
 
 /// The period during which a contender is known to have existed.
 #[derive(Clone, Copy)]
-struct Stay<'a> {
+struct Presence<'a> {
     /// The last revision at which somebody saw it.
     until: Revision,
     /// The operation that observed it.
@@ -75,7 +75,7 @@ struct Stay<'a> {
 /// One lock: everybody who was seen in its queue, and what was granted.
 #[derive(Default)]
 struct Queue<'a> {
-    stays: BTreeMap<Contender<'a>, Stay<'a>>,
+    stays: BTreeMap<Contender<'a>, Presence<'a>>,
     /// With the revision at which the contender was first.
     grants: Vec<(Contender<'a>, Revision, &'a Operation)>,
     /// Revisions at which a key was certainly not there.
@@ -202,9 +202,9 @@ impl<'a> Locks<'a> {
     fn was_there(&mut self, seen_by: &'a Operation, contender: Contender<'a>, at: Revision) -> bool {
         let Some(queue) = name_of(contender.1).and_then(|name| self.by_name.get_mut(name)) else { return false };
         let until = at.max(contender.0);
-        let stay = queue.stays.entry(contender).or_insert(Stay { until, seen_by });
+        let stay = queue.stays.entry(contender).or_insert(Presence { until, seen_by });
         if until > stay.until {
-            *stay = Stay { until, seen_by };
+            *stay = Presence { until, seen_by };
         }
         true
     }
@@ -221,7 +221,7 @@ fn guard(compare: &Compare) -> Option<(&Bytes, Revision)> {
 }
 
 /// What an operation does that shows a contender.
-fn deed(operation: &Operation) -> &'static str {
+fn action(operation: &Operation) -> &'static str {
     match &operation.request {
         Request::Lock(Lock::Acquire { .. }) => "is granted the lock",
         Request::Lock(Lock::Release { .. }) => "releases it",
@@ -248,13 +248,13 @@ impl<'a> Queue<'a> {
     }
 
     /// Checks that no contender reappears after it was removed.
-    fn nobody_is_back(&self, name: &[u8], changes: &Changes<'_>) -> Result<(), Impossible> {
+    fn no_contender_reappears(&self, name: &[u8], changes: &Changes<'_>) -> Result<(), Impossible> {
         for ((token, key), stay) in &self.stays {
             let absent = self.absent.get(key).into_iter().flatten().copied();
             let gone = changes.end(key, *token).into_iter().chain(absent).filter(|(gone, _)| gone > token).min();
             let Some((gone, by)) = gone.filter(|(gone, _)| stay.until >= *gone) else { continue };
-            let (deed, until) = (deed(stay.seen_by), stay.until);
-            let reason = format!("lock {}: {key} {deed} at revision {until}, and was gone at {gone}", show(name));
+            let (action, until) = (action(stay.seen_by), stay.until);
+            let reason = format!("lock {}: {key} {action} at revision {until}, and was gone at {gone}", show(name));
             return Err(Impossible::new(reason, [stay.seen_by.id, by]));
         }
         Ok(())
@@ -263,8 +263,8 @@ impl<'a> Queue<'a> {
     /// Checks that no contender with a smaller token existed when a lock was granted.
     fn holders_are_first(&self, name: &[u8]) -> Result<(), Impossible> {
         // By token: who of all up to there was seen latest.
-        let mut latest: BTreeMap<Revision, (&Bytes, Stay<'a>)> = BTreeMap::new();
-        let mut last: Option<(&Bytes, Stay<'a>)> = None;
+        let mut latest: BTreeMap<Revision, (&Bytes, Presence<'a>)> = BTreeMap::new();
+        let mut last: Option<(&Bytes, Presence<'a>)> = None;
         for ((token, key), stay) in &self.stays {
             if last.is_none_or(|(_, before)| stay.until > before.until) {
                 last = Some((key, *stay));
@@ -280,10 +280,10 @@ impl<'a> Queue<'a> {
             }
             let before = latest.range(..token).next_back().map(|(_, before)| *before);
             let Some((before, stay)) = before.filter(|(_, stay)| stay.until >= *first_at) else { continue };
-            let (deed, until) = (deed(stay.seen_by), stay.until);
+            let (action, until) = (action(stay.seen_by), stay.until);
             let reason = format!(
                 "lock {}: {key} is first at revision {first_at} with token {token}, and {before}, which preceded it, \
-                 {deed} at {until}",
+                 {action} at {until}",
                 show(name)
             );
             return Err(Impossible::new(reason, [operation.id, stay.seen_by.id]));

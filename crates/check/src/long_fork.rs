@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Bytes, History, Operation, Workload};
-use crate::observed::{Shown, put_keys, shown};
+use crate::observed::{Observed, observed, put_keys};
 use crate::verdict::{Impossible, Verdict};
 
 /// Who has created a key.
@@ -23,7 +23,7 @@ pub fn check(history: &History) -> Verdict {
         let creators = creators(history, prefix);
         let mut reads: Vec<(BTreeSet<&Bytes>, u64)> = Vec::new();
         for operation in &history.operations {
-            let Some(shown) = shown(operation).filter(|shown| shown.covers(prefix)) else { continue };
+            let Some(shown) = observed(operation).filter(|shown| shown.covers(prefix)) else { continue };
             if let Some((reason, others)) = reversed(&shown, prefix, &creators) {
                 return Impossible::new(reason, [operation.id].into_iter().chain(others)).into();
             }
@@ -53,7 +53,7 @@ fn creators<'a>(history: &'a History, prefix: &Bytes) -> Creators<'a> {
 }
 
 /// A key that a response lacks, although it existed before the write of a key in the response was invoked.
-fn reversed(shown: &Shown<'_>, prefix: &Bytes, creators: &Creators<'_>) -> Option<(String, [u64; 2])> {
+fn reversed(shown: &Observed<'_>, prefix: &Bytes, creators: &Creators<'_>) -> Option<(String, [u64; 2])> {
     let creator_of = |pair: &crate::history::KeyValue| {
         creators.get(&pair.key).filter(|creator| creator.revision() == Some(pair.mod_revision))
     };

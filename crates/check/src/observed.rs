@@ -9,7 +9,7 @@ use crate::history::{Bytes, KeyValue, Op, Operation, Range, Request, Response, S
 
 /// The key-value pairs that a response observed at one revision.
 #[derive(Default)]
-pub(crate) struct Shown<'a> {
+pub(crate) struct Observed<'a> {
     pub(crate) pairs: BTreeMap<&'a [u8], &'a KeyValue>,
     /// Spans that were read in full: what is not in `pairs` does not exist.
     pub(crate) spans: Vec<Span<'a>>,
@@ -17,9 +17,9 @@ pub(crate) struct Shown<'a> {
 }
 
 /// What the response to `operation` shows; `None` without a response.
-pub(crate) fn shown(operation: &Operation) -> Option<Shown<'_>> {
+pub(crate) fn observed(operation: &Operation) -> Option<Observed<'_>> {
     let response = operation.response()?;
-    let mut shown = Shown::default();
+    let mut shown = Observed::default();
     match (&operation.request, response) {
         (Request::Range(range), response) => shown.add_range(range, response),
         (Request::Txn(txn), response) => shown.add_txn(txn, response),
@@ -51,7 +51,7 @@ fn add_puts<'a>(txn: &'a Txn, response: &Response, keys: &mut Vec<&'a Bytes>) {
     }
 }
 
-impl<'a> Shown<'a> {
+impl<'a> Observed<'a> {
     fn add_range(&mut self, range: &'a Range, response: &'a Response) {
         let Response::Range { kvs, count, .. } = response else { return };
         if range.keys_only || range.count_only || kvs.len() as i64 != *count {

@@ -49,14 +49,14 @@ pub fn check(history: &History, options: &Options) -> Verdict {
 
 /// The revisions that a client has received on one connection.
 #[derive(Default)]
-struct Heard<'a> {
+struct Received<'a> {
     /// The response with the greatest revision.
     greatest: Option<Answer<'a>>,
     /// The greatest revision among the responses about each single key.
     about: BTreeMap<&'a Bytes, Answer<'a>>,
 }
 
-impl<'a> Heard<'a> {
+impl<'a> Received<'a> {
     fn hear(&mut self, answer: Answer<'a>) {
         let greater = |known: Option<&Answer<'a>>| known.is_none_or(|(_, greatest)| answer.1 > *greatest);
         if greater(self.greatest.as_ref()) {
@@ -86,12 +86,12 @@ fn check_connection(mut answers: Vec<Answer<'_>>, is_one_store: bool) -> Result<
     by_return.sort_by_key(|(operation, _)| operation.returned);
     answers.sort_by_key(|(operation, _)| operation.invoked);
     let mut earlier = by_return.into_iter().peekable();
-    let mut heard = Heard::default();
+    let mut received = Received::default();
     for (operation, revision) in answers {
         while let Some(answer) = earlier.next_if(|(other, _)| other.returned < Some(operation.invoked)) {
-            heard.hear(answer);
+            received.hear(answer);
         }
-        if let Some((other, greatest)) = heard.floor(operation, is_one_store)
+        if let Some((other, greatest)) = received.floor(operation, is_one_store)
             && revision < greatest
         {
             let reason = format!("responses went back from revision {greatest} to {revision} on one connection");

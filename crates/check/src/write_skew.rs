@@ -4,7 +4,7 @@
 //! Every response that shows both keys of a pair shows at most one that exists. O(size of the responses).
 
 use crate::history::{Bytes, History, Span, Workload};
-use crate::observed::{Shown, shown};
+use crate::observed::{Observed, observed};
 use crate::verdict::{Impossible, Verdict};
 
 /// Checks `history`.
@@ -14,7 +14,7 @@ pub fn check(history: &History) -> Verdict {
     for workload in &history.header.workloads {
         let Workload::WriteSkew { prefix } = workload else { continue };
         for operation in &history.operations {
-            let Some(shown) = shown(operation) else { continue };
+            let Some(shown) = observed(operation) else { continue };
             if let Some(pair) = both(&shown, prefix) {
                 let reason = format!("both keys of the pair {pair} exist");
                 return Impossible::new(reason, [operation.id]).into();
@@ -33,7 +33,7 @@ fn is_about(span: &Span<'_>, prefix: &Bytes) -> bool {
 }
 
 /// A pair of which both keys are there.
-fn both(shown: &Shown<'_>, prefix: &Bytes) -> Option<Bytes> {
+fn both(shown: &Observed<'_>, prefix: &Bytes) -> Option<Bytes> {
     shown.pairs.keys().filter(|key| key.starts_with(prefix)).find_map(|key| {
         // Where each key is a directory of its own, a slash ends it.
         let ends = [(&b"/a"[..], &b"/b"[..]), (b"a/", b"b/")];

@@ -19,7 +19,7 @@ const RESERVE: &str = "RESERVE";
 const STAT_BLOCK_BYTES: u64 = 512;
 
 /// The fault for a write that is not attempted because it would fill the disk that holds `path`.
-pub(crate) fn no_room(operation: &'static str, path: &Path, free_bytes: u64, needed_bytes: u64) -> Fault {
+pub(crate) fn no_space(operation: &'static str, path: &Path, free_bytes: u64, needed_bytes: u64) -> Fault {
     let place = path.display();
     Fault::Io {
         operation,
@@ -178,6 +178,6 @@ mod tests {
         let space = FreeSpace::at(folder.path()).expect("statvfs").expect("a local file system reports its free space");
         assert!(space.free_bytes <= space.total_bytes);
         assert!(FreeSpace::at(&folder.path().join("absent")).is_err());
-        assert!(is_full(&no_room("flush", folder.path(), 1, 2)));
+        assert!(is_full(&no_space("flush", folder.path(), 1, 2)));
     }
 }

@@ -306,7 +306,7 @@ fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
             "{} is not empty (it contains {name}) and is not a data directory: {IDENTITY} is missing. Choose an empty \
              directory; if this was a data directory, it is damaged: {}",
             path.display(),
-            crate::advice::REPLACE
+            crate::advice::REPLACE_NODE
         ))),
     }
 }
@@ -336,7 +336,7 @@ fn decode(disk: &OsDisk) -> Result<(Identity, bool, ClusterVersion), Fault> {
         place: place.clone(),
         detail: format!(
             "{detail}; restore the file from a backup of this same directory (it rarely changes); or, {}",
-            crate::advice::REPLACE
+            crate::advice::REPLACE_NODE
         ),
     };
     let format = text.lines().next().and_then(|line| line.strip_prefix("sinew-data ")).unwrap_or_default();

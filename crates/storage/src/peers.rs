@@ -35,7 +35,7 @@ impl KnownPeers {
             let contents = read_file(&*disk, FILE, FILE_BYTES_MAX)?;
             incarnations = decode(&contents).ok_or_else(|| Fault::Corrupt {
                 place: disk.describe(FILE),
-                detail: format!("the list of known nodes is damaged; {}", crate::advice::REPLACE),
+                detail: format!("the list of known nodes is damaged; {}", crate::advice::REPLACE_NODE),
             })?;
         }
         Ok(Self { disk, incarnations })

@@ -17,14 +17,14 @@ use base::Fault;
 
 use crate::disk::{io_fault, sync_name};
 
-const MAKING: &str = ".recovering";
-const MADE: &str = ".recovered-";
-const BEFORE: &str = "before-recovery-";
+const STAGING_DIR: &str = ".recovering";
+const COMPLETE_PREFIX: &str = ".recovered-";
+const BACKUP_PREFIX: &str = "before-recovery-";
 const IDENTITY: &str = "IDENTITY";
 /// The entries that every data directory has, apart from its identity.
 const PARTS: [&str; 4] = ["wal", "engine", "snapshot", "MEMBERS"];
 /// The entries that are created once the directory is in use.
-const LATER: [&str; 2] = ["PEERS", "STARTS"];
+const RUNTIME_PARTS: [&str; 2] = ["PEERS", "STARTS"];
 
 /// The path at which to build recovered data. It does not exist yet: leftovers of an interrupted recovery are removed.
 ///
@@ -42,7 +42,7 @@ pub fn staging_dir(data_dir: &Path) -> Result<PathBuf, Fault> {
             )));
         }
     }
-    let making = data_dir.join(MAKING);
+    let making = data_dir.join(STAGING_DIR);
     clear(&making)?;
     Ok(making)
 }
@@ -64,13 +64,13 @@ pub fn clear(making: &Path) -> Result<(), Fault> {
 /// # Errors
 /// [`Fault::Io`]. Call [`resume`] then, now or at any later time.
 pub fn swap_in(data_dir: &Path, made: &Path) -> Result<PathBuf, Fault> {
-    let is_free = |number: &u64| !data_dir.join(format!("{BEFORE}{number}")).exists();
+    let is_free = |number: &u64| !data_dir.join(format!("{BACKUP_PREFIX}{number}")).exists();
     let number = (1..).find(is_free).expect("some number is free");
-    let decided = data_dir.join(format!("{MADE}{number}"));
+    let decided = data_dir.join(format!("{COMPLETE_PREFIX}{number}"));
     rename(made, &decided)?;
     sync_name(&decided)?;
     let before = move_up(data_dir, &decided, number)?;
-    clear(&data_dir.join(MAKING))?;
+    clear(&data_dir.join(STAGING_DIR))?;
     Ok(before)
 }
 
@@ -99,7 +99,7 @@ fn interrupted(data_dir: &Path) -> Result<Option<(u64, PathBuf)>, Fault> {
     for entry in entries {
         let entry = entry.map_err(|error| io_fault("list", data_dir, &error))?;
         let name = entry.file_name();
-        if let Some(number) = name.to_str().and_then(|name| name.strip_prefix(MADE)?.parse().ok()) {
+        if let Some(number) = name.to_str().and_then(|name| name.strip_prefix(COMPLETE_PREFIX)?.parse().ok()) {
             return Ok(Some((number, entry.path())));
         }
     }
@@ -107,13 +107,13 @@ fn interrupted(data_dir: &Path) -> Result<Option<(u64, PathBuf)>, Fault> {
 }
 
 fn move_up(data_dir: &Path, made: &Path, number: u64) -> Result<PathBuf, Fault> {
-    let before = data_dir.join(format!("{BEFORE}{number}"));
+    let before = data_dir.join(format!("{BACKUP_PREFIX}{number}"));
     crate::disk::create_directories(&before)?;
     // The identity is the last to leave `made`: as long as it is there, the data directory was not used again.
-    if is_there(&made.join(IDENTITY)) {
-        for part in [IDENTITY].iter().chain(&PARTS).chain(&LATER) {
-            let is_moved_up = PARTS.contains(part) && !is_there(&made.join(part));
-            if !is_moved_up && is_there(&data_dir.join(part)) {
+    if exists(&made.join(IDENTITY)) {
+        for part in [IDENTITY].iter().chain(&PARTS).chain(&RUNTIME_PARTS) {
+            let is_moved_up = PARTS.contains(part) && !exists(&made.join(part));
+            if !is_moved_up && exists(&data_dir.join(part)) {
                 rename(&data_dir.join(part), &before.join(part))?;
             }
             if *part == IDENTITY {
@@ -121,7 +121,7 @@ fn move_up(data_dir: &Path, made: &Path, number: u64) -> Result<PathBuf, Fault> 
             }
         }
         sync_both(data_dir, &before)?;
-        for part in PARTS.iter().filter(|part| is_there(&made.join(part))) {
+        for part in PARTS.iter().filter(|part| exists(&made.join(part))) {
             rename(&made.join(part), &data_dir.join(part))?;
         }
         sync_name(&data_dir.join(IDENTITY))?;
@@ -139,7 +139,7 @@ fn sync_both(data_dir: &Path, before: &Path) -> Result<(), Fault> {
 }
 
 /// A dangling link counts as existing.
-fn is_there(path: &Path) -> bool {
+fn exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
@@ -172,7 +172,7 @@ mod tests {
         let peers = (read(&data.join("PEERS")), read(&data.join("before-recovery-1/PEERS")));
         assert_eq!(peers, ("nothing".to_owned(), "old".to_owned()));
         assert_eq!(is_interrupted(data), Ok(false));
-        assert!(!data.join(MAKING).exists());
+        assert!(!data.join(STAGING_DIR).exists());
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl LatestStarts {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Noted {
+struct Contents {
     own: LatestStarts,
     met: BTreeMap<NodeId, Start>,
     /// Another member has seen a later start than those in `own`.
@@ -78,7 +78,7 @@ struct Noted {
 /// The file `STARTS` of a data directory.
 pub struct Starts {
     disk: Arc<dyn Disk>,
-    noted: Noted,
+    noted: Contents,
 }
 
 impl Starts {
@@ -148,12 +148,12 @@ impl Starts {
     pub fn lacks(&mut self, id: u64) -> Result<bool, Fault> {
         let is_outdated = !self.noted.own.ids.contains(&id);
         if is_outdated {
-            self.store(Noted { is_outdated, ..self.noted.clone() })?;
+            self.store(Contents { is_outdated, ..self.noted.clone() })?;
         }
         Ok(is_outdated)
     }
 
-    fn store(&mut self, noted: Noted) -> Result<(), Fault> {
+    fn store(&mut self, noted: Contents) -> Result<(), Fault> {
         replace_file(&*self.disk, "", FILE, encode(&noted).as_bytes())?;
         self.noted = noted;
         Ok(())
@@ -173,18 +173,18 @@ pub fn outdated(place: &str, me: NodeId) -> Fault {
 }
 
 /// Data written by older releases has no such file.
-fn read(disk: &dyn Disk) -> Result<Noted, Fault> {
+fn read(disk: &dyn Disk) -> Result<Contents, Fault> {
     if !disk.exists(FILE)? {
-        return Ok(Noted::default());
+        return Ok(Contents::default());
     }
     let contents = read_file(disk, FILE, FILE_BYTES_MAX)?;
     decode(&contents).ok_or_else(|| Fault::Corrupt {
         place: disk.describe(FILE),
-        detail: format!("the list of starts is damaged; {}", crate::advice::REPLACE),
+        detail: format!("the list of starts is damaged; {}", crate::advice::REPLACE_NODE),
     })
 }
 
-fn encode(noted: &Noted) -> String {
+fn encode(noted: &Contents) -> String {
     let mut text = format!("{FORMAT}\nlast {}\n", noted.own.last);
     // Writing to a String does not fail.
     for id in &noted.own.ids {
@@ -201,7 +201,7 @@ fn encode(noted: &Noted) -> String {
     text
 }
 
-fn decode(contents: &[u8]) -> Option<Noted> {
+fn decode(contents: &[u8]) -> Option<Contents> {
     let text = std::str::from_utf8(contents).ok()?.strip_suffix('\n')?;
     let (body, last) = text.rsplit_once('\n')?;
     if last != format!("crc {:08x}", crc32c::crc32c(&contents[..=body.len()])) {
@@ -212,7 +212,7 @@ fn decode(contents: &[u8]) -> Option<Noted> {
     if lines.next()? != FORMAT {
         return None;
     }
-    let mut noted = Noted::default();
+    let mut noted = Contents::default();
     noted.own.last = lines.next()?.strip_prefix("last ")?.parse().ok()?;
     for line in lines {
         let words: Vec<&str> = line.split(' ').collect();
@@ -314,7 +314,7 @@ mod tests {
     fn golden_text_and_every_damaged_byte_is_refused() {
         let own = LatestStarts { last: 7, ids: vec![0xa, 0xb] };
         let met = BTreeMap::from([(NodeId(2), Start { number: 3, id: 0xc })]);
-        let noted = Noted { own, met, is_outdated: true };
+        let noted = Contents { own, met, is_outdated: true };
         let text = encode(&noted);
         let golden = "sinew-starts 1\nlast 7\nstart 000000000000000a\nstart 000000000000000b\nmet 0000000000000002 3 \
                       000000000000000c\noutdated\ncrc ";

@@ -14,7 +14,7 @@ const SHOWN_CHARS_MAX: usize = 256;
 
 /// The parsed fields of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Facts {
+pub struct CertificateInfo {
     /// The common name (CN) of its subject; empty if it has none.
     pub common_name: String,
     /// Host names and IP addresses that it is for.
@@ -29,7 +29,7 @@ pub struct Facts {
     pub not_after: i64,
 }
 
-impl Facts {
+impl CertificateInfo {
     /// Reads a certificate in its binary form (DER).
     ///
     /// # Errors
@@ -56,19 +56,19 @@ impl Facts {
 
     /// How close it is to expiry.
     #[must_use]
-    pub fn term(&self, now: i64) -> Term {
+    pub fn expiry(&self, now: i64) -> Expiry {
         // Short-lived certificates are due for renewal in the last third of their validity period.
         let whole = self.not_after.saturating_sub(self.not_before);
         let notice = (whole / 3).min(seconds(WARN_BEFORE));
         match self.not_after.saturating_sub(now) {
-            left if left <= 0 => Term::Over,
-            left if left <= notice => Term::EndsSoon,
-            _ => Term::Runs,
+            left if left <= 0 => Expiry::Expired,
+            left if left <= notice => Expiry::Soon,
+            _ => Expiry::Distant,
         }
     }
 }
 
-impl fmt::Display for Facts {
+impl fmt::Display for CertificateInfo {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = if self.common_name.is_empty() { "no name" } else { &printable(&self.common_name) };
         write!(out, "{name} (serial {}, issued by {})", hexadecimal(&self.serial), printable(&self.issuer))
@@ -77,13 +77,13 @@ impl fmt::Display for Facts {
 
 /// How close a certificate is to expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Term {
+pub enum Expiry {
     /// Not due for renewal.
-    Runs,
+    Distant,
     /// Due for renewal.
-    EndsSoon,
+    Soon,
     /// Expired.
-    Over,
+    Expired,
 }
 
 /// The wall clock, in seconds since 1970.
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn an_operator_is_warned_in_time() {
         const DAY: i64 = 24 * 3600;
-        let facts = |days: i64| Facts {
+        let facts = |days: i64| CertificateInfo {
             common_name: String::new(),
             hosts: Vec::new(),
             issuer: String::new(),
@@ -164,15 +164,15 @@ mod tests {
             not_after: days * DAY,
         };
         for (valid, at, term) in [
-            (365, 0, Term::Runs),
-            (365, 334, Term::Runs),
-            (365, 335, Term::EndsSoon),
-            (365, 365, Term::Over),
-            (3, 1, Term::Runs),
-            (3, 2, Term::EndsSoon),
-            (3, 4, Term::Over),
+            (365, 0, Expiry::Distant),
+            (365, 334, Expiry::Distant),
+            (365, 335, Expiry::Soon),
+            (365, 365, Expiry::Expired),
+            (3, 1, Expiry::Distant),
+            (3, 2, Expiry::Soon),
+            (3, 4, Expiry::Expired),
         ] {
-            assert_eq!(facts(valid).term(at * DAY), term, "valid for {valid} days, day {at}");
+            assert_eq!(facts(valid).expiry(at * DAY), term, "valid for {valid} days, day {at}");
         }
     }
 }

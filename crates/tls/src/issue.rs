@@ -14,12 +14,12 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 
-use crate::certificate::{Facts, Term, now};
+use crate::certificate::{CertificateInfo, Expiry, now};
 use crate::files;
 use crate::settings::Pair;
 
 /// The clock skew that is tolerated, in seconds.
-const CLOCKS_DIFFER: i64 = 3600;
+const CLOCK_SKEW_S: i64 = 3600;
 const DAY: i64 = 24 * 3600;
 
 /// A certificate authority.
@@ -125,7 +125,7 @@ impl Authority {
     /// One of them is not a certificate.
     pub fn revoke(&self, certificates: &[CertificateDer<'_>]) -> Result<Vec<u8>, String> {
         let entry = |certificate: &CertificateDer<'_>| {
-            let facts = Facts::read(certificate)?;
+            let facts = CertificateInfo::read(certificate)?;
             Ok(RevokedCertParams {
                 serial_number: SerialNumber::from_slice(&facts.serial),
                 revocation_time: moment(now()),
@@ -134,7 +134,7 @@ impl Authority {
             })
         };
         let list = CertificateRevocationListParams {
-            this_update: moment(now() - CLOCKS_DIFFER),
+            this_update: moment(now() - CLOCK_SKEW_S),
             next_update: moment(now() + 365 * DAY),
             crl_number: SerialNumber::from(u64::try_from(now()).unwrap_or(1)),
             issuing_distribution_point: None,
@@ -161,7 +161,7 @@ fn params(name: &str, hosts: &[String], days: i32) -> Result<CertificateParams, 
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let end = now() + i64::from(days) * DAY;
-    params.not_before = moment(now().min(end) - CLOCKS_DIFFER);
+    params.not_before = moment(now().min(end) - CLOCK_SKEW_S);
     params.not_after = moment(end);
     Ok(params)
 }
@@ -169,8 +169,9 @@ fn params(name: &str, hosts: &[String], days: i32) -> Result<CertificateParams, 
 /// The self-signed certificate in this directory, which is generated if it is missing or has expired.
 pub(crate) fn self_signed(directory: &Path, hosts: &[String], days: u32) -> Result<Pair, String> {
     let pair = Pair { certificate: directory.join("cert.pem"), key: directory.join("key.pem") };
-    let still_runs =
-        |certificate: &CertificateDer<'_>| Facts::read(certificate).is_ok_and(|facts| facts.term(now()) == Term::Runs);
+    let still_runs = |certificate: &CertificateDer<'_>| {
+        CertificateInfo::read(certificate).is_ok_and(|facts| facts.expiry(now()) == Expiry::Distant)
+    };
     if pair.key.exists() && files::certificates(&pair.certificate).is_ok_and(|found| still_runs(&found[0])) {
         return Ok(pair);
     }

@@ -31,7 +31,7 @@ pub mod settings;
 pub mod socket;
 mod verify;
 
-pub use certificate::Facts;
-pub use reload::{Kept, Refreshed, Tls};
+pub use certificate::CertificateInfo;
+pub use reload::{LoadedCertificate, Refreshed, Tls};
 pub use settings::{Allowed, Certificate, Pair, Settings, Suites};
 pub use socket::Socket;

@@ -4,7 +4,7 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 
-use crate::certificate::{Facts, date, printable};
+use crate::certificate::{CertificateInfo, date, printable};
 
 /// The local side of a connection. The same error means different things to the two sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub enum Side {
 
 /// Explains why a handshake failed. `shown` is the certificate that the peer presented, if any.
 #[must_use]
-pub fn explain(error: &io::Error, shown: Option<&Facts>, side: Side) -> String {
+pub fn explain(error: &io::Error, shown: Option<&CertificateInfo>, side: Side) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::InvalidCertificate(reason)) => match shown {
             Some(shown) => format!("its certificate {shown} is refused: {}", problem(reason, shown)),
@@ -31,7 +31,7 @@ pub fn explain(error: &io::Error, shown: Option<&Facts>, side: Side) -> String {
     }
 }
 
-fn problem(reason: &CertificateError, shown: &Facts) -> String {
+fn problem(reason: &CertificateError, shown: &CertificateInfo) -> String {
     match reason {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             format!("it expired on {}", date(shown.not_after))
@@ -55,12 +55,12 @@ fn problem(reason: &CertificateError, shown: &Facts) -> String {
              need serverAuth"
                 .to_owned()
         }
-        CertificateError::Other(flaw) => flaw.to_string(),
+        CertificateError::Other(rejection) => rejection.to_string(),
         other => other.to_string(),
     }
 }
 
-fn wrong_host(asked: &str, shown: &Facts) -> String {
+fn wrong_host(asked: &str, shown: &CertificateInfo) -> String {
     let hosts = if shown.hosts.is_empty() { "no host".to_owned() } else { printable(&shown.hosts.join(", ")) };
     format!("it is for {hosts}, not for {asked}")
 }
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_refusal_says_what_to_do() {
-        let shown = Facts {
+        let shown = CertificateInfo {
             common_name: "one".into(),
             hosts: vec!["a.example".into()],
             issuer: "ca".into(),
@@ -129,7 +129,7 @@ mod tests {
             (certificate(CertificateError::UnknownIssuer), "not signed by a trusted authority"),
             (certificate(CertificateError::NotValidForName), "it is for a.example, not for"),
             (certificate(CertificateError::Revoked), "revocation list"),
-            (certificate(crate::rejection::Flaw::ChainTooLong.into()), "is refused: its chain is longer"),
+            (certificate(crate::rejection::Rejection::ChainTooLong.into()), "is refused: its chain is longer"),
             (words(Error::AlertReceived(AlertDescription::UnknownCA), Side::Dialling), "refuses our certificate"),
             (words(InvalidMessage::InvalidContentType.into(), Side::Dialling), "use http://"),
             (words(Error::NoCertificatesPresented, Side::Accepting), "presented no certificate"),

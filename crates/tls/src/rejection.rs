@@ -16,7 +16,7 @@ const ECDSA_WITH_SHA1: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1];
 
 /// What is wrong with a certificate or its chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Flaw {
+pub(crate) enum Rejection {
     ShortKey { bits: usize },
     ShortAuthorityKey { bits: usize },
     BrokenHash(&'static str),
@@ -28,7 +28,7 @@ pub(crate) enum Flaw {
     Library(webpki::Error),
 }
 
-impl Flaw {
+impl Rejection {
     /// Rejects a certificate whose own key is too short.
     pub(crate) fn of_key(der: &[u8]) -> Option<Self> {
         short_key_bits(&X509Certificate::from_der(der).ok()?.1).map(|bits| Self::ShortKey { bits })
@@ -49,7 +49,7 @@ pub(crate) fn short_key_bits(certificate: &X509Certificate<'_>) -> Option<usize>
     Some(without_zeros(key.modulus).len() * 8).filter(|bits| *bits < RSA_BITS_MIN)
 }
 
-impl fmt::Display for Flaw {
+impl fmt::Display for Rejection {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ShortKey { bits } => {
@@ -94,10 +94,10 @@ impl fmt::Display for Flaw {
     }
 }
 
-impl std::error::Error for Flaw {}
+impl std::error::Error for Rejection {}
 
-impl From<Flaw> for CertificateError {
-    fn from(flaw: Flaw) -> Self {
-        Self::Other(OtherError(Arc::new(flaw)))
+impl From<Rejection> for CertificateError {
+    fn from(rejection: Rejection) -> Self {
+        Self::Other(OtherError(Arc::new(rejection)))
     }
 }

@@ -18,14 +18,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::certificate::Facts;
+use crate::certificate::CertificateInfo;
 use crate::chain::Authorities;
 use crate::messages::{Side, explain};
-use crate::rejection::Flaw;
+use crate::rejection::Rejection;
 use crate::rules::Rules;
 use crate::settings::{Certificate, Pair, Settings};
 use crate::socket::Socket;
-use crate::verify::{OfClients, OfServers, Shown};
+use crate::verify::{ClientVerifier, PeerCertificate, ServerVerifier};
 use crate::{files, issue};
 
 /// The TLS configuration of one kind of port or of one client, which can be reloaded from its files.
@@ -39,28 +39,28 @@ pub struct Tls {
 struct State {
     current: Arc<Material>,
     /// The files when they were last read, successfully or not.
-    looked: Vec<Stamp>,
+    last_read: Vec<Stamp>,
 }
 
 /// What was read, ready for use.
 struct Material {
     own: Option<Arc<CertifiedKey>>,
-    when_dialling: Option<Arc<CertifiedKey>>,
+    client_certificate: Option<Arc<CertifiedKey>>,
     /// Verifies clients; without it, they need no certificate.
     of_clients: Option<Arc<Authorities>>,
     /// Verifies servers; without it, any server is accepted.
     of_servers: Option<Arc<Authorities>>,
     rules: Arc<Rules>,
-    kept: Vec<Kept>,
+    kept: Vec<LoadedCertificate>,
 }
 
 /// A certificate in use, and its file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
+pub struct LoadedCertificate {
     /// The file.
     pub file: PathBuf,
     /// Of all certificates in the file, the one that expires first.
-    pub facts: Facts,
+    pub facts: CertificateInfo,
 }
 
 /// What [`Tls::refresh`] did.
@@ -103,20 +103,20 @@ impl Tls {
             Certificate::Files(pair) => Some(pair.clone()),
             Certificate::SelfSigned { directory, hosts, days } => Some(issue::self_signed(directory, hosts, *days)?),
         };
-        let looked = stamps(&settings, own.as_ref());
+        let last_read = stamps(&settings, own.as_ref());
         let current = Arc::new(Material::read(&settings, own.as_ref())?);
-        Ok(Self { settings, own, state: RwLock::new(State { current, looked }) })
+        Ok(Self { settings, own, state: RwLock::new(State { current, last_read }) })
     }
 
     /// Reads the files again if they have changed. This blocks.
     pub fn refresh(&self) -> Refreshed {
-        let looked = stamps(&self.settings, self.own.as_ref());
-        if self.state.read().looked == looked {
+        let last_read = stamps(&self.settings, self.own.as_ref());
+        if self.state.read().last_read == last_read {
             return Refreshed::Unchanged;
         }
         let read = Material::read(&self.settings, self.own.as_ref());
         let mut state = self.state.write();
-        state.looked = looked;
+        state.last_read = last_read;
         match read {
             Ok(material) => {
                 state.current = Arc::new(material);
@@ -128,7 +128,7 @@ impl Tls {
 
     /// The certificates in use.
     #[must_use]
-    pub fn kept(&self) -> Vec<Kept> {
+    pub fn kept(&self) -> Vec<LoadedCertificate> {
         self.current().kept.clone()
     }
 
@@ -190,16 +190,16 @@ impl Tls {
         Arc::clone(&self.state.read().current)
     }
 
-    fn accepting(&self, protocols: &[&[u8]]) -> Result<(ServerConfig, Arc<Shown>), String> {
+    fn accepting(&self, protocols: &[&[u8]]) -> Result<(ServerConfig, Arc<PeerCertificate>), String> {
         let material = self.current();
         let own = material.own.clone().ok_or("there is no certificate for this port")?;
-        let shown = Arc::<Shown>::default();
+        let shown = Arc::<PeerCertificate>::default();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&self.settings.suites.provider))
             .with_protocol_versions(&self.settings.suites.versions)
             .map_err(|error| error.to_string())?;
         let builder = match &material.of_clients {
             None => builder.with_no_client_auth(),
-            Some(authorities) => builder.with_client_cert_verifier(Arc::new(OfClients {
+            Some(authorities) => builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                 authorities: Arc::clone(authorities),
                 provider: Arc::clone(&self.settings.suites.provider),
                 rules: Arc::clone(&material.rules),
@@ -214,11 +214,11 @@ impl Tls {
         Ok((config, shown))
     }
 
-    fn dialling(&self, protocols: &[&[u8]]) -> Result<(ClientConfig, Arc<Shown>), String> {
+    fn dialling(&self, protocols: &[&[u8]]) -> Result<(ClientConfig, Arc<PeerCertificate>), String> {
         let material = self.current();
-        let shown = Arc::<Shown>::default();
+        let shown = Arc::<PeerCertificate>::default();
         let provider = Arc::clone(&self.settings.suites.provider);
-        let verifier = OfServers {
+        let verifier = ServerVerifier {
             authorities: material.of_servers.clone(),
             provider: Arc::clone(&provider),
             rules: Arc::clone(&material.rules),
@@ -229,7 +229,7 @@ impl Tls {
             .map_err(|error| error.to_string())?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match &material.when_dialling {
+        let mut config = match &material.client_certificate {
             Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(own)))),
             None => builder.with_no_client_auth(),
         };
@@ -244,28 +244,29 @@ impl Material {
         let mut kept = Vec::new();
         let mut pair = |pair: &Pair| pair_of(pair, settings, &mut kept).map(Arc::new);
         let own = own.map(&mut pair).transpose()?;
-        let when_dialling = settings.when_dialling.as_ref().map(&mut pair).transpose()?.or_else(|| own.clone());
+        let client_certificate =
+            settings.client_certificate.as_ref().map(&mut pair).transpose()?.or_else(|| own.clone());
         let trusted = settings.trusted.as_deref().map(files::certificates).transpose()?;
         if let (Some(file), Some(trusted)) = (&settings.trusted, &trusted) {
             kept.extend(first_to_end(file, trusted));
         }
         let revoked = settings.revoked.as_deref().map(files::revoked).transpose()?.unwrap_or_default();
         let asks = own.is_some() && (settings.asks_for_certificate || trusted.is_some());
-        let needs_roots = asks || !settings.believes_all;
+        let needs_roots = asks || !settings.skip_verify;
         let authorities = needs_roots.then(|| authorities(settings, trusted.as_deref())).transpose()?.map(Arc::new);
         let of_clients = authorities.clone().filter(|_| asks);
-        let of_servers = authorities.filter(|_| !settings.believes_all);
+        let of_servers = authorities.filter(|_| !settings.skip_verify);
         let rules = Rules { trusted: trusted.unwrap_or_default(), revoked, allowed: settings.allowed.clone() };
-        Ok(Self { own, when_dialling, of_clients, of_servers, rules: Arc::new(rules), kept })
+        Ok(Self { own, client_certificate, of_clients, of_servers, rules: Arc::new(rules), kept })
     }
 }
 
-fn pair_of(pair: &Pair, settings: &Settings, kept: &mut Vec<Kept>) -> Result<CertifiedKey, String> {
+fn pair_of(pair: &Pair, settings: &Settings, kept: &mut Vec<LoadedCertificate>) -> Result<CertifiedKey, String> {
     let (certificate_file, key_file) = (pair.certificate.display(), pair.key.display());
     let chain = files::certificates(&pair.certificate)?;
     kept.extend(first_to_end(&pair.certificate, &chain));
-    if let Some(flaw) = Flaw::of_key(&chain[0]) {
-        return Err(format!("{certificate_file} cannot be used: {flaw}"));
+    if let Some(rejection) = Rejection::of_key(&chain[0]) {
+        return Err(format!("{certificate_file} cannot be used: {rejection}"));
     }
     let key = settings.suites.provider.key_provider.load_private_key(files::key(&pair.key)?);
     let key = key.map_err(|error| format!("{certificate_file} with {key_file} cannot be used: {error}"))?;
@@ -302,9 +303,9 @@ fn authorities(settings: &Settings, trusted: Option<&[CertificateDer<'static>]>)
     Ok(authorities)
 }
 
-fn first_to_end(file: &Path, chain: &[CertificateDer<'static>]) -> Option<Kept> {
-    let facts = chain.iter().filter_map(|certificate| Facts::read(certificate).ok());
-    facts.min_by_key(|facts| facts.not_after).map(|facts| Kept { file: file.to_owned(), facts })
+fn first_to_end(file: &Path, chain: &[CertificateDer<'static>]) -> Option<LoadedCertificate> {
+    let facts = chain.iter().filter_map(|certificate| CertificateInfo::read(certificate).ok());
+    facts.min_by_key(|facts| facts.not_after).map(|facts| LoadedCertificate { file: file.to_owned(), facts })
 }
 
 fn server_name(host: &str) -> Result<ServerName<'static>, String> {
@@ -313,7 +314,7 @@ fn server_name(host: &str) -> Result<ServerName<'static>, String> {
 }
 
 fn stamps(settings: &Settings, own: Option<&Pair>) -> Vec<Stamp> {
-    let pairs = own.into_iter().chain(&settings.when_dialling).flat_map(|pair| [&pair.certificate, &pair.key]);
+    let pairs = own.into_iter().chain(&settings.client_certificate).flat_map(|pair| [&pair.certificate, &pair.key]);
     pairs.chain(&settings.trusted).chain(&settings.revoked).map(|file| stamp(file)).collect()
 }
 

@@ -7,7 +7,7 @@ use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use crate::certificate::Facts;
+use crate::certificate::CertificateInfo;
 use crate::settings::Allowed;
 
 /// What is checked of a certificate after its chain.
@@ -29,7 +29,7 @@ impl Rules {
             return Ok(());
         }
         for certificate in shown {
-            let facts = Facts::read(certificate).map_err(|_| CertificateError::BadEncoding)?;
+            let facts = CertificateInfo::read(certificate).map_err(|_| CertificateError::BadEncoding)?;
             if self.revoked.contains(&facts.serial) {
                 return Err(CertificateError::Revoked);
             }
@@ -42,7 +42,7 @@ impl Rules {
         let is_allowed = match &self.allowed {
             Allowed::All => true,
             Allowed::CommonNames(names) => {
-                let facts = Facts::read(certificate).map_err(|_| CertificateError::BadEncoding)?;
+                let facts = CertificateInfo::read(certificate).map_err(|_| CertificateError::BadEncoding)?;
                 names.contains(&facts.common_name)
             }
             Allowed::Hosts(hosts) => hosts.iter().any(|host| is_for(certificate, host)),
@@ -54,8 +54,9 @@ impl Rules {
     /// expired.
     pub(crate) fn is_trusted_itself(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let is_current = |facts: Facts| facts.not_before <= now && now <= facts.not_after;
-        self.trusted.iter().any(|trusted| trusted == certificate) && Facts::read(certificate).is_ok_and(is_current)
+        let is_current = |facts: CertificateInfo| facts.not_before <= now && now <= facts.not_after;
+        self.trusted.iter().any(|trusted| trusted == certificate)
+            && CertificateInfo::read(certificate).is_ok_and(is_current)
     }
 }
 
@@ -108,7 +109,7 @@ mod tests {
             days: 1,
         });
         let shown = issued.expect("made").der();
-        let serial = Facts::read(&shown).expect("read").serial;
+        let serial = CertificateInfo::read(&shown).expect("read").serial;
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let allowed = |allowed| Rules { allowed, ..Rules::default() }.check_allowed(&shown).is_ok();
         assert!(allowed(Allowed::All));

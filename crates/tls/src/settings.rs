@@ -51,7 +51,7 @@ pub struct Settings {
     /// The server certificate.
     pub certificate: Certificate,
     /// The client certificate, if it differs from the server certificate.
-    pub when_dialling: Option<Pair>,
+    pub client_certificate: Option<Pair>,
     /// The trusted authorities; without it, the system's trust store.
     pub trusted: Option<PathBuf>,
     /// Whether clients must present a certificate. As in etcd, setting `trusted` implies this.
@@ -61,7 +61,7 @@ pub struct Settings {
     /// Who may connect.
     pub allowed: Allowed,
     /// Whether to skip server verification: traffic is encrypted, but the server is not authenticated.
-    pub believes_all: bool,
+    pub skip_verify: bool,
     /// The allowed protocol versions and cipher suites.
     pub suites: Suites,
 }
@@ -70,12 +70,12 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             certificate: Certificate::None,
-            when_dialling: None,
+            client_certificate: None,
             trusted: None,
             asks_for_certificate: false,
             revoked: None,
             allowed: Allowed::All,
-            believes_all: false,
+            skip_verify: false,
             suites: Suites::default(),
         }
     }

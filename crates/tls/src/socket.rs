@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-use crate::certificate::Facts;
+use crate::certificate::CertificateInfo;
 use crate::messages::{Side, explain};
 
 /// The first byte that a TLS client sends.
@@ -26,14 +26,14 @@ pub enum Socket {
 impl Socket {
     /// The certificate that the peer presented.
     #[must_use]
-    pub fn shown(&self) -> Option<Facts> {
+    pub fn shown(&self) -> Option<CertificateInfo> {
         let Self::Secure(stream) = self else { return None };
-        Facts::read(stream.get_ref().1.peer_certificates()?.first()?).ok()
+        CertificateInfo::read(stream.get_ref().1.peer_certificates()?.first()?).ok()
     }
 }
 
 /// Replaces the message of a `rustls` error with an explanation for the operator.
-pub(crate) fn in_words(error: io::Error) -> io::Error {
+pub(crate) fn explained(error: io::Error) -> io::Error {
     match error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
         true => io::Error::new(error.kind(), explain(&error, None, Side::Dialling)),
         false => error,
@@ -45,7 +45,7 @@ impl AsyncRead for Socket {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             // With TLS 1.3, whoever connects learns only here that its certificate was refused.
-            Self::Secure(stream) => Pin::new(stream).poll_read(context, buffer).map_err(in_words),
+            Self::Secure(stream) => Pin::new(stream).poll_read(context, buffer).map_err(explained),
         }
     }
 }

@@ -12,36 +12,36 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::certificate::Facts;
+use crate::certificate::CertificateInfo;
 use crate::chain::{Authorities, Purpose};
 use crate::normalize::{Rewrites, Role};
-use crate::rejection::Flaw;
+use crate::rejection::Rejection;
 use crate::rules::{Rules, is_for};
 
 /// The certificate that the peer presented.
 #[derive(Debug, Default)]
-pub(crate) struct Shown(Mutex<Option<Facts>>);
+pub(crate) struct PeerCertificate(Mutex<Option<CertificateInfo>>);
 
-impl Shown {
+impl PeerCertificate {
     fn note(&self, certificate: &CertificateDer<'_>) {
-        *self.0.lock() = Facts::read(certificate).ok();
+        *self.0.lock() = CertificateInfo::read(certificate).ok();
     }
 
-    pub(crate) fn take(&self) -> Option<Facts> {
+    pub(crate) fn take(&self) -> Option<CertificateInfo> {
         self.0.lock().take()
     }
 }
 
 /// Verifies client certificates.
 #[derive(Debug)]
-pub(crate) struct OfClients {
+pub(crate) struct ClientVerifier {
     pub(crate) authorities: Arc<Authorities>,
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) rules: Arc<Rules>,
-    pub(crate) shown: Arc<Shown>,
+    pub(crate) shown: Arc<PeerCertificate>,
 }
 
-impl ClientCertVerifier for OfClients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.authorities.subjects()
     }
@@ -49,15 +49,15 @@ impl ClientCertVerifier for OfClients {
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.shown.note(certificate);
         check_key(certificate)?;
         if !self.rules.is_trusted_itself(certificate, now) {
-            self.authorities.verify(certificate, between, Purpose::Client, now)?;
+            self.authorities.verify(certificate, intermediates, Purpose::Client, now)?;
         }
-        self.rules.check_revoked(std::iter::once(certificate).chain(between))?;
+        self.rules.check_revoked(std::iter::once(certificate).chain(intermediates))?;
         self.rules.check_allowed(certificate)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -89,19 +89,19 @@ impl ClientCertVerifier for OfClients {
 
 /// Verifies server certificates.
 #[derive(Debug)]
-pub(crate) struct OfServers {
+pub(crate) struct ServerVerifier {
     /// Without it, any server is accepted.
     pub(crate) authorities: Option<Arc<Authorities>>,
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) rules: Arc<Rules>,
-    pub(crate) shown: Arc<Shown>,
+    pub(crate) shown: Arc<PeerCertificate>,
 }
 
-impl ServerCertVerifier for OfServers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
@@ -110,13 +110,13 @@ impl ServerCertVerifier for OfServers {
         check_key(certificate)?;
         let Some(authorities) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
         if !self.rules.is_trusted_itself(certificate, now) {
-            authorities.verify(certificate, between, Purpose::Server, now)?;
+            authorities.verify(certificate, intermediates, Purpose::Server, now)?;
         }
         if !is_for(certificate, &name.to_str()) {
             let (expected, presented) = (name.to_owned(), Vec::new());
             return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
         }
-        self.rules.check_revoked(std::iter::once(certificate).chain(between))?;
+        self.rules.check_revoked(std::iter::once(certificate).chain(intermediates))?;
         // Another cluster's member may answer at this host, with a certificate of the same authority.
         self.rules.check_allowed(certificate)?;
         Ok(ServerCertVerified::assertion())
@@ -149,5 +149,5 @@ impl ServerCertVerifier for OfServers {
 
 /// Refuses a short key by name. Otherwise the signature of the handshake would fail, which looks like a forgery.
 fn check_key(certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
-    Flaw::of_key(certificate).map_or(Ok(()), |flaw| Err(flaw.into()))
+    Rejection::of_key(certificate).map_or(Ok(()), |rejection| Err(rejection.into()))
 }

@@ -142,7 +142,7 @@ async fn a_certificate_that_signed_itself_is_trusted_where_it_is_named() {
     assert_eq!(accepting.kept(), again.kept(), "it is kept");
     let knows = Settings { trusted: Some(folder.file("auto/cert.pem")), ..Settings::default() };
     assert_eq!(meet(&accepting, &Tls::load(knows).expect("fine")).await, Ok(String::new()));
-    let believes = Settings { believes_all: true, ..Settings::default() };
+    let believes = Settings { skip_verify: true, ..Settings::default() };
     assert_eq!(meet(&accepting, &Tls::load(believes).expect("fine")).await, Ok(String::new()));
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::state::State;
-use crate::ephemeral::Fleeting;
+use crate::ephemeral::EphemeralKeys;
 use crate::history::{
     Bytes, Compare, CompareResult, CompareTarget, DeleteRange, History, KeyValue, Level, Op, Operation, Outcome, Put,
     Range, Request, Response, Span, Txn,
@@ -28,7 +28,7 @@ pub(super) struct Call<'a> {
 pub(super) struct Group<'a> {
     keys: BTreeSet<&'a Bytes>,
     /// Keys that no group checks, because they are created and deleted without an operation.
-    fleeting: Rc<Fleeting<'a>>,
+    ephemeral: Rc<EphemeralKeys<'a>>,
     /// Whether there is no other key.
     is_whole: bool,
     /// Answered operations by invocation.
@@ -50,8 +50,8 @@ pub(super) fn split(history: &History, whole_max: usize) -> Vec<Group<'_>> {
             add_keys(response, &mut keys);
         }
     }
-    let fleeting = Rc::new(Fleeting::of(history));
-    let keys: Vec<&Bytes> = keys.into_iter().filter(|key| !fleeting.contains(key)).collect();
+    let ephemeral = Rc::new(EphemeralKeys::of(history));
+    let keys: Vec<&Bytes> = keys.into_iter().filter(|key| !ephemeral.contains(key)).collect();
     let mut leader: Vec<usize> = (0..keys.len()).collect();
     if history.operations.len() <= whole_max {
         leader.fill(0);
@@ -65,8 +65,8 @@ pub(super) fn split(history: &History, whole_max: usize) -> Vec<Group<'_>> {
     }
     let mut groups: BTreeMap<usize, Group<'_>> = BTreeMap::new();
     for (at, key) in keys.iter().enumerate() {
-        let (fleeting, answered, unknown) = (Rc::clone(&fleeting), Vec::new(), Vec::new());
-        let group = Group { keys: BTreeSet::new(), fleeting, is_whole: false, answered, unknown };
+        let (ephemeral, answered, unknown) = (Rc::clone(&ephemeral), Vec::new(), Vec::new());
+        let group = Group { keys: BTreeSet::new(), ephemeral, is_whole: false, answered, unknown };
         groups.entry(find(&mut leader, at)).or_insert(group).keys.insert(key);
     }
     for operation in &history.operations {
@@ -76,7 +76,7 @@ pub(super) fn split(history: &History, whole_max: usize) -> Vec<Group<'_>> {
         }
     }
     let mut groups: Vec<Group<'_>> = groups.into_values().collect();
-    let is_whole = groups.len() == 1 && fleeting.is_empty();
+    let is_whole = groups.len() == 1 && ephemeral.is_empty();
     for group in &mut groups {
         group.is_whole = is_whole;
         group.answered.sort_by_key(|step| (step.invoked, step.id));
@@ -271,7 +271,7 @@ impl<'a> Group<'a> {
     }
 
     fn run_put(&self, state: &mut State, put: &Put, answer: Option<&Response>) -> bool {
-        if self.fleeting.contains(&put.key) {
+        if self.ephemeral.contains(&put.key) {
             return true;
         }
         let old = state.get(&put.key).cloned();
@@ -293,7 +293,7 @@ impl<'a> Group<'a> {
     fn run_delete(&self, state: &mut State, delete: &DeleteRange, answer: Option<&Response>) -> bool {
         let span = Span::new(&delete.key, &delete.range_end);
         let gone = state.keys(&span);
-        let is_all_ours = !self.fleeting.meets(&span);
+        let is_all_ours = !self.ephemeral.meets(&span);
         let prev_kvs: &[KeyValue] = match answer {
             Some(Response::DeleteRange { deleted, prev_kvs }) if !is_all_ours || *deleted == gone.len() as i64 => {
                 prev_kvs
@@ -302,7 +302,7 @@ impl<'a> Group<'a> {
             None => &[],
         };
         let same = |pair: &KeyValue| state.get(&pair.key).is_some_and(|old| *old == (pair.value.clone(), pair.version));
-        if !prev_kvs.iter().filter(|pair| !self.fleeting.contains(&pair.key)).all(same) {
+        if !prev_kvs.iter().filter(|pair| !self.ephemeral.contains(&pair.key)).all(same) {
             return false;
         }
         gone.iter().for_each(|key| state.set(key, None));

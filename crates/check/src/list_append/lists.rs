@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Bytes, History, Op, Operation, Outcome, Request, Response, Span, Txn};
-use crate::observed::shown;
+use crate::observed::observed;
 use crate::verdict::Impossible;
 
 /// An element of a list.
@@ -32,7 +32,7 @@ pub(super) struct Lists<'a> {
 }
 
 /// A write that may not have happened.
-struct Doubtful<'a> {
+struct UncertainWrite<'a> {
     at: usize,
     writes: BTreeMap<&'a Bytes, Vec<Element>>,
 }
@@ -51,7 +51,7 @@ impl<'a> Lists<'a> {
                 Outcome::Failed { .. } | Outcome::Unknown => {
                     if let Request::Txn(txn) = &operation.request {
                         let writes = written(&txn.success, &keys, operation)?;
-                        doubtful.push(Doubtful { at, writes });
+                        doubtful.push(UncertainWrite { at, writes });
                     }
                 }
             }
@@ -75,7 +75,7 @@ impl<'a> Lists<'a> {
         keys: &BTreeSet<&'a Bytes>,
     ) -> Result<(), Impossible> {
         let is_past = matches!(&operation.request, Request::Range(range) if range.revision > 0);
-        let Some(shown) = shown(operation).filter(|_| !is_past) else { return Ok(()) };
+        let Some(shown) = observed(operation).filter(|_| !is_past) else { return Ok(()) };
         let mut reads = BTreeMap::new();
         for key in keys {
             if shown.spans.iter().any(|span| span.contains(key)) {
@@ -139,15 +139,15 @@ impl<'a> Lists<'a> {
     }
 
     /// An unknown write happened if an element that only it appends was seen; then all its lists count.
-    fn add_unknown(&mut self, history: &'a History, doubtful: &[Doubtful<'a>]) -> Result<(), Impossible> {
-        let mut open: Vec<&Doubtful<'a>> =
+    fn add_unknown(&mut self, history: &'a History, doubtful: &[UncertainWrite<'a>]) -> Result<(), Impossible> {
+        let mut open: Vec<&UncertainWrite<'a>> =
             doubtful.iter().filter(|write| history.operations[write.at].is_unknown()).collect();
         loop {
             let seen = |(key, list): (&&Bytes, &Vec<Element>)| {
                 let element = list.last();
                 element.is_some_and(|element| self.orders.get(key).is_some_and(|order| order.contains(element)))
             };
-            let happened = |write: &&Doubtful<'_>| write.writes.iter().any(seen);
+            let happened = |write: &&UncertainWrite<'_>| write.writes.iter().any(seen);
             let (happened, rest): (Vec<_>, Vec<_>) = open.into_iter().partition(happened);
             if happened.is_empty() {
                 return Ok(());
@@ -163,7 +163,7 @@ impl<'a> Lists<'a> {
     }
 
     /// Every element of an order was appended by somebody who did so.
-    fn check_elements(&self, history: &History, doubtful: &[Doubtful<'_>]) -> Result<(), Impossible> {
+    fn check_elements(&self, history: &History, doubtful: &[UncertainWrite<'_>]) -> Result<(), Impossible> {
         for transaction in &self.transactions {
             let id = history.operations[transaction.at].id;
             for (key, list) in &transaction.reads {
@@ -214,8 +214,14 @@ impl<'a> Lists<'a> {
 }
 
 /// Operation `id` saw an element that no transaction which happened appended.
-fn unexplained(history: &History, id: u64, key: &Bytes, element: Element, doubtful: &[Doubtful<'_>]) -> Impossible {
-    let wrote = |write: &&Doubtful<'_>| write.writes.get(key).is_some_and(|list| list.last() == Some(&element));
+fn unexplained(
+    history: &History,
+    id: u64,
+    key: &Bytes,
+    element: Element,
+    doubtful: &[UncertainWrite<'_>],
+) -> Impossible {
+    let wrote = |write: &&UncertainWrite<'_>| write.writes.get(key).is_some_and(|list| list.last() == Some(&element));
     match doubtful.iter().find(wrote) {
         Some(write) => {
             let reason = format!("G1a, aborted read: {element} of {key} was appended by a transaction that failed");
@@ -235,7 +241,7 @@ fn keys<'a>(history: &'a History, prefixes: &[&Bytes]) -> BTreeSet<&'a Bytes> {
                 keys.insert(key);
             }
         }
-        if let Some(shown) = shown(operation) {
+        if let Some(shown) = observed(operation) {
             keys.extend(shown.pairs.values().map(|pair| &pair.key));
         }
     }

@@ -42,17 +42,17 @@ pub(super) fn check(history: &History, options: &Options) -> Result<(), Impossib
 }
 
 /// The arrival time of a response, and its operation.
-type Shown = (u64, u64);
+type Evidence = (u64, u64);
 
 /// Responses that show that a contender has gone.
 #[derive(Default)]
 struct Losses<'a> {
     /// By contender: refused writes under its token.
-    refused: BTreeMap<Contender<'a>, Shown>,
+    refused: BTreeMap<Contender<'a>, Evidence>,
     /// By key: deletes that watches delivered, with their revisions.
-    deleted: BTreeMap<&'a Bytes, Vec<(Revision, Shown)>>,
+    deleted: BTreeMap<&'a Bytes, Vec<(Revision, Evidence)>>,
     /// By lock and token: the first response that grants the lock to somebody with that token or a greater one.
-    next: BTreeMap<&'a [u8], BTreeMap<Revision, Shown>>,
+    next: BTreeMap<&'a [u8], BTreeMap<Revision, Evidence>>,
 }
 
 impl<'a> Losses<'a> {
@@ -101,7 +101,7 @@ impl<'a> Losses<'a> {
     }
 
     /// The first response that shows that a contender has gone.
-    fn first(&self, name: &[u8], contender: Contender<'_>) -> Option<Shown> {
+    fn first(&self, name: &[u8], contender: Contender<'_>) -> Option<Evidence> {
         let (token, key) = contender;
         let next = self.next.get(name).and_then(|grants| grants.range(token + 1..).next());
         let deleted = self.deleted.get(key).into_iter().flatten().filter(|(revision, _)| *revision > token);

@@ -18,11 +18,13 @@ impl Search<'_> {
     pub(super) fn explanations(&mut self, at: usize) -> Vec<Vec<Decision>> {
         let item = self.timeline.items[at];
         let makers: Vec<Option<usize>> = match item.event {
-            Event::Seen if !self.made.contains_key(&item.revision) => {
+            Event::Unacknowledged if !self.made.contains_key(&item.revision) => {
                 let is_free = |unknown: &&usize| !self.unknowns[**unknown].is_placed;
                 self.candidates[&item.revision].iter().filter(is_free).map(|unknown| Some(*unknown)).collect()
             }
-            Event::Seen | Event::Write(_) | Event::Ended(_) | Event::Answer(_) | Event::Past(..) => vec![None],
+            Event::Unacknowledged | Event::Write(_) | Event::Ended(_) | Event::Answer(_) | Event::Past(..) => {
+                vec![None]
+            }
         };
         let mut found = Vec::new();
         let base = self.decisions.len();
@@ -50,7 +52,7 @@ impl Search<'_> {
             return;
         }
         if depth == 0 {
-            if self.carry_out_to(at + 1) {
+            if self.execute_to(at + 1) {
                 found.push(self.decisions[base..].to_vec());
                 self.rewind(at);
             }
@@ -97,13 +99,13 @@ impl Search<'_> {
             if job.after < job.until && !self.is_other_order(base, before, unknown) {
                 let kept = self.decisions.len();
                 self.decide(decision);
-                if self.carry_out_to(at) {
+                if self.execute_to(at) {
                     self.explain(at, depth - 1, base, found);
                 } else {
                     is_noticed = true;
                 }
                 self.revoke(kept);
-                let restored = self.carry_out_to(at);
+                let restored = self.execute_to(at);
                 assert!(restored, "the items executed before cannot be replayed");
             }
             let Some(previous) = previous.filter(|_| item.is_some()) else { return };
@@ -127,7 +129,7 @@ impl Search<'_> {
             usize::try_from(fact.version? - 1 - stored.version).ok().filter(|_| is_same_life)
         };
         match item.event {
-            Event::Write(_) | Event::Seen => {
+            Event::Write(_) | Event::Unacknowledged => {
                 let facts = self.timeline.facts.get(&item.revision).into_iter().flatten();
                 facts.filter_map(missing).max().unwrap_or(0)
             }

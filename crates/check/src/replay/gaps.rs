@@ -109,7 +109,7 @@ impl<'a> Search<'a> {
         let places = &places[places.partition_point(|at| *at < start)..];
         for item in places.iter().map(|at| &self.timeline.items[*at]) {
             match item.event {
-                Event::Write(_) | Event::Seen => {
+                Event::Write(_) | Event::Unacknowledged => {
                     let facts = self.timeline.facts.get(&item.revision);
                     // What was seen of this write counts the puts before it.
                     if facts.into_iter().flatten().any(|fact| fact.key == key && fact.version.is_some()) {

@@ -113,7 +113,7 @@ impl<'a> Search<'a> {
 
     /// Who can have made the writes that were seen but not acknowledged.
     fn find_candidates(&mut self) -> Result<(), Impossible> {
-        let seen = self.timeline.items.iter().filter(|item| matches!(item.event, Event::Seen));
+        let seen = self.timeline.items.iter().filter(|item| matches!(item.event, Event::Unacknowledged));
         for item in seen {
             let facts = &self.timeline.facts[&item.revision];
             let can_be = |unknown: &Unknown<'_>| {
@@ -162,7 +162,7 @@ impl<'a> Search<'a> {
                 let why = format!("more than {} steps to explain unknown outcomes", self.options.search_steps_max);
                 return Verdict::Undecided { why };
             }
-            let problem = if at < count { self.carry_out() } else { self.check_slots(is_dense) };
+            let problem = if at < count { self.execute() } else { self.check_slots(is_dense) };
             let problem = match problem {
                 Ok(()) if at == count => return Verdict::Possible { judged: count },
                 Ok(()) => continue,
@@ -175,14 +175,14 @@ impl<'a> Search<'a> {
             if !explanations.is_empty() {
                 self.choices.push(Choice { at, decisions: self.decisions.len(), rest: explanations });
             }
-            if !self.go_on() {
+            if !self.next_alternative() {
                 return self.conclude(is_dense);
             }
         }
     }
 
     /// Takes the next alternative of the last choice; `false` if there is none.
-    fn go_on(&mut self) -> bool {
+    fn next_alternative(&mut self) -> bool {
         let Some(mut choice) = self.choices.pop() else { return false };
         self.revoke(choice.decisions);
         let next = choice.rest.remove(0);
@@ -191,7 +191,7 @@ impl<'a> Search<'a> {
             self.choices.push(choice);
         }
         next.into_iter().for_each(|decision| self.decide(decision));
-        let reached = self.carry_out_to(at + 1);
+        let reached = self.execute_to(at + 1);
         assert!(reached, "an explanation that held does not hold any more");
         true
     }
@@ -252,10 +252,10 @@ impl<'a> Search<'a> {
     }
 
     /// Executes items until `count` are done; returns whether all were as they were answered.
-    pub(super) fn carry_out_to(&mut self, count: usize) -> bool {
+    pub(super) fn execute_to(&mut self, count: usize) -> bool {
         while self.marks.len() < count {
             self.steps += 1;
-            if self.carry_out().is_err() {
+            if self.execute().is_err() {
                 return false;
             }
         }
@@ -263,7 +263,7 @@ impl<'a> Search<'a> {
     }
 
     /// Executes the next item with what was put in before it, and compares. After an error the store is as before.
-    fn carry_out(&mut self) -> Result<(), Impossible> {
+    fn execute(&mut self) -> Result<(), Impossible> {
         let at = self.marks.len();
         let item = self.timeline.items[at];
         let mark = self.store.mark();
@@ -288,27 +288,27 @@ impl<'a> Search<'a> {
 
     fn judge(&mut self, item: &Item<'a>) -> Result<(), Impossible> {
         match item.event {
-            Event::Write(operation) => self.judge_answer(operation, item.revision, true),
-            Event::Ended(operation) => self.judge_end(operation, item.revision),
-            Event::Answer(operation) => self.judge_answer(operation, item.revision, false),
-            Event::Past(operation, range, response) => self.judge_past(operation, item.revision, range, response),
-            Event::Seen => {
+            Event::Write(operation) => self.check_response(operation, item.revision, true),
+            Event::Ended(operation) => self.check_end(operation, item.revision),
+            Event::Answer(operation) => self.check_response(operation, item.revision, false),
+            Event::Past(operation, range, response) => self.check_past(operation, item.revision, range, response),
+            Event::Unacknowledged => {
                 let Some(maker) = self.made.get(&item.revision) else { return Err(self.unexplained(item)) };
                 let request = &self.unknowns[*maker].operation.request;
                 let answer = self.store.apply(request, item.revision);
                 if !answer.is_ok_and(|answer| answer.modified) {
                     return Err(self.unexplained(item));
                 }
-                self.judge_facts(item.revision)
+                self.check_facts(item.revision)
             }
         }
     }
 
-    fn judge_answer(&mut self, at: usize, revision: Revision, modifies: bool) -> Result<(), Impossible> {
+    fn check_response(&mut self, at: usize, revision: Revision, modifies: bool) -> Result<(), Impossible> {
         let operation = &self.history.operations[at];
         let got = operation.response().expect("only answered operations are on the timeline");
         if let Request::Range(range) = &operation.request {
-            return self.judge_past(at, revision, range, got);
+            return self.check_past(at, revision, range, got);
         }
         let Ok(answer) = self.store.apply(&operation.request, revision) else {
             let reason = format!("at revision {revision} a correct store refuses: the key does not exist");
@@ -317,11 +317,11 @@ impl<'a> Search<'a> {
         if !self.store.matches(&operation.request, &answer.response, got) || answer.modified != modifies {
             return Err(self.wrong(operation, revision, &answer.response, got));
         }
-        if modifies { self.judge_facts(revision) } else { Ok(()) }
+        if modifies { self.check_facts(revision) } else { Ok(()) }
     }
 
     /// Keys that go with their lease take a revision, which nobody else has.
-    fn judge_end(&mut self, at: usize, revision: Revision) -> Result<(), Impossible> {
+    fn check_end(&mut self, at: usize, revision: Revision) -> Result<(), Impossible> {
         let operation = &self.history.operations[at];
         let ended = self.store.apply(&operation.request, revision);
         // Of several ends that show one revision, one had keys.
@@ -336,7 +336,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn judge_past(&self, at: usize, revision: Revision, range: &Range, got: &Response) -> Result<(), Impossible> {
+    fn check_past(&self, at: usize, revision: Revision, range: &Range, got: &Response) -> Result<(), Impossible> {
         if self.store.confirms(range, got) {
             return Ok(());
         }
@@ -348,7 +348,7 @@ impl<'a> Search<'a> {
     }
 
     /// What was seen of the writes at `revision`, which have just been executed.
-    fn judge_facts(&self, revision: Revision) -> Result<(), Impossible> {
+    fn check_facts(&self, revision: Revision) -> Result<(), Impossible> {
         for fact in self.timeline.facts.get(&revision).into_iter().flatten() {
             let stored = self.store.get(fact.key).filter(|stored| stored.mod_revision == revision);
             let is_same = stored.is_some_and(|stored| {
@@ -366,7 +366,7 @@ impl<'a> Search<'a> {
     /// The keys of an item.
     pub(super) fn spans(&self, item: &Item<'a>) -> Vec<Span<'a>> {
         match item.event {
-            Event::Seen => {
+            Event::Unacknowledged => {
                 let maker = self.made.get(&item.revision);
                 maker.map_or_else(Vec::new, |unknown| self.unknowns[*unknown].spans.clone())
             }
@@ -390,7 +390,7 @@ impl<'a> Search<'a> {
                 is_plain_put(&self.history.operations[operation].request)
                     && !facts.into_iter().flatten().any(|fact| fact.version.is_some())
             }
-            Event::Seen | Event::Ended(_) | Event::Answer(_) | Event::Past(..) => false,
+            Event::Unacknowledged | Event::Ended(_) | Event::Answer(_) | Event::Past(..) => false,
         }
     }
 
@@ -444,7 +444,7 @@ pub(super) fn only_key<'a>(spans: &[Span<'a>]) -> Option<&'a Bytes> {
 /// The greatest revision a write can have that happened before the item.
 pub(super) fn until(item: &Item<'_>) -> Revision {
     match item.event {
-        Event::Write(_) | Event::Seen => item.revision - 1,
+        Event::Write(_) | Event::Unacknowledged => item.revision - 1,
         Event::Ended(_) | Event::Answer(_) | Event::Past(..) => item.revision,
     }
 }

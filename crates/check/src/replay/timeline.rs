@@ -18,7 +18,7 @@ pub(super) enum Event<'a> {
     /// An acknowledged write. Positions are those in the history.
     Write(usize),
     /// An unacknowledged write whose effect was observed.
-    Seen,
+    Unacknowledged,
     /// Leases that ended, with keys or without.
     Ended(usize),
     /// A response that changed nothing.
@@ -96,7 +96,8 @@ impl<'a> Timeline<'a> {
         timeline.check_facts(history)?;
         timeline.add_ends();
         let seen = timeline.facts.keys().filter(|revision| !timeline.writers.contains_key(revision));
-        let seen: Vec<Item<'_>> = seen.map(|revision| Item { revision: *revision, event: Event::Seen }).collect();
+        let seen: Vec<Item<'_>> =
+            seen.map(|revision| Item { revision: *revision, event: Event::Unacknowledged }).collect();
         timeline.items.extend(seen);
         timeline.items.sort_by_key(|item| (item.revision, item.event.rank()));
         Ok(timeline)
@@ -252,7 +253,7 @@ impl Event<'_> {
     /// The order of what has one revision. Leases without keys end after the write whose revision they show.
     const fn rank(&self) -> u8 {
         match self {
-            Self::Write(_) | Self::Seen => 0,
+            Self::Write(_) | Self::Unacknowledged => 0,
             Self::Ended(_) => 1,
             Self::Answer(_) | Self::Past(..) => 2,
         }

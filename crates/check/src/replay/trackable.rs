@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use crate::ephemeral::Fleeting;
+use crate::ephemeral::EphemeralKeys;
 use crate::history::{Compare, History, Operation, Outcome, Request, Response, Span, Txn};
 
 /// The operations that involve ephemeral keys at most in a condition.
@@ -14,20 +14,20 @@ use crate::history::{Compare, History, Operation, Outcome, Request, Response, Sp
 /// # Errors
 /// The id of a write that touches such keys and others, which cannot be told apart.
 pub(super) fn followed(history: &History) -> Result<Cow<'_, History>, u64> {
-    let fleeting = Fleeting::of(history);
+    let ephemeral = EphemeralKeys::of(history);
     let is_end = |one: &Operation| matches!(&one.request, Request::Lease(lease) if !lease.ended().is_empty());
-    if fleeting.is_empty() && !history.operations.iter().any(is_end) {
+    if ephemeral.is_empty() && !history.operations.iter().any(is_end) {
         return Ok(Cow::Borrowed(history));
     }
     let mut operations = Vec::new();
     for operation in history.operations.iter().filter(|one| !is_end(one)) {
         let spans = operation.request.spans();
-        if !spans.iter().any(|span| fleeting.meets(span)) {
+        if !spans.iter().any(|span| ephemeral.meets(span)) {
             operations.push(operation.clone());
-        } else if let Some(unfenced) = unfenced(operation, &fleeting) {
+        } else if let Some(unfenced) = unfenced(operation, &ephemeral) {
             operations.push(unfenced);
         } else if operation.request.may_write()
-            && !spans.iter().all(|span| matches!(span, Span::Key(key) if fleeting.contains(key)))
+            && !spans.iter().all(|span| matches!(span, Span::Key(key) if ephemeral.contains(key)))
         {
             return Err(operation.id);
         }
@@ -37,12 +37,12 @@ pub(super) fn followed(history: &History) -> Result<Cow<'_, History>, u64> {
 
 /// A transaction whose conditions alone name keys that go unseen, without these conditions; none if it cannot be told
 /// which way it went.
-fn unfenced(operation: &Operation, fleeting: &Fleeting<'_>) -> Option<Operation> {
+fn unfenced(operation: &Operation, ephemeral: &EphemeralKeys<'_>) -> Option<Operation> {
     let Request::Txn(txn) = &operation.request else { return None };
-    let is_fence = |compare: &Compare| fleeting.meets(&Span::new(&compare.key, &compare.range_end));
+    let is_fence = |compare: &Compare| ephemeral.meets(&Span::new(&compare.key, &compare.range_end));
     let compares = txn.compares.iter().filter(|compare| !is_fence(compare)).cloned().collect();
     let kept = Txn { compares, ..txn.clone() };
-    if Request::Txn(kept.clone()).spans().iter().any(|span| fleeting.meets(span)) {
+    if Request::Txn(kept.clone()).spans().iter().any(|span| ephemeral.meets(span)) {
         return None;
     }
     let mut unfenced = operation.clone();

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use super::delivery::{Course, compactions};
+use super::delivery::{Delivery, compactions};
 use crate::changes::{After, Changes};
-use crate::ephemeral::Fleeting;
+use crate::ephemeral::EphemeralKeys;
 use crate::history::{Bytes, Event, History, KeyValue, Op, Operation, Outcome, Request, Revision, Span, Txn};
 use crate::verdict::Impossible;
 
@@ -15,34 +15,34 @@ use crate::verdict::Impossible;
 pub(super) struct Claims<'a> {
     history: &'a History,
     changes: &'a Changes<'a>,
-    fleeting: Fleeting<'a>,
+    ephemeral: EphemeralKeys<'a>,
     /// Changes known only from watches, with the first watch that reported each.
     said: BTreeMap<(Revision, Bytes), (&'a Event, u64)>,
 }
 
 impl<'a> Claims<'a> {
     pub(super) fn new(history: &'a History, changes: &'a Changes<'a>) -> Self {
-        Self { history, changes, fleeting: Fleeting::of(history), said: BTreeMap::new() }
+        Self { history, changes, ephemeral: EphemeralKeys::of(history), said: BTreeMap::new() }
     }
 
     /// Checks each event by itself, and records it.
-    pub(super) fn take_in(&mut self, course: &Course<'a>) -> Result<(), Impossible> {
-        for (at, event) in &course.events {
-            self.is_true(course, *at, event)?;
-            self.says_itself(course, event)?;
-            self.knows_before(course, *at, event)?;
+    pub(super) fn take_in(&mut self, delivery: &Delivery<'a>) -> Result<(), Impossible> {
+        for (at, event) in &delivery.events {
+            self.is_true(delivery, *at, event)?;
+            self.says_itself(delivery, event)?;
+            self.knows_before(delivery, *at, event)?;
         }
         Ok(())
     }
 
     /// Checks an event against the acknowledged write of its revision.
-    fn is_true(&mut self, course: &Course<'a>, at: u64, event: &'a Event) -> Result<(), Impossible> {
+    fn is_true(&mut self, delivery: &Delivery<'a>, at: u64, event: &'a Event) -> Result<(), Impossible> {
         let (key, revision) = (event.key(), event.revision());
         let wrong = |what: String, other: Option<u64>| Impossible {
-            operations: std::iter::once(course.operation.id).chain(other).collect(),
-            ..course.wrong("true", what)
+            operations: std::iter::once(delivery.operation.id).chain(other).collect(),
+            ..delivery.wrong("true", what)
         };
-        let Some(change) = self.changes.at(revision) else { return self.is_said(course, at, event) };
+        let Some(change) = self.changes.at(revision) else { return self.is_said(delivery, at, event) };
         let writer = Some(change.writer.id);
         if at < change.writer.invoked {
             return Err(wrong(format!("{key} at revision {revision} arrived before its write was invoked"), writer));
@@ -56,35 +56,35 @@ impl<'a> Claims<'a> {
     }
 
     /// Checks an event whose revision no response acknowledged.
-    fn is_said(&mut self, course: &Course<'a>, at: u64, event: &'a Event) -> Result<(), Impossible> {
+    fn is_said(&mut self, delivery: &Delivery<'a>, at: u64, event: &'a Event) -> Result<(), Impossible> {
         let (key, revision) = (event.key(), event.revision());
         if revision <= self.changes.whole_until && self.history.header.numbering.has_all_writes() {
-            return Err(course.wrong("true", format!("{key} at revision {revision}, where nothing was written")));
+            return Err(delivery.wrong("true", format!("{key} at revision {revision}, where nothing was written")));
         }
         let may_write = |operation: &&Operation| operation.invoked <= at && may_cause(operation, event);
         let is_unseen = match event {
-            Event::Delete { key, .. } => self.fleeting.contains(key),
-            Event::Put { kv, .. } => self.fleeting.may_join(&kv.key, kv.lease, at),
+            Event::Delete { key, .. } => self.ephemeral.contains(key),
+            Event::Put { kv, .. } => self.ephemeral.may_join(&kv.key, kv.lease, at),
         };
         if !is_unseen && !self.history.operations.iter().any(|operation| may_write(&operation)) {
-            return Err(course.wrong("true", format!("{key} at revision {revision}: no operation writes that")));
+            return Err(delivery.wrong("true", format!("{key} at revision {revision}: no operation writes that")));
         }
-        let (first, by) = *self.said.entry((revision, key.clone())).or_insert((event, course.operation.id));
+        let (first, by) = *self.said.entry((revision, key.clone())).or_insert((event, delivery.operation.id));
         if same(first, event) {
             return Ok(());
         }
         let what = format!("two watches disagree on {key} at revision {revision}");
-        Err(Impossible { operations: vec![course.operation.id, by], ..course.wrong("true", what) })
+        Err(Impossible { operations: vec![delivery.operation.id, by], ..delivery.wrong("true", what) })
     }
 
     /// A put that creates has version 1, and no other has.
-    fn says_itself(&self, course: &Course<'a>, event: &Event) -> Result<(), Impossible> {
+    fn says_itself(&self, delivery: &Delivery<'a>, event: &Event) -> Result<(), Impossible> {
         let Event::Put { kv, .. } = event else { return Ok(()) };
         let KeyValue { key, create_revision, mod_revision, version, .. } = kv;
         let creates = create_revision == mod_revision;
         if creates != (*version == 1) || create_revision > mod_revision {
             let what = format!("{key} at revision {mod_revision} with create {create_revision} and version {version}");
-            return Err(course.wrong("is-create", what));
+            return Err(delivery.wrong("is-create", what));
         }
         // Only of a key that was not touched in between is the past certain.
         let before =
@@ -92,24 +92,24 @@ impl<'a> Claims<'a> {
         if let Some((at, after)) = before
             && let Some(wrong) = contradiction(kv, at, after)
         {
-            return Err(course.wrong("is-create", format!("{key} at revision {mod_revision} {wrong}")));
+            return Err(delivery.wrong("is-create", format!("{key} at revision {mod_revision} {wrong}")));
         }
         Ok(())
     }
 
     /// Checks that the previous pair is correct, and missing only where it may be.
-    fn knows_before(&self, course: &Course<'a>, at: u64, event: &Event) -> Result<(), Impossible> {
+    fn knows_before(&self, delivery: &Delivery<'a>, at: u64, event: &Event) -> Result<(), Impossible> {
         let (key, revision, before) = (event.key(), event.revision(), event.before());
-        let wrong = |what: &str| Err(course.wrong("prev-kv", format!("{key} at revision {revision} {what}")));
+        let wrong = |what: &str| Err(delivery.wrong("prev-kv", format!("{key} at revision {revision} {what}")));
         let creates = matches!(event, Event::Put { kv, .. } if kv.create_revision == kv.mod_revision);
-        if before.is_some() && (creates || !course.watch.prev_kv) {
+        if before.is_some() && (creates || !delivery.watch.prev_kv) {
             return wrong(if creates {
                 "is new, but has a previous pair"
             } else {
                 "has a previous pair that was not requested"
             });
         }
-        if !course.watch.prev_kv || creates {
+        if !delivery.watch.prev_kv || creates {
             return Ok(());
         }
         let Some(before) = before else {
@@ -140,35 +140,35 @@ impl<'a> Claims<'a> {
     }
 
     /// Checks that no event is missing between the start and the last event or progress notification.
-    pub(super) fn nothing_is_missing(&self, course: &Course<'_>) -> Result<(), Impossible> {
-        let Some(covered) = course.covered() else { return Ok(()) };
+    pub(super) fn nothing_is_missing(&self, delivery: &Delivery<'_>) -> Result<(), Impossible> {
+        let Some(covered) = delivery.covered() else { return Ok(()) };
         for (revision, change) in self.changes.range(covered.clone()) {
             for (key, after) in &change.keys {
-                if course.wants(key, after.put.is_some()) && !course.has(revision, key) {
-                    return Err(missing(course, revision, key, change.writer.id));
+                if delivery.wants(key, after.put.is_some()) && !delivery.has(revision, key) {
+                    return Err(missing(delivery, revision, key, change.writer.id));
                 }
             }
         }
         let (from, until) = (*covered.start(), *covered.end());
         for ((revision, key), (event, by)) in self.said.range((from, Bytes::default())..(until + 1, Bytes::default())) {
-            if course.wants(key, matches!(event, Event::Put { .. })) && !course.has(*revision, key) {
-                return Err(missing(course, *revision, key, *by));
+            if delivery.wants(key, matches!(event, Event::Put { .. })) && !delivery.has(*revision, key) {
+                return Err(missing(delivery, *revision, key, *by));
             }
         }
         Ok(())
     }
 }
 
-fn missing(course: &Course<'_>, revision: Revision, key: &Bytes, other: u64) -> Impossible {
+fn missing(delivery: &Delivery<'_>, revision: Revision, key: &Bytes, other: u64) -> Impossible {
     let delivered = |event: &Event| event.revision();
-    let predicate = match course.events.first().map(|(_, event)| delivered(event)) {
-        Some(_) if course.events.iter().any(|(_, event)| delivered(event) == revision) => "atomic",
+    let predicate = match delivery.events.first().map(|(_, event)| delivered(event)) {
+        Some(_) if delivery.events.iter().any(|(_, event)| delivered(event) == revision) => "atomic",
         Some(first) if first < revision => "reliable",
         Some(_) => "resumable",
         None => "reliable",
     };
     let what = format!("{key} at revision {revision} was not delivered");
-    Impossible { operations: vec![course.operation.id, other], ..course.wrong(predicate, what) }
+    Impossible { operations: vec![delivery.operation.id, other], ..delivery.wrong(predicate, what) }
 }
 
 /// Whether an event says what is known.

@@ -8,7 +8,7 @@ use crate::history::{Bytes, Event, History, Operation, Outcome, Request, Revisio
 use crate::verdict::Impossible;
 
 /// The deliveries of one watch, verified to be in order.
-pub(super) struct Course<'a> {
+pub(super) struct Delivery<'a> {
     pub(super) operation: &'a Operation,
     pub(super) watch: &'a Watch,
     /// What was delivered, with the time of it, by revision and key.
@@ -23,7 +23,7 @@ pub(super) struct Course<'a> {
     has_ended: bool,
 }
 
-impl<'a> Course<'a> {
+impl<'a> Delivery<'a> {
     pub(super) fn follow(
         history: &History,
         operation: &'a Operation,
@@ -32,22 +32,22 @@ impl<'a> Course<'a> {
     ) -> Result<Self, Impossible> {
         let start = (watch.start_revision > 0).then_some(watch.start_revision);
         let (events, seen) = (Vec::new(), BTreeSet::new());
-        let mut course = Self { operation, watch, events, seen, start, last: 0, told: 0, has_ended: false };
+        let mut delivery = Self { operation, watch, events, seen, start, last: 0, told: 0, has_ended: false };
         for (at, batch) in batches.iter().enumerate() {
-            if course.has_ended {
-                return Err(course.wrong("cancel", format!("a batch of revision {} follows the end", batch.revision)));
+            if delivery.has_ended {
+                return Err(delivery.wrong("cancel", format!("a batch of revision {} follows the end", batch.revision)));
             }
             if batch.created {
-                course.created(at, batch)?;
+                delivery.created(at, batch)?;
             }
-            course.deliver(batch)?;
+            delivery.deliver(batch)?;
             if batch.is_end() {
-                course.end(history, batch)?;
+                delivery.end(history, batch)?;
             } else if batch.events.is_empty() && !batch.created {
-                course.progress(batch.revision)?;
+                delivery.progress(batch.revision)?;
             }
         }
-        Ok(course)
+        Ok(delivery)
     }
 
     /// How many events there were.

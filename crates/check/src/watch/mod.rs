@@ -16,7 +16,7 @@ use crate::changes::Changes;
 use crate::history::{History, Operation, Request, Response, Watch, WatchBatch};
 use crate::verdict::{Impossible, Verdict};
 use claims::Claims;
-use delivery::Course;
+use delivery::Delivery;
 
 /// Checks `history`.
 #[must_use]
@@ -29,15 +29,15 @@ pub fn check(history: &History) -> Verdict {
 }
 
 fn judge(history: &History, changes: &Changes<'_>) -> Result<usize, Impossible> {
-    let mut courses = Vec::new();
+    let mut deliveries = Vec::new();
     let mut claims = Claims::new(history, changes);
     for (operation, watch, batches) in watches(history) {
-        let course = Course::follow(history, operation, watch, batches)?;
-        claims.take_in(&course)?;
-        courses.push(course);
+        let delivery = Delivery::follow(history, operation, watch, batches)?;
+        claims.take_in(&delivery)?;
+        deliveries.push(delivery);
     }
-    courses.iter().try_for_each(|course| claims.nothing_is_missing(course))?;
-    Ok(courses.iter().map(Course::events).sum())
+    deliveries.iter().try_for_each(|delivery| claims.nothing_is_missing(delivery))?;
+    Ok(deliveries.iter().map(Delivery::events).sum())
 }
 
 fn watches(history: &History) -> impl Iterator<Item = (&Operation, &Watch, &[WatchBatch])> {

@@ -97,7 +97,7 @@ pub(super) fn frugal_strategy() -> Arc<Leveled> {
 }
 
 /// The number of the active version, as named by `current` in the tree at `path`.
-pub(super) fn version_in_force(path: &Path) -> Option<u64> {
+pub(super) fn active_version(path: &Path) -> Option<u64> {
     let current = std::fs::read(path.join("current")).ok()?;
     Some(u64::from_le_bytes(current.first_chunk().copied()?))
 }
@@ -148,5 +148,5 @@ pub(super) fn fault(operation: &'static str, path: &Path, error: &lsm_tree::Erro
 
 /// The fault for damage in the tree at `path`.
 pub(super) fn damaged(path: &Path, detail: &str) -> Fault {
-    Fault::Corrupt { place: path.display().to_string(), detail: format!("{detail}; {}", crate::advice::REPLACE) }
+    Fault::Corrupt { place: path.display().to_string(), detail: format!("{detail}; {}", crate::advice::REPLACE_NODE) }
 }

@@ -15,20 +15,20 @@ use tracing::debug;
 
 use super::early_writeback::{TABLES, numbers};
 use crate::disk::FreeSpace;
-use crate::free_space::no_room;
+use crate::free_space::no_space;
 
 /// How long a kind of work backs off after running out of space.
-const REST: Duration = Duration::from_secs(1);
+const BACKOFF: Duration = Duration::from_secs(1);
 /// A compaction writes a lot before it runs out of space, so its backoff doubles each time, up to this.
-const COMPACTION_REST_MAX: Duration = Duration::from_secs(32);
+const COMPACTION_BACKOFF_MAX: Duration = Duration::from_secs(32);
 /// The space that a flush needs in addition to its rows: the list of tables, and table metadata.
 const FLUSH_OVERHEAD_BYTES: u64 = 1 << 20;
 /// The space that compactions leave free for the log, flushes and other programs; less on a small disk.
-const LEFT_BYTES: u64 = 16 << 20;
+const HEADROOM_BYTES: u64 = 16 << 20;
 /// On a small disk the headroom is its size divided by this.
-const LEFT_PART: u64 = 64;
+const HEADROOM_DIVISOR: u64 = 64;
 /// How many table numbers are remembered before those of removed tables are pruned.
-const KNOWN_MAX: usize = 4096;
+const KNOWN_TABLES_MAX: usize = 4096;
 
 /// Kinds of work that write tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,11 +45,11 @@ pub(super) enum Work {
 struct Failure {
     at: Instant,
     fault: Fault,
-    rest: Duration,
+    backoff: Duration,
 }
 
 /// Tracks the work of a tree that ran out of disk space.
-pub(super) struct Room {
+pub(super) struct DiskFullState {
     tables: PathBuf,
     /// Held shared while tables are written, and exclusively while unfinished ones are removed.
     writing: RwLock<()>,
@@ -61,7 +61,7 @@ pub(super) struct Room {
     failures: Mutex<[Option<Failure>; 4]>,
 }
 
-impl Room {
+impl DiskFullState {
     /// For the tree at `path`, which has these tables.
     pub(super) fn new(path: &Path, known: BTreeSet<u64>) -> Self {
         Self {
@@ -80,7 +80,7 @@ impl Room {
     pub(super) fn enter(&self, work: Work) -> Result<RwLockReadGuard<'_, ()>, Fault> {
         let failures = self.failures.lock();
         if let Some(failure) = &failures[work as usize]
-            && (failure.at.elapsed() < failure.rest || !self.remove_unfinished())
+            && (failure.at.elapsed() < failure.backoff || !self.remove_unfinished())
         {
             return Err(failure.fault.clone());
         }
@@ -97,7 +97,7 @@ impl Room {
     pub(super) fn learn(&self, tables: impl Iterator<Item = u64>) {
         let mut known = self.known.lock();
         known.extend(tables);
-        if known.len() > KNOWN_MAX {
+        if known.len() > KNOWN_TABLES_MAX {
             let existing: BTreeSet<u64> = numbers(&self.tables).collect();
             known.retain(|number| existing.contains(number));
         }
@@ -116,11 +116,11 @@ impl Room {
         debug!(?work, %fault, "not enough disk space; backing off");
         let mut failures = self.failures.lock();
         let last = &mut failures[work as usize];
-        let rest = match last {
-            Some(last) if work == Work::Compaction => (last.rest * 2).min(COMPACTION_REST_MAX),
-            _ => REST,
+        let backoff = match last {
+            Some(last) if work == Work::Compaction => (last.backoff * 2).min(COMPACTION_BACKOFF_MAX),
+            _ => BACKOFF,
         };
-        *last = Some(Failure { at: Instant::now(), fault: fault.clone(), rest });
+        *last = Some(Failure { at: Instant::now(), fault: fault.clone(), backoff });
         drop(failures);
         self.has_unfinished.store(true, Ordering::Release);
         self.remove_unfinished();
@@ -164,7 +164,7 @@ impl Room {
         // If this fails, the write fails too and reports the error.
         match FreeSpace::at(&self.tables) {
             Ok(Some(space)) if space.free_bytes < needed => {
-                Err(no_room(operation, &self.tables, space.free_bytes, needed))
+                Err(no_space(operation, &self.tables, space.free_bytes, needed))
             }
             _ => Ok(()),
         }
@@ -181,7 +181,7 @@ impl Room {
 pub(super) fn free_beyond(path: &Path) -> Option<u64> {
     // If this fails, the write fails too and reports the error.
     let space = FreeSpace::at(path).ok().flatten()?;
-    Some(space.free_bytes.saturating_sub(LEFT_BYTES.min(space.total_bytes / LEFT_PART)))
+    Some(space.free_bytes.saturating_sub(HEADROOM_BYTES.min(space.total_bytes / HEADROOM_DIVISOR)))
 }
 
 #[cfg(test)]
@@ -196,20 +196,20 @@ mod tests {
         let write = |number: u64| std::fs::write(tables.join(number.to_string()), "rows").expect("write");
         let left = || numbers(&tables).collect::<BTreeSet<_>>();
         (1..=4).for_each(write);
-        let room = Room::new(tree.path(), BTreeSet::from([1, 2]));
+        let disk_full = DiskFullState::new(tree.path(), BTreeSet::from([1, 2]));
         // A view may still read table 1 when the tree has replaced it.
-        room.learn([2, 3].into_iter());
-        let fault = no_room("flush", &tables, 0, 1);
-        let compaction = room.enter(Work::Compaction).expect("nothing has failed");
-        room.failed(Work::Flush, &fault);
+        disk_full.learn([2, 3].into_iter());
+        let fault = no_space("flush", &tables, 0, 1);
+        let compaction = disk_full.enter(Work::Compaction).expect("nothing has failed");
+        disk_full.failed(Work::Flush, &fault);
         assert_eq!(left(), BTreeSet::from([1, 2, 3, 4]), "4 may belong to the compaction");
-        assert!(room.is_short());
+        assert!(disk_full.is_short());
         drop(compaction);
-        room.failed(Work::Flush, &fault);
+        disk_full.failed(Work::Flush, &fault);
         assert_eq!(left(), BTreeSet::from([1, 2, 3]));
-        assert_eq!(room.enter(Work::Flush).map(drop), Err(fault), "too early");
-        room.enter(Work::Compaction).map(drop).expect("compactions may have space");
-        room.done(Work::Flush);
-        assert!(!room.is_short());
+        assert_eq!(disk_full.enter(Work::Flush).map(drop), Err(fault), "too early");
+        disk_full.enter(Work::Compaction).map(drop).expect("compactions may have space");
+        disk_full.done(Work::Flush);
+        assert!(!disk_full.is_short());
     }
 }

@@ -21,7 +21,7 @@ pub(super) const TABLES: &str = "tables";
 /// Bytes written between two writeback hints.
 const PIECE_BYTES: usize = 128 << 10;
 /// Pause after each piece in a flush that is not urgent, so that the disk is free for the log in between.
-const REST: Duration = Duration::from_millis(2);
+const PIECE_PAUSE: Duration = Duration::from_millis(2);
 
 /// Starts the writeback of the tables that are being written in a directory.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl EarlyWriteback {
     /// As [`Self::written`], and pauses after each piece unless the flush `is_urgent`.
     pub(super) fn written_gently(&mut self, bytes: usize, is_urgent: impl FnOnce() -> bool) {
         if self.written(bytes) && !is_urgent() {
-            std::thread::sleep(REST);
+            std::thread::sleep(PIECE_PAUSE);
         }
     }
 

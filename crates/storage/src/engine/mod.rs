@@ -145,9 +145,9 @@ pub struct LsmEngine {
     /// Notified when a replacement of rows ends.
     replaced: Condvar,
     /// One builder is made at a time.
-    making: Mutex<()>,
+    building: Mutex<()>,
     /// One compaction at a time.
-    upkeep: Mutex<()>,
+    compacting: Mutex<()>,
 }
 
 impl LsmEngine {
@@ -179,8 +179,8 @@ impl LsmEngine {
             current: RwLock::new(Arc::new(store)),
             writer: Mutex::new(None),
             replaced: Condvar::new(),
-            making: Mutex::new(()),
-            upkeep: Mutex::new(()),
+            building: Mutex::new(()),
+            compacting: Mutex::new(()),
         })
     }
 
@@ -214,7 +214,7 @@ impl LsmEngine {
     /// # Errors
     /// [`Fault::Io`], permanently unless the disk is full.
     pub fn compact(&self) -> Result<bool, Fault> {
-        let _one = self.upkeep.lock();
+        let _one = self.compacting.lock();
         self.store().compact()
     }
 
@@ -224,7 +224,7 @@ impl LsmEngine {
     /// # Errors
     /// [`Fault::Io`], permanently unless the disk is full.
     pub fn compact_fully(&self) -> Result<(), Fault> {
-        let _one = self.upkeep.lock();
+        let _one = self.compacting.lock();
         self.flush_all()?;
         self.store().compact_fully()
     }
@@ -297,7 +297,7 @@ impl LsmEngine {
     /// # Errors
     /// [`Fault::Io`].
     pub fn builder(&self, space: Space) -> Result<EngineBuilder, Fault> {
-        let _one = self.making.lock();
+        let _one = self.building.lock();
         let mut number = self.store().number() + 1;
         while pointer::tree_path(&self.root, number).exists() {
             number += 1;
@@ -318,7 +318,7 @@ impl LsmEngine {
     /// # Panics
     /// If the builder was not made by this engine since its last installation of a tree: a bug of the caller.
     pub fn install(&self, built: Built) -> Result<(), Fault> {
-        let writer = self.alone();
+        let writer = self.lock_writer();
         if built.space.is_first() && !holds_others(&self.store())? {
             return self.switch_to(built.into_store());
         }
@@ -335,11 +335,11 @@ impl LsmEngine {
     /// For the first group, which every node holds.
     pub fn forget(&self, space: Space) -> Result<(), Fault> {
         assert!(!space.is_first(), "group 0 is never forgotten");
-        self.replace(self.alone(), space, None)
+        self.replace(self.lock_writer(), space, None)
     }
 
     /// Waits until no rows are being replaced.
-    fn alone(&self) -> MutexGuard<'_, Option<Space>> {
+    fn lock_writer(&self) -> MutexGuard<'_, Option<Space>> {
         let mut writer = self.writer.lock();
         self.replaced.wait_while(&mut writer, |replacing| replacing.is_some());
         writer

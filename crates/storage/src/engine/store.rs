@@ -24,10 +24,10 @@ use parking_lot::Mutex;
 use super::arena::SpareChunks;
 use super::buffer::Buffer;
 use super::config::{
-    Caches, LEVEL0_RUNS_FULL, LEVEL0_RUNS_HIGH, TABLE_BYTES, fault, frugal_strategy, open_tree, strategy,
-    verify_version, version_in_force,
+    Caches, LEVEL0_RUNS_FULL, LEVEL0_RUNS_HIGH, TABLE_BYTES, active_version, fault, frugal_strategy, open_tree,
+    strategy, verify_version,
 };
-use super::disk_full::{Room, Work};
+use super::disk_full::{DiskFullState, Work};
 use super::early_writeback::EarlyWriteback;
 use super::foreign;
 use super::layers::{Layers, newest_first, newest_rows, tree_row};
@@ -46,10 +46,10 @@ pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
 const MARK_TAGS: [u8; 2] = [MARK_KEY[0].to_ascii_uppercase(), MARK_KEY[0]];
 
 /// Sealed buffers that may wait in memory for space on the disk.
-const SEALED_MAX_WITHOUT_ROOM: usize = 32;
+const SEALED_MAX_ON_FULL_DISK: usize = 32;
 /// How often, and at what interval, the list of tables is checked after a failure.
-const VERSION_LOOKS: u32 = 20;
-const VERSION_PAUSE: Duration = Duration::from_millis(10);
+const VERSION_CHECKS: u32 = 20;
+const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a view sees, and which sequence numbers are in use by views.
 struct Snapshots {
@@ -88,7 +88,7 @@ pub(super) struct Store {
     level0_runs: AtomicUsize,
     /// The first fatal error of a flush or compaction.
     failed: OnceLock<Fault>,
-    room: Room,
+    disk_full: DiskFullState,
 }
 
 /// Encoded marks of replicated groups.
@@ -125,7 +125,7 @@ impl Store {
         let nothing = |tags| (tree.table_count() == 0).then(|| Arc::new(ResidentGroup::empty(tags, &spare)));
         let resident = ResidentRows(GROUPS.map(nothing));
         let level0_runs = AtomicUsize::new(tree.l0_run_count());
-        let room = Room::new(&path, tree.current_version().iter_tables().map(Table::id).collect());
+        let disk_full = DiskFullState::new(&path, tree.current_version().iter_tables().map(Table::id).collect());
         let active = Arc::new(Buffer::new(&spare, &buffered_bytes));
         let layers = Layers { active, sealed: Vec::new(), resident };
         Ok(Self {
@@ -146,7 +146,7 @@ impl Store {
             doomed: AtomicBool::new(false),
             level0_runs,
             failed: OnceLock::new(),
-            room,
+            disk_full,
         })
     }
 
@@ -225,20 +225,20 @@ impl Store {
     /// active. Its next list would overwrite the active file.
     ///
     /// Running out of space is not fatal as long as the tree knows which list is active: the step can be retried.
-    fn keep_up<T>(&self, work: Work, piece: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+    fn run_maintenance<T>(&self, work: Work, piece: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
         if let Some(fault) = self.failed.get() {
             return Err(fault.clone());
         }
-        let writing = self.room.enter(work)?;
+        let writing = self.disk_full.enter(work)?;
         let done = piece();
         drop(writing);
         match done {
             Ok(done) => {
-                self.room.done(work);
+                self.disk_full.done(work);
                 Ok(done)
             }
             Err(fault) if is_full(&fault) && self.knows_its_version() => {
-                self.room.failed(work, &fault);
+                self.disk_full.failed(work, &fault);
                 Err(fault)
             }
             // If two steps fail concurrently, either error will do.
@@ -249,18 +249,18 @@ impl Store {
     /// Whether the active list of tables on disk is the one that the tree assumes.
     fn knows_its_version(&self) -> bool {
         // Another maintenance step may have updated only one of the two so far.
-        (0..VERSION_LOOKS).any(|look| {
+        (0..VERSION_CHECKS).any(|look| {
             if look > 0 {
-                std::thread::sleep(VERSION_PAUSE);
+                std::thread::sleep(VERSION_CHECK_INTERVAL);
             }
-            version_in_force(&self.path) == Some(self.tree.current_version().id())
+            active_version(&self.path) == Some(self.tree.current_version().id())
         })
     }
 
     /// Writes sealed buffers to level 0, durably and all at once. Returns whether there were any.
     pub(super) fn flush(&self) -> Result<bool, Fault> {
         let _one = self.flusher.lock();
-        self.keep_up(Work::Flush, || self.flush_once())
+        self.run_maintenance(Work::Flush, || self.flush_once())
     }
 
     fn flush_once(&self) -> Result<bool, Fault> {
@@ -269,7 +269,7 @@ impl Store {
             self.load_resident()?;
             return Ok(false);
         }
-        let fits = |bytes| self.room.check("flush", bytes);
+        let fits = |bytes| self.disk_full.check("flush", bytes);
         // If not all of them fit the disk, the oldest ones may.
         let all_fit = fits(bytes_of(&sealed)).or_else(|_| fits(bytes_to_write(&sealed))).is_ok();
         for buffers in sealed.chunks(if all_fit { sealed.len() } else { 1 }) {
@@ -309,10 +309,10 @@ impl Store {
     /// Makes tables part of level 0, all in one durable step.
     fn register(&self, operation: &'static str, tables: &[Table]) -> Result<(), Fault> {
         // Before the tree has them: a compaction may replace them at once, and views still read them.
-        self.room.learn(tables.iter().map(Table::id));
+        self.disk_full.learn(tables.iter().map(Table::id));
         let registered = self.tree.register_tables(tables, None, None, &[], self.watermark());
         registered.map_err(|error| {
-            self.room.forget(tables.iter().map(Table::id));
+            self.disk_full.forget(tables.iter().map(Table::id));
             self.fault(operation, &error)
         })
     }
@@ -324,10 +324,10 @@ impl Store {
         self.seal();
         self.flush()?;
         let bytes = new.map_or(0, |new| new.tree.disk_space());
-        self.keep_up(Work::Replacement, || {
-            self.room.check("install", bytes)?;
+        self.run_maintenance(Work::Replacement, || {
+            self.disk_full.check("install", bytes)?;
             let tables = self.tables_with_changes(space, new)?;
-            if tables.is_empty() { Ok(()) } else { self.put_in_force(space, &tables) }
+            if tables.is_empty() { Ok(()) } else { self.activate_tables(space, &tables) }
         })
     }
 
@@ -345,7 +345,7 @@ impl Store {
     }
 
     /// Makes tables with rows of a replicated group part of the tree, and of what views see.
-    fn put_in_force(&self, space: Space, tables: &[Table]) -> Result<(), Fault> {
+    fn activate_tables(&self, space: Space, tables: &[Table]) -> Result<(), Fault> {
         // A flush relies on being the only one to add rows to the tree.
         let flusher = self.flusher.lock();
         // No batch may be published before the caches are empty: the next view would see the tables and old rows.
@@ -429,7 +429,7 @@ impl Store {
 
     /// Lets new views see the newest version of the tree, so that older ones, and the files they hold, can go.
     fn settle_versions(&self) -> Result<(), Fault> {
-        self.room.learn(self.tree.current_version().iter_tables().map(Table::id));
+        self.disk_full.learn(self.tree.current_version().iter_tables().map(Table::id));
         let writer = self.writer.lock();
         self.snapshots.lock().published = self.seqno.get();
         drop(writer);
@@ -446,11 +446,11 @@ impl Store {
 
     /// Performs one compaction if one is due. Returns whether it did.
     pub(super) fn compact(&self) -> Result<bool, Fault> {
-        self.keep_up(Work::Compaction, || self.compact_once())
+        self.run_maintenance(Work::Compaction, || self.compact_once())
     }
 
     fn compact_once(&self) -> Result<bool, Fault> {
-        let is_roomy = self.room.has_room_for_a_copy(self.tree.disk_space());
+        let is_roomy = self.disk_full.has_room_for_a_copy(self.tree.disk_space());
         let strategy = if is_roomy { strategy(self.layers().resident.all()) } else { frugal_strategy() };
         let before = self.tree.current_version().id();
         self.tree.compact(strategy, self.watermark()).map_err(|error| self.fault("compact", &error))?;
@@ -464,7 +464,7 @@ impl Store {
     /// Rewrites all tables without deleted or replaced rows. Takes time proportional to the data, and as much disk
     /// space as the remaining rows.
     pub(super) fn compact_fully(&self) -> Result<(), Fault> {
-        self.keep_up(Work::FullCompaction, || {
+        self.run_maintenance(Work::FullCompaction, || {
             if self.tree.table_count() == 0 {
                 return Ok(());
             }
@@ -516,7 +516,7 @@ impl Store {
     pub(super) fn pressure(&self) -> Pressure {
         let (sealed, runs) = (self.sealed_count(), self.level0_runs.load(Ordering::Relaxed));
         let is_full = sealed > self.options.sealed_max || runs >= LEVEL0_RUNS_FULL;
-        if is_full && self.room.is_short() && sealed <= SEALED_MAX_WITHOUT_ROOM {
+        if is_full && self.disk_full.is_short() && sealed <= SEALED_MAX_ON_FULL_DISK {
             // Waiting would not help, and reads wait for what was written before them.
             Pressure::High
         } else if is_full {
@@ -530,12 +530,12 @@ impl Store {
 
     /// Whether sealed buffers wait for space on the disk.
     pub(super) fn waits_for_room(&self) -> bool {
-        self.room.refuses_flushes()
+        self.disk_full.refuses_flushes()
     }
 
     /// Buffers take more memory than was granted.
     pub(super) fn overfull(&self) -> bool {
-        self.sealed_count() > self.options.sealed_max + 1 && !self.room.is_short()
+        self.sealed_count() > self.options.sealed_max + 1 && !self.disk_full.is_short()
     }
 
     pub(super) fn stats(&self) -> EngineStats {

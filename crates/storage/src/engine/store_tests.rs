@@ -230,7 +230,7 @@ fn the_rows_of_a_group_are_replaced_at_one_moment() {
     let before = Arc::clone(&store).view();
     let tables = store.tables_with_changes(group, Some(&new)).expect("tables");
     assert!(is(&store, "old", 0..300) && is(&left_by_a_crash("before"), "old", 0..300));
-    store.put_in_force(group, &tables).expect("in force");
+    store.activate_tables(group, &tables).expect("in force");
     assert!(is(&store, "new", 200..500) && is(&left_by_a_crash("after"), "new", 200..500));
     assert_eq!(before.get(&group.placed(b"c0000")), Ok(Some("old".into())), "a view from before");
     for store in [&store, &left_by_a_crash("others")] {
@@ -238,7 +238,7 @@ fn the_rows_of_a_group_are_replaced_at_one_moment() {
     }
 }
 
-/// The way to get [`Store::put_in_force`] wrong: rows in memory that the tree does not have any more.
+/// The way to get [`Store::activate_tables`] wrong: rows in memory that the tree does not have any more.
 #[test]
 fn resident_rows_that_outlive_a_replacement_are_noticed() {
     let dir = tempfile::tempdir().expect("temporary directory");

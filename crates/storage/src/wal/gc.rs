@@ -24,7 +24,7 @@ use super::segment::{DIR, FIRST_FRAME, Segment, segment_name, spare_name, write_
 use super::writer::frame_bytes_max;
 use super::{Wal, with_margin};
 use crate::disk::{BLOCK_BYTES, File, is_full};
-use crate::free_space::no_room;
+use crate::free_space::no_space;
 
 /// Bytes filled with zeros, or rewritten, per step.
 const STEP_BYTES: u64 = 1024 * 1024;
@@ -38,7 +38,7 @@ const SEGMENTS_BEFORE_CLEANING: usize = 8;
 /// Complete files kept for reuse.
 const SPARES_MAX: usize = 3;
 /// On a full disk the log reserves this much space for the records that it rewrites to free old segments.
-const UPKEEP_BYTES: u64 = 2 * STEP_BYTES;
+const GC_RESERVE_BYTES: u64 = 2 * STEP_BYTES;
 
 /// How much space the log has left.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -149,7 +149,7 @@ impl Wal {
     pub fn make_room(&mut self, bytes: u64) -> Result<bool, Fault> {
         self.check()?;
         loop {
-            let kept = if self.spares.full.is_some() { UPKEEP_BYTES } else { 0 };
+            let kept = if self.spares.full.is_some() { GC_RESERVE_BYTES } else { 0 };
             if self.has_room(bytes + kept) {
                 return Ok(true);
             }
@@ -159,7 +159,7 @@ impl Wal {
                     let dropped = self.drop_filling();
                     self.poison_on_error(dropped)?;
                     self.spares.full = Some(fault);
-                    return Ok(self.has_room(bytes + UPKEEP_BYTES));
+                    return Ok(self.has_room(bytes + GC_RESERVE_BYTES));
                 }
                 Err(fault) => return self.poison_on_error(Err(fault)),
             }
@@ -302,7 +302,7 @@ impl Wal {
         let wanted = self.spare_bytes();
         let needed = with_margin(wanted);
         let free = self.disk.free_bytes(DIR)?.filter(|free| *free < needed);
-        let full = free.map(|free| no_room("create a log segment", Path::new(&self.disk.describe(DIR)), free, needed));
+        let full = free.map(|free| no_space("create a log segment", Path::new(&self.disk.describe(DIR)), free, needed));
         let size = match &full {
             None => wanted,
             Some(fault) => {

@@ -216,7 +216,7 @@ pub(crate) fn damaged(file: &str, offset: u64, detail: &str) -> Fault {
         place: format!("{file} at byte {offset}"),
         detail: format!(
             "{detail}; this node must not start with a damaged log, it might forget a promise: {}",
-            crate::advice::REPLACE
+            crate::advice::REPLACE_NODE
         ),
     }
 }

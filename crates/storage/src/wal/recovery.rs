@@ -22,7 +22,7 @@ use parking_lot::RwLock;
 use super::gc::Spares;
 use super::reader::Loaded;
 use super::record::{Change, damaged};
-use super::scan::{Place, Scan, WINDOW_BYTES, Window};
+use super::scan::{LogPosition, Scan, WINDOW_BYTES, Window};
 use super::segment::{
     DIR, FIRST_FRAME, Named, Segment, WalIdentity, open_segment, parse_name, segment_name, spare_name, write_header,
 };
@@ -79,7 +79,7 @@ impl RecoveredLog {
 pub(super) fn lost(group: GroupId, detail: &str) -> Fault {
     Fault::Corrupt {
         place: format!("the log of group {group}"),
-        detail: format!("{detail}; this node may have forgotten promises: {}", crate::advice::REPLACE),
+        detail: format!("{detail}; this node may have forgotten promises: {}", crate::advice::REPLACE_NODE),
     }
 }
 
@@ -156,7 +156,7 @@ pub(super) fn open(
                 place: disk.describe(DIR),
                 detail: format!(
                     "the log is missing from a data directory that had one; this node may have forgotten promises: {}",
-                    crate::advice::REPLACE
+                    crate::advice::REPLACE_NODE
                 ),
             });
         }
@@ -275,7 +275,7 @@ fn sort_files(
     disk: &dyn Disk,
     options: WalOptions,
     segments: &[(Arc<Segment>, u64)],
-    end: Place,
+    end: LogPosition,
     oldest: u64,
     spare_numbers: &[u64],
 ) -> Result<Spares, Fault> {

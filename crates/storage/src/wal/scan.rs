@@ -21,7 +21,7 @@ pub(super) const WINDOW_BYTES: u64 = 1024 * 1024;
 
 /// A position in the log.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct LogPosition {
     /// Position in the list of segments.
     pub(super) segment: usize,
     pub(super) offset: u64,
@@ -39,10 +39,10 @@ pub(super) struct Scan {
     /// Changes of a flush that is not complete yet.
     pending: Vec<(GroupId, Change, Location)>,
     /// Where that flush starts.
-    pending_from: Option<Place>,
+    pending_from: Option<LogPosition>,
     /// The last complete flush starts and ends here.
-    pub(super) start: Place,
-    pub(super) end: Place,
+    pub(super) start: LogPosition,
+    pub(super) end: LogPosition,
     /// The counters as they were there.
     pub(super) sequence: u64,
     pub(super) flush: u64,
@@ -63,8 +63,8 @@ impl Scan {
             oldest: 0,
             pending: Vec::new(),
             pending_from: None,
-            start: Place { segment: 0, offset: FIRST_FRAME },
-            end: Place { segment: 0, offset: FIRST_FRAME },
+            start: LogPosition { segment: 0, offset: FIRST_FRAME },
+            end: LogPosition { segment: 0, offset: FIRST_FRAME },
             sequence: 1,
             flush: 1,
             gap_before: 0,
@@ -136,7 +136,7 @@ impl Scan {
         body: &Bytes,
     ) -> Result<(), Fault> {
         if self.pending_from.is_none() {
-            self.pending_from = Some(Place { segment: position, offset });
+            self.pending_from = Some(LogPosition { segment: position, offset });
         }
         let mut at = 0;
         while at < body.len() {
@@ -161,7 +161,7 @@ impl Scan {
                 .map_err(|detail| damaged(&segment.place(&*self.disk), u64::from(location.offset), &detail))?;
         }
         self.start = self.pending_from.take().unwrap_or(self.end);
-        self.end = Place { segment: position, offset: offset + header.span() };
+        self.end = LogPosition { segment: position, offset: offset + header.span() };
         (self.lsn, self.oldest) = (header.lsn, header.oldest);
         (self.sequence, self.flush) = (header.sequence + 1, header.flush + 1);
         Ok(())
