@@ -95,7 +95,7 @@ impl<'a> Changes<'a> {
         self.whole_until = revision;
     }
 
-    /// What the request and its response say by themselves.
+    /// Derives what follows from the request and its response alone.
     fn derive(&mut self, revision: Revision, writer: &'a Operation) {
         let mut change = Change { writer, keys: BTreeMap::new(), is_whole: true };
         match (&writer.request, writer.response()) {

@@ -11,7 +11,7 @@ use crate::history::{Bytes, History, Lock, Request, Span};
 pub(crate) struct EphemeralKeys<'a> {
     /// Keys that were ever attached to a lease.
     leased: BTreeSet<&'a Bytes>,
-    /// By the name of a lock: the leases that asked for it, and when.
+    /// By lock name: the leases that requested it, and when.
     queues: BTreeMap<&'a [u8], Vec<(i64, u64)>>,
 }
 

@@ -66,13 +66,13 @@ type Contender<'a> = (Revision, &'a Bytes);
 /// The period during which a contender is known to have existed.
 #[derive(Clone, Copy)]
 struct Presence<'a> {
-    /// The last revision at which somebody saw it.
+    /// The last revision at which it was observed.
     until: Revision,
     /// The operation that observed it.
     seen_by: &'a Operation,
 }
 
-/// One lock: everybody who was seen in its queue, and what was granted.
+/// One lock: all contenders observed in its queue, and its grants.
 #[derive(Default)]
 struct Queue<'a> {
     stays: BTreeMap<Contender<'a>, Presence<'a>>,
@@ -82,7 +82,7 @@ struct Queue<'a> {
     absent: BTreeMap<&'a Bytes, Vec<(Revision, u64)>>,
 }
 
-/// All locks that somebody was granted.
+/// All locks that were ever granted.
 #[derive(Default)]
 struct Locks<'a> {
     by_name: BTreeMap<&'a [u8], Queue<'a>>,
@@ -156,7 +156,7 @@ impl<'a> Locks<'a> {
                 self.were_shown(operation, at, kvs);
             }
             (Request::Txn(txn), response) => {
-                // What a transaction compares and reads is what was there before its own writes.
+                // A transaction compares and reads the state before its own writes.
                 let at = if modifies(operation) { revision - 1 } else { revision };
                 self.take_in_txn(operation, at, txn, response);
             }
@@ -210,7 +210,7 @@ impl<'a> Locks<'a> {
     }
 }
 
-/// What a compare says of a contender when it holds.
+/// What a successful compare proves about a contender.
 fn guard(compare: &Compare) -> Option<(&Bytes, Revision)> {
     match (&compare.target, compare.result) {
         (CompareTarget::Create(token), CompareResult::Equal) if *token > 0 && compare.range_end.is_empty() => {
@@ -299,7 +299,7 @@ fn show(name: &[u8]) -> Bytes {
 /// The values of fence workloads.
 struct Fenced<'a> {
     prefixes: Vec<&'a Bytes>,
-    /// By key and revision, with who says so.
+    /// By key and revision, with the operation that reports the value.
     values: BTreeMap<(&'a Bytes, Revision), (&'a Bytes, u64)>,
 }
 

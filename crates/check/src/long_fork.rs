@@ -11,7 +11,7 @@ use crate::history::{Bytes, History, Operation, Workload};
 use crate::observed::{Observed, observed, put_keys};
 use crate::verdict::{Impossible, Verdict};
 
-/// Who has created a key.
+/// The operation that created each key.
 type Creators<'a> = BTreeMap<&'a Bytes, &'a Operation>;
 
 /// Checks `history`.

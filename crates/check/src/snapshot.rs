@@ -25,7 +25,7 @@ pub fn check(history: &History) -> Verdict {
     Verdict::Possible { judged }
 }
 
-/// Historical reads that stand on their own.
+/// Historical reads outside transactions.
 fn past_reads(history: &History) -> impl Iterator<Item = (&Operation, &Range)> {
     history.operations.iter().filter_map(|operation| match &operation.request {
         Request::Range(range) if range.revision > 0 => Some((operation, range)),
@@ -39,7 +39,7 @@ fn same_answers(history: &History) -> Result<usize, Impossible> {
     for (operation, range) in past_reads(history) {
         let Some(response) = operation.response() else { continue };
         judged += 1;
-        // Responses to the same question only; the freshness asked for makes no difference.
+        // Only responses to equal requests are compared; the consistency level makes no difference.
         let question = Range { level: Level::Strict, ..range.clone() };
         let question = format!("{question:?}");
         let (first, by) = known.entry(question).or_insert((response, operation.id));

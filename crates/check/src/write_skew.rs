@@ -32,7 +32,7 @@ fn is_about(span: &Span<'_>, prefix: &Bytes) -> bool {
     }
 }
 
-/// A pair of which both keys are there.
+/// A pair of which both keys exist.
 fn both(shown: &Observed<'_>, prefix: &Bytes) -> Option<Bytes> {
     shown.pairs.keys().filter(|key| key.starts_with(prefix)).find_map(|key| {
         // Where each key is a directory of its own, a slash ends it.

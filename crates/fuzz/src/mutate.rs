@@ -47,7 +47,7 @@ fn once(input: &mut Vec<u8>, other: &[u8], random: &mut Prng) {
     }
 }
 
-/// Overwrites what stands at `at` by `value` in one of several encodings.
+/// Overwrites the bytes at `at` with `value` in one of several encodings.
 fn number(input: &mut Vec<u8>, at: usize, value: u64, form: usize) {
     let bytes = match form {
         0 => vec![value as u8],

@@ -436,8 +436,7 @@ fn check(path: &Path, found: &Identity, expected: &Identity) -> Result<(), Fault
             continue;
         };
         if stored_protocol != protocol {
-            let advice = "the protocol is fixed when a cluster is created: omit --consensus, or set it to the cluster's \
-                 protocol";
+            let advice = "the protocol is fixed when a cluster is created: omit --consensus, or set it to match";
             let (found, expected) = (stored_protocol.to_string(), protocol.to_string());
             return refuse(&format!("group {group} with protocol"), found, expected, advice);
         }

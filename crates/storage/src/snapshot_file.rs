@@ -40,7 +40,7 @@ impl Default for SnapshotFrames {
 }
 
 impl SnapshotFrames {
-    /// What goes to the file for the next chunk.
+    /// The bytes to write to the file for the next chunk.
     pub fn frame(&mut self, chunk: &Chunk) -> Bytes {
         let mut out = Vec::with_capacity(chunk.bytes.len() + PAGE_BYTES + DIGEST_BYTES);
         if chunk.sequence == 0 {

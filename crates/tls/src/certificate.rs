@@ -19,7 +19,7 @@ pub struct CertificateInfo {
     pub common_name: String,
     /// Host names and IP addresses that it is for.
     pub hosts: Vec<String>,
-    /// Who signed it.
+    /// The issuer's name.
     pub issuer: String,
     /// Its serial number, without leading zeros.
     pub serial: Vec<u8>,

@@ -58,7 +58,7 @@ pub struct Settings {
     pub asks_for_certificate: bool,
     /// The certificate revocation list.
     pub revoked: Option<PathBuf>,
-    /// Who may connect.
+    /// Which valid certificates may connect.
     pub allowed: Allowed,
     /// Whether to skip server verification: traffic is encrypted, but the server is not authenticated.
     pub skip_verify: bool,

@@ -44,7 +44,7 @@ impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            // With TLS 1.3, whoever connects learns only here that its certificate was refused.
+            // With TLS 1.3, a client learns only here that its certificate was rejected.
             Self::Secure(stream) => Pin::new(stream).poll_read(context, buffer).map_err(explained),
         }
     }

@@ -131,7 +131,7 @@ pub struct Operation {
     pub connection: u64,
     /// When the request was about to be sent: nanoseconds of one monotonic clock that all clients share.
     pub invoked: u64,
-    /// When the response was there. `None` when none came; for an unknown outcome it bounds nothing.
+    /// When the response arrived; `None` if none did. For an unknown outcome it bounds nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returned: Option<u64>,
     /// The request.

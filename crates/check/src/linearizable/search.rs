@@ -124,7 +124,7 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Steps that may be next as far as time goes: those invoked before any other that waits was answered.
+    /// The steps that real time allows next: those invoked before any other pending step returned.
     fn candidates(&self) -> Vec<usize> {
         let mut deadline = u64::MAX;
         let mut answered = Vec::new();

@@ -27,7 +27,7 @@ pub(super) struct Lists<'a> {
     pub(super) transactions: Vec<Transaction<'a>>,
     /// The longest list of each key.
     pub(super) orders: BTreeMap<&'a Bytes, Vec<Element>>,
-    /// Who appended an element: position in `transactions`, and whether it is the last of its transaction.
+    /// The writer of each element: its position in `transactions`, and whether the element is its last.
     pub(super) appenders: BTreeMap<(&'a Bytes, Element), (usize, bool)>,
 }
 
@@ -95,7 +95,7 @@ impl<'a> Lists<'a> {
         Ok(())
     }
 
-    /// Who appended what: what a transaction wrote beyond what it read.
+    /// Records the appends of a transaction: what it wrote beyond what it read.
     fn add_appends(&mut self, history: &History, number: usize) -> Result<(), Impossible> {
         let transaction = &self.transactions[number];
         let id = history.operations[transaction.at].id;
@@ -162,7 +162,7 @@ impl<'a> Lists<'a> {
         }
     }
 
-    /// Every element of an order was appended by somebody who did so.
+    /// Checks that every element of an order was appended by a transaction that took effect.
     fn check_elements(&self, history: &History, doubtful: &[UncertainWrite<'_>]) -> Result<(), Impossible> {
         for transaction in &self.transactions {
             let id = history.operations[transaction.at].id;
@@ -231,7 +231,7 @@ fn unexplained(
     }
 }
 
-/// Keys of lists that anybody names or sees.
+/// The keys of all lists that are requested or returned.
 fn keys<'a>(history: &'a History, prefixes: &[&Bytes]) -> BTreeSet<&'a Bytes> {
     let is_list = |key: &Bytes| prefixes.iter().any(|prefix| key.starts_with(prefix));
     let mut keys = BTreeSet::new();

@@ -51,7 +51,7 @@ struct Losses<'a> {
     refused: BTreeMap<Contender<'a>, Evidence>,
     /// By key: deletes that watches delivered, with their revisions.
     deleted: BTreeMap<&'a Bytes, Vec<(Revision, Evidence)>>,
-    /// By lock and token: the first response that grants the lock to somebody with that token or a greater one.
+    /// By lock and token: the first response that grants the lock with that token or a greater one.
     next: BTreeMap<&'a [u8], BTreeMap<Revision, Evidence>>,
 }
 
@@ -81,7 +81,7 @@ impl<'a> Losses<'a> {
                 *first = shown.min(*first);
             }
             (Request::Txn(txn), Response::Txn { succeeded: false, .. }) => {
-                // Of several conditions nobody knows which did not hold.
+                // With several conditions it is unknown which one failed.
                 if let [fence] = &txn.compares[..]
                     && let Some((key, token)) = guard(fence)
                 {

@@ -57,7 +57,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The revisions nobody is known to have made; not all, if they are more than the unknown writes.
+    /// The revisions without a known writer; only some of them, if they outnumber the unknown writes.
     pub(super) fn gaps(&self) -> Vec<Revision> {
         let all = self.history.header.start_revision + 1..=self.timeline.revision_max;
         let is_known = |revision: &Revision| {
@@ -66,7 +66,7 @@ impl<'a> Search<'a> {
         all.filter(|revision| !is_known(revision)).take(self.unknowns.len() + 1).collect()
     }
 
-    /// Whether the unknown writes could fill all gaps if nobody had noticed any of them.
+    /// Whether the unknown writes could fill all gaps, ignoring whether they would have been observed.
     pub(super) fn could_fill_gaps(&self) -> bool {
         let open: Vec<&Unknown<'_>> = self.unknowns.iter().filter(|unknown| !unknown.is_reserved).collect();
         let fits = |candidate: usize, gap: Revision| open[candidate].floor < gap;
@@ -95,7 +95,7 @@ impl<'a> Search<'a> {
         places
     }
 
-    /// Whether nobody would have noticed a write at `gap`. Returns `true` when in doubt.
+    /// Whether a write at `gap` would have gone unobserved. Returns `true` when in doubt.
     pub(super) fn is_unseen(
         &self,
         unknown: &Unknown<'_>,
@@ -120,7 +120,7 @@ impl<'a> Search<'a> {
                     }
                     is_hidden = true;
                 }
-                // Perhaps the key goes with its lease.
+                // The key may have been deleted with its lease.
                 Event::Ended(_) => return true,
                 // Whatever the response shows came after a put that hides what was before it.
                 Event::Answer(operation) => return is_hidden || !self.shows(operation, key),
@@ -130,7 +130,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Whether a response tells all about a key.
+    /// Whether a response shows the full state of a key.
     pub(super) fn shows(&self, operation: usize, key: &Bytes) -> bool {
         match &self.history.operations[operation].request {
             Request::Range(range) => range.key == *key && range.range_end.is_empty() && !range.count_only,

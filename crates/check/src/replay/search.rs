@@ -50,16 +50,16 @@ pub(super) struct Search<'a> {
     /// Whether all ways are kept, also when one was found.
     pub(super) is_thorough: bool,
     pub(super) unknowns: Vec<Unknown<'a>>,
-    /// Who can have made the writes that were seen.
+    /// The possible authors of the writes that were observed.
     pub(super) candidates: BTreeMap<Revision, Vec<usize>>,
     pub(super) store: Store,
     /// The store's mark before each item that has been executed.
     pub(super) marks: Vec<usize>,
     /// Unknown writes that are executed before an item.
     pub(super) inserted: BTreeMap<usize, Vec<(usize, Revision)>>,
-    /// Revisions of keys that unknown writes ask for: what stands there may be another unknown write.
+    /// Revisions of keys that unknown writes compare against: each may belong to another unknown write.
     pub(super) asked: BTreeMap<&'a Bytes, BTreeSet<Revision>>,
-    /// Who made the writes that were seen.
+    /// The authors chosen for the writes that were observed.
     pub(super) made: BTreeMap<Revision, usize>,
     pub(super) decisions: Vec<Decision>,
     choices: Vec<Choice>,
@@ -111,7 +111,7 @@ impl<'a> Search<'a> {
         Ok(search)
     }
 
-    /// Who can have made the writes that were seen but not acknowledged.
+    /// Finds the possible authors of writes that were observed but not acknowledged.
     fn find_candidates(&mut self) -> Result<(), Impossible> {
         let seen = self.timeline.items.iter().filter(|item| matches!(item.event, Event::Unacknowledged));
         for item in seen {
@@ -213,7 +213,7 @@ impl<'a> Search<'a> {
         self.decisions.push(decision);
     }
 
-    /// A revision for a write of which only the bounds are known: one that somebody asks for, if there is one.
+    /// A revision for a write of which only the bounds are known, preferably one that a compare expects.
     fn likely_revision(&self, unknown: usize, job: Job) -> Revision {
         let is_free = |revision: &&Revision| {
             !self.timeline.writers.contains_key(revision) && !self.candidates.contains_key(revision)
@@ -320,7 +320,7 @@ impl<'a> Search<'a> {
         if modifies { self.check_facts(revision) } else { Ok(()) }
     }
 
-    /// Keys that go with their lease take a revision, which nobody else has.
+    /// Checks that deleting the keys of a lease takes a revision of its own.
     fn check_end(&mut self, at: usize, revision: Revision) -> Result<(), Impossible> {
         let operation = &self.history.operations[at];
         let ended = self.store.apply(&operation.request, revision);
@@ -382,7 +382,7 @@ impl<'a> Search<'a> {
         self.spans(item).iter().any(|one| spans.iter().any(|two| one.overlaps(*two)))
     }
 
-    /// A plain put whose result nobody saw says nothing about puts before it.
+    /// A plain put whose result was never observed says nothing about earlier puts.
     pub(super) fn is_blind(&self, item: &Item<'_>) -> bool {
         let facts = self.timeline.facts.get(&item.revision);
         match item.event {

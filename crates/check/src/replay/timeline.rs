@@ -34,7 +34,7 @@ pub(super) struct Item<'a> {
     pub(super) event: Event<'a>,
 }
 
-/// What somebody saw of the write of a key at a revision; what was not seen is `None`.
+/// What was observed of the write of a key at a revision; unobserved fields are `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fact<'a> {
     pub(super) key: &'a Bytes,
@@ -42,7 +42,7 @@ pub(super) struct Fact<'a> {
     pub(super) version: Option<i64>,
     /// Value and lease.
     pub(super) content: Option<(&'a Bytes, i64)>,
-    /// Who saw it.
+    /// The operation that observed it.
     pub(super) by: usize,
 }
 
@@ -171,7 +171,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// A pair tells of the write that made it, and of the one that created the key.
+    /// Records what a pair proves about its last write, and about the one that created the key.
     fn add_pair(&mut self, at: usize, pair: &'a KeyValue, has_value: bool) {
         let KeyValue { key, value, create_revision, mod_revision, version, lease } = pair;
         let content = has_value.then_some((value, *lease));
@@ -187,7 +187,7 @@ impl<'a> Timeline<'a> {
         self.add_fact(revision, fact);
     }
 
-    /// A compare that held tells of a write too.
+    /// Records what a successful compare proves about a write.
     fn add_compare(&mut self, at: usize, compare: &'a Compare) {
         let Compare { key, range_end, result, target } = compare;
         if !range_end.is_empty() || *result != CompareResult::Equal {

@@ -12,7 +12,7 @@ use crate::history::{Compare, History, Operation, Outcome, Request, Response, Sp
 /// The operations that involve ephemeral keys at most in a condition.
 ///
 /// # Errors
-/// The id of a write that touches such keys and others, which cannot be told apart.
+/// The id of a write that touches both ephemeral and other keys inseparably.
 pub(super) fn followed(history: &History) -> Result<Cow<'_, History>, u64> {
     let ephemeral = EphemeralKeys::of(history);
     let is_end = |one: &Operation| matches!(&one.request, Request::Lease(lease) if !lease.ended().is_empty());
@@ -35,8 +35,8 @@ pub(super) fn followed(history: &History) -> Result<Cow<'_, History>, u64> {
     Ok(Cow::Owned(History { header: history.header.clone(), operations }))
 }
 
-/// A transaction whose conditions alone name keys that go unseen, without these conditions; none if it cannot be told
-/// which way it went.
+/// Strips the conditions on ephemeral keys from a transaction that names them nowhere else; `None` if its branch cannot
+/// be determined.
 fn unfenced(operation: &Operation, ephemeral: &EphemeralKeys<'_>) -> Option<Operation> {
     let Request::Txn(txn) = &operation.request else { return None };
     let is_fence = |compare: &Compare| ephemeral.meets(&Span::new(&compare.key, &compare.range_end));

@@ -171,7 +171,7 @@ fn missing(delivery: &Delivery<'_>, revision: Revision, key: &Bytes, other: u64)
     Impossible { operations: vec![delivery.operation.id, other], ..delivery.wrong(predicate, what) }
 }
 
-/// Whether an event says what is known.
+/// Whether an event matches the known change.
 fn agrees(event: &Event, after: &After) -> bool {
     match (event, &after.put) {
         (Event::Delete { .. }, None) => true,
@@ -184,7 +184,7 @@ fn agrees(event: &Event, after: &After) -> bool {
     }
 }
 
-/// Whether two events say the same, whatever they show of before.
+/// Whether two events are equal, apart from their previous pairs.
 fn same(one: &Event, two: &Event) -> bool {
     match (one, two) {
         (Event::Put { kv: one, .. }, Event::Put { kv: two, .. }) => one == two,

@@ -60,7 +60,7 @@ impl<'a> Delivery<'a> {
         self.seen.contains(&(revision, key))
     }
 
-    /// Whether it asked for puts or deletes of this key.
+    /// Whether it requested puts or deletes of this key.
     pub(super) fn wants(&self, key: &[u8], is_put: bool) -> bool {
         let kind = if is_put { !self.watch.no_put } else { !self.watch.no_delete };
         kind && Span::new(&self.watch.key, &self.watch.range_end).contains(key)

@@ -285,12 +285,12 @@ broken! {
     both_keys_of_a_pair_in_directories: WriteSkew, "both keys of the pair \"pair:1:\"", Build::rising().with(Workload::WriteSkew { prefix: "pair:".into() }), |h| {
         h.all(2..3, 3, "pair:", &[kv("pair:1:a/", "1", 2, 2, 1), kv("pair:1:b/", "1", 3, 3, 1)]);
     }
-    a_causal_reverse: LongFork, "existed before the write of", Build::rising().with(Workload::LongFork { prefix: "fork/".into() }), |h| {
+    a_causal_reverse: LongFork, "existed before", Build::rising().with(Workload::LongFork { prefix: "fork/".into() }), |h| {
         h.put(0..1, 2, "fork/1", "1");
         h.put(2..3, 3, "fork/2", "1");
         h.all(0..100, 3, "fork/", &[kv("fork/2", "1", 3, 3, 1)]);
     }
-    half_a_transaction_beside_something_later: CrossPartition, "misses a transaction's write at 4", Build::rising(), |h| {
+    half_a_transaction_beside_something_later: CrossPartition, "transaction's write at 4", Build::rising(), |h| {
         h.put(0..1, 2, "kx", "1");
         h.txn(2..3, 4, vec![Op::Put(put("kx", "2")), Op::Put(put("ky", "2"))], vec![PUT, PUT]);
         h.all(0..100, 4, "k", &[kv("kx", "1", 2, 2, 1), kv("ky", "2", 4, 4, 1)]);

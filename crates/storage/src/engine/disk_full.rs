@@ -146,8 +146,8 @@ impl DiskFullState {
         let known = self.known.lock();
         for number in numbers(&self.tables).filter(|number| !known.contains(number)) {
             let path = self.tables.join(number.to_string());
-            // A cache of open files may still hold it, so removing the name alone would free nothing. What cannot be
-            // removed goes at the next start.
+            // A cache of open files may still hold it, so removing the name alone would free nothing. A file that
+            // cannot be removed is cleaned up at the next start.
             let emptied = OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(0));
             if let Err(error) = emptied.and_then(|()| std::fs::remove_file(&path)) {
                 debug!(path = %path.display(), %error, "could not remove an unfinished table");

@@ -34,7 +34,7 @@ pub(super) fn put_aside(root: &Path, path: &Path) -> Result<(), Fault> {
         std::fs::create_dir_all(root.join(ASIDE))
             .and_then(|()| std::fs::rename(&found, &aside))
             .map_err(|error| io_fault("move aside", &found, &error))?;
-        warn!(found = %found.display(), aside = %aside.display(), "moved aside a file that is not a table of the engine");
+        warn!(found = %found.display(), aside = %aside.display(), "moved aside a file that is not an engine table");
     }
     Ok(())
 }

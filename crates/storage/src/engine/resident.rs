@@ -86,7 +86,7 @@ impl ResidentGroup {
         Self { tags, keys: SortedKeys::default(), values: Vec::new(), arena: Arena::new(spare) }
     }
 
-    /// With rows that come in key order, behind those that are there. `None` if they take more than `bytes_max`.
+    /// Appends rows, which come in key order, after the existing ones. `None` if they take more than `bytes_max`.
     pub(super) fn load<E>(
         mut self,
         rows: impl Iterator<Item = Result<(impl AsRef<[u8]>, impl AsRef<[u8]>), E>>,

@@ -249,7 +249,7 @@ fn long_log() -> (MemDisk, Model, u64, u64) {
     let (mut wal, _) = open(&disk);
     let mut model = Model::default();
     for index in 1.. {
-        // Ends early in a segment that was used before: behind its frames stand those of its earlier use.
+        // Ends early in a reused segment: frames from its earlier use follow the current ones.
         let early = wal.active.offset == FIRST_FRAME + 2 * BLOCK;
         if index > 400 && early && wal.active.segment.number > 60 {
             break;
@@ -285,7 +285,7 @@ fn leftovers_of_a_reused_file_never_come_back() {
     model.compare(&mut wal, &recovered).expect("whole");
     assert!(frames.iter().any(|frame| *frame as u64 >= wal.active.offset), "nothing is left over: {frames:?}");
     drop(wal);
-    // Without its last frame the log ends there, whatever stands behind it.
+    // Without its last frame the log ends there, whatever follows.
     let last = *frames.iter().rfind(|frame| (**frame as u64) < open(&disk.fork()).0.active.offset).expect("frames");
     disk.open(&name).expect("open").write_at(last as u64, &[0; 8]).expect("write");
     let (wal, _) = open(&disk);
