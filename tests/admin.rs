@@ -1,4 +1,4 @@
-//! What operators look at and do: fingerprints, quota and alarms, compaction without being asked, leadership.
+//! Administration: hashes, the quota and alarms, automatic compaction, and leadership transfer.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Users and roles on a running cluster: every member recognizes a user, and a permission holds until it is taken away.
+//! Users and roles on a running cluster: every member authenticates a user, and a permission applies until it is
+//! revoked.
 
 use std::net::IpAddr;
 use std::process::Command;
@@ -246,7 +247,7 @@ fn no_partition_writes_for_a_user_once_the_permission_is_gone() {
                 assert!(written < after, "written at {written}, and the role was gone at {after}");
             }
         };
-        tokio::time::timeout(crate::PATIENCE, judged).await.expect("all writers are refused in the end");
+        tokio::time::timeout(crate::TIMEOUT, judged).await.expect("all writers are refused in the end");
     });
 }
 

@@ -1,4 +1,4 @@
-//! Passwords are stored as given, and tokens and watches survive changes that do not concern their user.
+//! Passwords are stored as given, and tokens and watches survive changes that do not affect their user.
 
 use std::io::{Seek as _, Write as _};
 use std::process::Command;

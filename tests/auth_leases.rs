@@ -1,4 +1,4 @@
-//! A lease gives a restricted user no power over keys that the user may not write, whichever partition has them.
+//! A restricted user cannot use a lease to affect keys without write permission for them, in any partition.
 
 use api::authpb::permission::Type;
 use api::etcdserverpb as pb;

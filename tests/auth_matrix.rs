@@ -1,7 +1,7 @@
-//! Every call of the API, as each kind of client sends it: who is let in, and who is turned away in which words.
+//! Authorization of every API call for each kind of client: which are allowed, and which error the others receive.
 //!
-//! The calls are those of the descriptors that the server shows to clients. One without a row here fails the test.
-//! With `SINEW_TEST_BINARY=etcd` the same rows judge etcd, but for what [`LAXER`] says.
+//! The calls come from the descriptors that the server publishes, and a call without a row here fails the test. With
+//! `SINEW_TEST_BINARY=etcd` the same rows are checked against etcd, except for those in [`LAXER`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Backups as an operator makes and needs them: from whichever member has everything, regularly, and for a single key.
+//! Backups: saving from an up-to-date member, periodic snapshots, and restoring a single key.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

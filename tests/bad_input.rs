@@ -1,4 +1,4 @@
-//! Bad input of every kind: each is answered with words that say what is wrong, and nobody else notices.
+//! Invalid input gets an error that describes the problem, and does not affect other clients.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

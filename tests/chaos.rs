@@ -1,8 +1,8 @@
-//! Chaos on real processes, judged by `sinew check cluster`, which runs beside it: whatever happens, a correct store
-//! could have given all answers, and the cluster works again by itself.
+//! Fault injection on real processes while `sinew check cluster` runs. Under every fault the responses must be those of
+//! a correct store, and the cluster must recover without intervention.
 //!
-//! Each fault ends once it has had its effect: writes go on without the node that is hurt, and through it once it is
-//! well. What this machine does not permit is skipped, and says so.
+//! A fault lasts until it has had its effect: writes must succeed without the affected node, and through it once it has
+//! recovered. Scenarios that the machine does not permit are reported as skipped.
 
 use std::process::Command;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! `sinew check`: verdicts on files, and on a cluster whose node is killed meanwhile.
+//! `sinew check`: verdicts on history files, and on a cluster in which a node is killed during the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! A thin client: one connection, one bound on every call, bytes as text.
+//! A minimal test client: one connection, a timeout on every call, and keys and values as strings.
 
 use std::time::Duration;
 

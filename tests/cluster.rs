@@ -1,7 +1,7 @@
-//! Real processes: started, killed, paused, restarted.
+//! Test clusters of real processes that can be started, killed, paused and restarted.
 //!
-//! Each cluster has its own folder and ports. A node's output goes to a file and is shown when the test fails. Dropping
-//! the cluster kills what still runs.
+//! Each cluster has its own directory and ports. A node's output is written to a file and printed if the test fails.
+//! Dropping the cluster kills the remaining processes.
 
 use std::fs::{self, File, OpenOptions};
 use std::net::TcpListener;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::Client;
-use crate::{PATIENCE, eventually};
+use crate::{TIMEOUT, eventually};
 
 /// Lines of each node's output that a failure shows.
 const LOG_LINES_SHOWN: usize = 40;
@@ -211,12 +211,12 @@ impl Cluster {
                 continue;
             }
             let client = self.client(at);
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             while let Err(status) = client.get("ready").await {
                 if let Some(exit) = self.exited(at) {
                     panic!("node {at} stopped ({exit}) instead of becoming ready");
                 }
-                assert!(Instant::now() < deadline, "node {at} not ready after {PATIENCE:?}: {status}");
+                assert!(Instant::now() < deadline, "node {at} not ready after {TIMEOUT:?}: {status}");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -286,12 +286,12 @@ impl Cluster {
 
     /// Waits until a node has stopped by itself.
     pub(crate) async fn wait_exit(&mut self, at: usize) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.exited(at) {
                 return status;
             }
-            assert!(Instant::now() < deadline, "node {at} still runs after {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "node {at} still runs after {TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -361,7 +361,7 @@ pub(crate) fn run_to_end(mut command: Command) -> Ended {
     let log = OpenOptions::new().append(true).open(file.path()).expect("a temporary file");
     let mut process =
         command.stdout(log.try_clone().expect("a handle")).stderr(log).spawn().expect("the program starts");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let status = loop {
         if let Some(status) = process.try_wait().expect("a child process") {
             break status;

@@ -1,4 +1,4 @@
-//! The command line as a person meets it: a cluster in one command, verbs that print and exit as they should.
+//! The command line: starting a cluster with one command, and the output and exit codes of subcommands.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use crate::cluster::{Cluster, binary, free_port, free_ports, is_reference};
 use crate::run;
 
@@ -134,7 +134,7 @@ fn demo_says_where_it_listens_works_at_once_and_leaves_nothing_behind() {
         }
     });
     kill_process(Pid::from_child(&demo), Signal::INT).expect("Ctrl-C");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let status = loop {
         if let Some(status) = demo.try_wait().expect("a child process") {
             break Some(status);
@@ -156,11 +156,11 @@ fn demo_says_where_it_listens_works_at_once_and_leaves_nothing_behind() {
 
 /// Asks until there is an answer.
 fn wait_for<T>(attempt: impl Fn() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt() {
             Ok(found) => return found,
-            Err(reason) => assert!(Instant::now() < deadline, "not after {PATIENCE:?}: {reason}"),
+            Err(reason) => assert!(Instant::now() < deadline, "not after {TIMEOUT:?}: {reason}"),
         }
         std::thread::sleep(Duration::from_millis(100));
     }

@@ -1,5 +1,5 @@
-//! Much on one connection: bursts, calls taken back, long headers, many who wait. What one call does must not end
-//! another, as long as a client only does what gRPC clients do.
+//! Heavy use of one connection: bursts, cancelled calls, large headers, and many waiting calls. As long as the client
+//! behaves like a regular gRPC client, one call must not terminate another.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -17,7 +17,7 @@ use tonic::Request;
 
 use crate::client::{Client, prefix_request, put_request};
 use crate::cluster::Cluster;
-use crate::{PATIENCE, eventually, run};
+use crate::{TIMEOUT, eventually, run};
 
 /// In one burst. etcd answers them all.
 const RENEWALS: usize = 20_000;
@@ -28,7 +28,7 @@ const WAITING: usize = 5_000;
 
 /// Nobody may wait for ever.
 async fn soon<T>(what: &str, awaited: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, awaited).await.unwrap_or_else(|_| panic!("{what}: not after {PATIENCE:?}"))
+    tokio::time::timeout(TIMEOUT, awaited).await.unwrap_or_else(|_| panic!("{what}: not after {TIMEOUT:?}"))
 }
 
 /// Frames of HTTP/2 written by hand, for what client libraries send only when the moment is right.
@@ -45,7 +45,7 @@ const WINDOW_UPDATE: u8 = 8;
 impl Frames {
     fn connect(port: u16) -> Self {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         // Settings: a stream's window, as large as there is; and then that of the connection.
         let settings = frame(SETTINGS, 0, 0, &[&[0, 4][..], &WINDOW.to_be_bytes()].concat());
         let window = frame(WINDOW_UPDATE, 0, 0, &(WINDOW - 65_535).to_be_bytes());
@@ -222,7 +222,7 @@ fn who_has_said_everything_still_gets_an_answer() {
     run(async {
         let cluster = Cluster::start(1).await;
         let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[0].client_port)).expect("a connection");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").expect("sent");
         stream.shutdown(Shutdown::Write).expect("closed");
         let mut answer = String::new();

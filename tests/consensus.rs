@@ -1,4 +1,4 @@
-//! The four consensus protocols, each under kill -9; and a cluster whose members do not agree on one.
+//! Each of the four consensus protocols under kill -9, and a cluster whose members are configured with different ones.
 
 use crate::cluster::{Cluster, is_reference, run_to_end, serve};
 use crate::load::{Load, within};

@@ -1,5 +1,4 @@
-//! Consistency levels as clients choose them: what a member answers alone, what it refuses, and writes that wait for
-//! all members.
+//! Consistency levels: which reads a member serves locally, which it refuses, and writes that wait for all members.
 
 use api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op};
 use tonic::{Code, Status};

@@ -1,5 +1,5 @@
-//! kill -9 and frozen processes under load: nothing acknowledged is lost, nothing happens twice, no read is stale, and
-//! the cluster is back by itself.
+//! kill -9 and paused processes under load: no acknowledged write is lost, none is applied twice, no read is stale, and
+//! the cluster recovers without intervention.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Disks that are full and disks that lie: a clear message, nothing lost, and a node that works again once it can.
+//! Full and corrupted disks: the error is clear, no data is lost, and the node recovers once it can.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};

@@ -1,5 +1,4 @@
-//! What a node takes of the system around it: who may read its files, how much of a disk it needs, and how many files
-//! and connections it may open.
+//! A node's use of system resources: file permissions, disk space, and the limits on open files and connections.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

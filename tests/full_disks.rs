@@ -1,4 +1,4 @@
-//! Full disks of a whole cluster, and a data directory that disappears: reads go on, and nothing is lost.
+//! Full disks on all members, and a data directory that disappears: reads continue and no data is lost.
 
 use std::fs;
 use std::process::Command;

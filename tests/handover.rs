@@ -1,4 +1,4 @@
-//! Stopping on purpose is not a failure: a leader that is asked to stop hands over first.
+//! Graceful shutdown: a leader transfers leadership before it stops.
 
 use crate::cluster::{Cluster, is_reference};
 use crate::{eventually, run};

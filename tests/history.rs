@@ -1,8 +1,8 @@
-//! What was asked and answered, what is stored in the end, and whether the two can both be true.
+//! Checks recorded requests and responses against the final state of the store.
 //!
-//! Three outcomes: acknowledged, refused (certainly not done), unknown (the connection broke; it may or may not have
-//! been done). The checks below hold for every legal store, whatever happened to the unknown ones. That they can fail
-//! is shown by the planted histories at the end.
+//! A write is acknowledged, refused (certainly not applied) or unknown (the connection failed, so it may have been
+//! applied). The checks hold for every correct store, whatever happened to the unknown writes. The deliberately invalid
+//! histories at the end show that the checks can fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 

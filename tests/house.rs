@@ -1,4 +1,4 @@
-//! The rules of the house, so that plain `cargo test` covers them.
+//! Runs the repository rules of `cargo xtask tidy`, so that plain `cargo test` covers them.
 
 #[test]
 fn the_rules_of_the_house_hold() {

@@ -1,4 +1,4 @@
-//! What load balancers, orchestrators and dashboards ask: plain HTTP on the client port, gRPC health and reflection.
+//! Endpoints for load balancers, orchestrators and dashboards: HTTP on the client port, gRPC health and reflection.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Interactive transactions where they are hard: limited users, lost answers, lost records, and the limit of guards.
+//! Edge cases of interactive transactions: restricted users, lost responses, lost records, and the limit on guards.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

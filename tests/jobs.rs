@@ -1,4 +1,4 @@
-//! Jobs as users run them: `sinew job` with real workers that are killed, and every task counted once all the same.
+//! `sinew job` with real workers: every task is committed exactly once, even when workers are killed.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! How `sinew job` treats commands and users' text: placeholders, child processes, signals, and output.
+//! How `sinew job` handles commands and user input: placeholders, child processes, signals, and output.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Jobs at their edges: odd commands, schedules, missing permissions, and workers that come back by another stream.
+//! Edge cases of jobs: unusual commands, schedules, missing permissions, and workers that reconnect on a new stream.
 
 use std::process::Command;
 

@@ -1,6 +1,6 @@
-//! `sinew check cluster` beside a scenario: its load, its record of every answer, and its verdict.
+//! Runs `sinew check cluster` alongside a scenario to generate load, record every response and return a verdict.
 //!
-//! The load runs until the scenario is over, so nothing depends on how fast the machine is.
+//! The load runs until the scenario finishes, so the result does not depend on the speed of the machine.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::cluster::binary;
-use crate::{PATIENCE, eventually};
+use crate::{TIMEOUT, eventually};
 
 /// Longer than any scenario; it is ended by Ctrl-C.
 const DURATION: &str = "10m";
@@ -86,7 +86,7 @@ impl Judge {
         let process = self.process.take().expect("judged once");
         kill_process(Pid::from_child(&process), Signal::INT).expect("a signal");
         let output = tokio::task::spawn_blocking(|| process.wait_with_output());
-        let output = tokio::time::timeout(2 * PATIENCE, output).await.expect("the verdict takes too long");
+        let output = tokio::time::timeout(2 * TIMEOUT, output).await.expect("the verdict takes too long");
         let output = output.expect("a thread").expect("the program ends");
         let text = String::from_utf8_lossy(&output.stdout);
         let json: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{text}{}", self.words()));

@@ -1,4 +1,4 @@
-//! Large answers, many connections, readers that do not read.
+//! Large responses, many connections, and clients that do not read their responses.
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Learners: how many there may be, how they refuse requests, and what their readiness probe reports.
+//! Learners: the limit on their number, how they refuse requests, and what their readiness probe reports.
 
 use tonic::Code;
 

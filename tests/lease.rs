@@ -1,7 +1,7 @@
-//! Leases, locks and elections on real processes: nothing ends early, whoever leads; nobody holds what another holds.
+//! Leases, locks and elections on real processes: no lease expires early under any leader, and no lock has two holders.
 //!
-//! "Not early" is judged by this process's clock, from before the last renewal was sent: whatever the machine was busy
-//! with, a lease that is gone sooner was ended early.
+//! Expiry is measured with this process's clock, starting before the last renewal was sent. A lease that disappears
+//! sooner than its TTL after that has expired early, however busy the machine was.
 
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -209,7 +209,7 @@ fn a_leader_that_was_stopped_ends_no_lease_when_it_goes_on() {
                     assert!(renewed.elapsed() > at_least(8), "ended while its client renewed it");
                     return crate::skip("the machine was too busy to renew the lease in time");
                 }
-                Err(status) => assert!(renewed.elapsed() < crate::PATIENCE, "no renewal succeeds: {status}"),
+                Err(status) => assert!(renewed.elapsed() < crate::TIMEOUT, "no renewal succeeds: {status}"),
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -394,7 +394,7 @@ fn an_election_has_one_leader_and_observers_see_them_in_order() {
         let expected = ["one", "one again", "two"];
         let mut at = 0;
         while at < expected.len() {
-            let told = tokio::time::timeout(crate::PATIENCE, seen.message()).await.expect("in time");
+            let told = tokio::time::timeout(crate::TIMEOUT, seen.message()).await.expect("in time");
             let value = told.expect("the stream goes on").expect("an answer").kv.expect("a leader").value;
             at += expected[at..].iter().position(|expected| *expected == value).expect("in order") + 1;
         }

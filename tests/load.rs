@@ -1,4 +1,5 @@
-//! Concurrent clients that write, count and read while a scenario hurts the cluster, and remember every answer.
+//! Concurrent clients that write, increment counters and read while a scenario injects faults, recording every
+//! response.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

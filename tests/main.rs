@@ -1,12 +1,12 @@
-//! Black-box tests: real processes, real sockets, kill -9.
+//! Black-box tests with real processes, real sockets and kill -9.
 //!
-//! Everything here goes through what a user has: the binary with its flags, its ports, its files, its words. Nothing
-//! calls into the server. A scenario is a file; the tools they share are `cluster` (processes), `client` (requests),
-//! `load` and `history` (what was asked and answered, and whether that can be true).
+//! The tests use only what a user has: the binary with its flags, ports, files and output. None calls into the server.
+//! Scenarios are grouped by file. They share `cluster` (processes), `client` (requests), `load` (generates and records
+//! requests) and `history` (checks the recording).
 //!
-//! `SINEW_TEST_BINARY` names another program to test, for example the reference implementation: a scenario that the
-//! reference fails is a wrong scenario. `SINEW_TEST_FLAGS` adds flags to every member, such as `--partitions 4`.
-//! `SINEW_TEST_SEED` replaces the seed of the random moments.
+//! `SINEW_TEST_BINARY` selects another program to test, such as etcd: a scenario that the reference implementation
+//! fails is wrong. `SINEW_TEST_FLAGS` adds flags to every member, such as `--partitions 4`. `SINEW_TEST_SEED` sets the
+//! seed for random timing.
 
 mod admin;
 mod auth;
@@ -82,7 +82,7 @@ use std::time::{Duration, Instant};
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long to wait for something that must happen. Waits end as soon as it has.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs one scenario on a runtime of its own.
 fn run(scenario: impl Future<Output = ()>) {
@@ -94,11 +94,11 @@ fn run(scenario: impl Future<Output = ()>) {
 
 /// Asks `attempt` until it says yes, or fails the test with `what` and the last answer.
 async fn eventually<T, F: Future<Output = Result<T, String>>>(what: &str, mut attempt: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt().await {
             Ok(found) => return found,
-            Err(reason) => assert!(Instant::now() < deadline, "{what}: not after {PATIENCE:?}: {reason}"),
+            Err(reason) => assert!(Instant::now() < deadline, "{what}: not after {TIMEOUT:?}: {reason}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -1,4 +1,4 @@
-//! Members of a running cluster: replaced, moved, refused; and what a machine without its data may not do.
+//! Replacing, moving and rejecting members of a running cluster, including members that have lost their data.
 
 use api::etcdserverpb::cluster_client::ClusterClient;
 use api::etcdserverpb::maintenance_client::MaintenanceClient;

@@ -1,4 +1,4 @@
-//! Members that change while others die, under each consensus protocol.
+//! Membership changes while other members crash, under each consensus protocol.
 
 use crate::client::revision;
 use crate::cluster::{Cluster, is_reference};

@@ -1,5 +1,5 @@
-//! What clients say beside their requests, and rely on: how long they wait, that they need a leader, who they are, that
-//! they compress. And the codes of what is refused, which some clients go by.
+//! Request metadata that clients rely on: deadlines, requiring a leader, identification and compression. Also the
+//! status codes of refused requests, on which some clients branch.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::client::{Client, get_request, prefix_request, put_request, with_metadata};
 use crate::cluster::{Cluster, free_port, is_reference};
-use crate::{PATIENCE, eventually, run, watch};
+use crate::{TIMEOUT, eventually, run, watch};
 
 /// Calls a method over a connection of its own and returns how that ended. Other clients watch the time themselves and
 /// do not wait for the server's word.
@@ -40,9 +40,9 @@ async fn ended(port: u16, path: &str, timeout: &str, message: impl Message) -> (
     let mut sender = sender.ready().await.expect("room for a stream");
     let (answer, mut body) = sender.send_request(request, false).expect("sent");
     body.send_data(Bytes::from(framed), true).expect("sent");
-    let answer = tokio::time::timeout(PATIENCE, answer).await.expect("an answer in time").expect("an answer");
+    let answer = tokio::time::timeout(TIMEOUT, answer).await.expect("an answer in time").expect("an answer");
     let (head, mut body) = answer.into_parts();
-    while let Some(data) = tokio::time::timeout(PATIENCE, body.data()).await.expect("an end in time") {
+    while let Some(data) = tokio::time::timeout(TIMEOUT, body.data()).await.expect("an end in time") {
         drop(data.expect("a message"));
     }
     let trailers = body.trailers().await.expect("an end").unwrap_or(head.headers);

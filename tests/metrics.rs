@@ -1,4 +1,4 @@
-//! `/metrics` as the dashboards and alert rules read it that people have from etcd.
+//! `/metrics` as read by existing etcd dashboards and alert rules.
 
 use std::time::{Duration, SystemTime};
 

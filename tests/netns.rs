@@ -1,6 +1,6 @@
-//! A network of this machine's own: each node in a network namespace, all on one bridge, links cut by routes.
+//! A virtual network: one network namespace per node, joined by a bridge, with links cut by routes.
 //!
-//! Invariant: a cut link says nothing. Bytes under way are neither refused nor reset, as when a cable is pulled.
+//! Invariant: a cut link drops packets silently. Connections are neither refused nor reset, as with a pulled cable.
 
 use std::process::Command;
 

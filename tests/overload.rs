@@ -1,4 +1,4 @@
-//! More asked of a node than it can hold: what does not fit is refused with a hint, what keeps things alive goes on.
+//! An overloaded node refuses excess requests with a hint, and continues to serve keep-alives.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
 use crate::client::{Client, prefix_request, put_request};
 use crate::cluster::{Cluster, is_reference};
-use crate::{PATIENCE, eventually, http as plain, run};
+use crate::{TIMEOUT, eventually, http as plain, run};
 
 /// Ask for everything at once, and then read none of it.
 const GREEDY_CONNECTIONS: usize = 8;
@@ -53,7 +53,7 @@ async fn ask(sender: SendRequest<Bytes>) -> Response<RecvStream> {
     let mut sender = sender.ready().await.expect("room for a stream");
     let (answer, mut body) = sender.send_request(request.body(()).expect("a request"), false).expect("sent");
     body.send_data(framed.into(), true).expect("sent");
-    tokio::time::timeout(PATIENCE, answer).await.expect("an answer in time").expect("an answer")
+    tokio::time::timeout(TIMEOUT, answer).await.expect("an answer in time").expect("an answer")
 }
 
 /// Resident memory of the node, as it says itself.

@@ -1,4 +1,4 @@
-//! Rules for where keys lie that are added to a running cluster: no key is lost, no watch misses an event.
+//! Adding partition rules to a running cluster: no key is lost and no watch misses an event.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

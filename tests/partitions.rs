@@ -1,4 +1,4 @@
-//! Several partitions as users see them: one store, wherever its keys lie, whoever leads, and whichever member dies.
+//! Several partitions behave as one store, regardless of key placement, leadership and member failures.
 
 use api::etcdserverpb::{LeaseLeasesRequest, RangeRequest, TxnRequest};
 use tonic::Code;

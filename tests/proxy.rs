@@ -1,8 +1,9 @@
-//! A network that can be bad: a proxy before the peer address of every node, for all others to dial.
+//! An unreliable network: a proxy in front of each node's peer address, through which the other nodes connect.
 //!
-//! It reads frames (docs/formats/peer.md), so that it can lose, hold back, repeat or damage one message at a time, and
-//! greetings, so that it knows whose messages they are and can cut a link in one direction.
-//! Invariant: with fair weather and nothing cut, bytes pass as they came.
+//! The proxy parses frames (docs/formats/peer.md), so it can drop, delay, duplicate or corrupt individual messages. It
+//! also parses greetings to identify the sender, so it can cut a link in one direction.
+//!
+//! Invariant: while no fault is configured and no link is cut, bytes are forwarded unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,4 @@
-//! What the README, the first steps and the operator's pages tell people to type, typed as it stands there.
+//! Runs the example commands of the README, the first steps and the operator pages exactly as they are written.
 
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! Who says "ready" means it: the log, the service manager, health over HTTP and gRPC.
+//! The log, the service manager and the HTTP and gRPC health checks report readiness only when requests succeed.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::client::{Client, get_request};
 use crate::cluster::{Cluster, is_reference};
 use crate::members::{peer_url, renew, votes};
-use crate::{PATIENCE, eventually, http, run};
+use crate::{TIMEOUT, eventually, http, run};
 
 /// In the log of etcd, too.
 const WORDS: &str = "ready to serve client requests";
@@ -43,9 +43,9 @@ impl ServiceManager {
 
     /// Waits until it is told `word`.
     fn waits_for(&self, word: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.hears().is_some_and(|words| words.lines().any(|line| line == word)) {
-            assert!(Instant::now() < deadline, "no {word} after {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "no {word} after {TIMEOUT:?}");
         }
     }
 }

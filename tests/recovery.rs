@@ -1,4 +1,4 @@
-//! A cluster that has lost its majority for good goes on from the one member that is left, with all that this one had.
+//! A cluster that has permanently lost its majority is recovered from one surviving member, with all of its data.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Every kind of wrong certificate, at every port: whoever shows it is refused, and the log names it and says why.
+//! Every kind of invalid certificate is rejected on every port, and the log identifies it and gives the reason.
 
 use ::tls::issue::{Issued, Subject, write};
 use ::tls::{Certificate, Pair, Settings, Tls};
@@ -7,7 +7,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::cluster::{Cluster, free_port, is_reference};
 use crate::tls::{CLIENT_URLS, Certificates, PEER_URLS, with_tls};
-use crate::{PATIENCE, eventually, run};
+use crate::{TIMEOUT, eventually, run};
 
 /// A certificate by its name, and what the log says about it.
 const WRONG: [(&str, &str); 6] = [
@@ -66,7 +66,7 @@ async fn is_answered(certificates: &Certificates, name: &str, port: u16, protoco
         socket.flush().await?;
         socket.read(&mut answer).await
     };
-    let asked = tokio::time::timeout(PATIENCE, asked).await.expect("an answer, or the end of the connection");
+    let asked = tokio::time::timeout(TIMEOUT, asked).await.expect("an answer, or the end of the connection");
     asked.is_ok_and(|bytes| bytes > 0)
 }
 
@@ -163,7 +163,7 @@ fn half_open_handshakes_hold_up_no_other_machine_and_are_ended() {
         eventually("a put", || async { client.put("a", "1").await.map_err(|status| status.to_string()) }).await;
         let mut rest = Vec::new();
         // Closed or reset: both end it.
-        drop(tokio::time::timeout(PATIENCE, open[0].read_to_end(&mut rest)).await.expect("the server ends it"));
+        drop(tokio::time::timeout(TIMEOUT, open[0].read_to_end(&mut rest)).await.expect("the server ends it"));
         eventually("a word about them", || async {
             let log = cluster.output(0);
             if log.contains("no TLS handshake within") { Ok(()) } else { Err(log) }

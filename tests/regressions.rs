@@ -1,7 +1,6 @@
-//! The correctness bugs that etcd had, by their numbers there: each is a scenario, so that no change brings one in.
+//! Regression scenarios for the correctness bugs that etcd has had, identified by etcd's numbers.
 //!
-//! What went wrong is told in our words above each test. Those that a cheaper test shows as well, or an older one, and
-//! those that cannot happen here, are in the table of docs/testing.md with the reason.
+//! The comment on each test describes the bug. The table in tests/README.md also lists the bugs that other tests cover.
 
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use crate::cluster::{Cluster, is_reference};
 use crate::load::{Load, within};
 use crate::members::listed;
 use crate::watch::{Stream, compact, from, prefix, put, revisions, shorts};
-use crate::{PATIENCE, between, eventually, run, seed};
+use crate::{TIMEOUT, between, eventually, run, seed};
 
 /// Fails unless all members say the same of the latest revision, and of all history that can still be read.
 async fn all_agree(cluster: &Cluster) -> i64 {
@@ -376,7 +375,7 @@ async fn renew_until_the_end(client: Client, id: i64) -> (u64, i64) {
     let mut answers = answers.expect("a stream").into_inner();
     let (mut count, mut newest) = (0, 0);
     loop {
-        let answer = tokio::time::timeout(PATIENCE, answers.message()).await.expect("an answer in time");
+        let answer = tokio::time::timeout(TIMEOUT, answers.message()).await.expect("an answer in time");
         let answer = answer.expect("an answer").expect("the stream goes on");
         if answer.ttl <= 0 {
             return (count, newest);

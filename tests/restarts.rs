@@ -1,5 +1,4 @@
-//! Members that come back, join or leave while the lists in the operator's files are old, or say the same in other
-//! words.
+//! Members that restart, join or leave while the configured member lists are outdated or use equivalent addresses.
 
 use std::fs;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! What a cluster with several partitions keeps over an election, a restore and a recovery: its partitions, its rules,
-//! and revisions that never go back and never jump far.
+//! A cluster keeps its partitions and rules across an election, a restore and a recovery, and its revisions neither
+//! decrease nor jump far.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Any node will do: followers forward, local reads need no quorum, and what needs a quorum says so when there is none.
+//! Any node accepts requests: followers forward them, local reads need no quorum, and other requests fail with a clear
+//! error when there is none.
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};

@@ -1,5 +1,5 @@
-//! Clusters with several partitions as files: saved while they are written to, restored into any number of partitions,
-//! and recovered from the one member that is left.
+//! Snapshots of clusters with several partitions: saving under write load, restoring into any number of partitions, and
+//! recovering from one surviving member.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,7 @@
-//! Sizes that large teams reach: thousands of watchers of which many do not read, hundreds of thousands of leases of
-//! which thousands end at the same moment. Nobody else is hurt.
+//! Scale: thousands of watchers, many of which do not read, and hundreds of thousands of leases, thousands of which
+//! expire at once. Other clients must not be affected.
 //!
-//! Small versions run with every other scenario. The full ones print figures:
+//! Small versions run with the other scenarios. The full versions print measurements:
 //! `cargo test -p sinew --test black_box scale -- --ignored --nocapture --test-threads 1`
 
 use std::time::{Duration, Instant};

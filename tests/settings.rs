@@ -1,4 +1,4 @@
-//! Settings as people write them for etcd: a file, variables with quotes, free ports, a log that is moved away.
+//! etcd-style configuration: a configuration file, quoted environment variables, port 0, and external log rotation.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

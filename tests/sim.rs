@@ -1,4 +1,4 @@
-//! `sinew sim` and `sinew compare-protocols` as a person runs them.
+//! The command line of `sinew sim` and `sinew compare-protocols`.
 
 use std::process::Command;
 

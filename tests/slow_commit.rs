@@ -1,4 +1,4 @@
-//! Reads while a transaction over several partitions is slow to finish.
+//! Reads while a cross-partition transaction is slow to finish.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A cluster saved to a file and started anew from it; files that are not whole.
+//! Saving a cluster to a file and restoring it, and handling of damaged files.
 
 use std::fs;
 use std::process::Command;

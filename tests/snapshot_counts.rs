@@ -1,4 +1,4 @@
-//! Snapshots whose checksums are right and whose numbers of keys are not.
+//! Snapshots with valid checksums but incorrect key counts.
 
 use api::etcdserverpb::RangeRequest;
 use bytes::Bytes;

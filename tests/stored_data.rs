@@ -1,4 +1,4 @@
-//! Data directories and snapshots that earlier releases wrote open whole. README.md describes what they hold.
+//! Data directories and snapshots from earlier releases open without loss. README.md describes their contents.
 
 use std::fs;
 use std::path::{Path, PathBuf};

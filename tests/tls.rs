@@ -1,5 +1,5 @@
-//! TLS as operators and users meet it: who is refused and what is said, certificates that are renewed, and a running
-//! cluster that changes from plain text to TLS.
+//! TLS: which connections are rejected and with which errors, certificate renewal, and enabling TLS on a running
+//! cluster.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! TLS in daily operation: commands that outlive their certificate, and flags that must not stop a start.
+//! TLS in operation: commands that outlive their certificate, and flags that must not prevent startup.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! "Why was this slow, what is hot, what is large, who is connected?", as an operator asks it.
+//! Diagnostics for operators: slow requests, hot prefixes, large keys and connected clients.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Transactions over several partitions, as clients and operators see them.
+//! Cross-partition transactions, as clients and operators see them.
 
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request as AnyRequest;

@@ -1,4 +1,4 @@
-//! What `txn`, `txn begin` and `put` read from standard input.
+//! How `txn`, `txn begin` and `put` read standard input.
 
 use std::process::Command;
 

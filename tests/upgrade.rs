@@ -1,4 +1,4 @@
-//! From earlier releases to this one: a running cluster is upgraded member by member.
+//! Rolling upgrades of a running cluster from earlier releases.
 
 use std::fs;
 use std::path::{Path, PathBuf};

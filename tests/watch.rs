@@ -1,4 +1,4 @@
-//! Watches: what a stream says and in which order, on any member, whoever else is slow, whatever is killed.
+//! Watches: the content and order of a stream's responses on any member, with slow clients and killed members.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tonic::{Code, Request, Status, Streaming};
 
 use crate::client::{Client, put_op, revision};
 use crate::cluster::{Cluster, is_reference};
-use crate::{PATIENCE, between, eventually, http, run, seed};
+use crate::{TIMEOUT, between, eventually, http, run, seed};
 
 /// Long enough for anything that is on its way to arrive.
 const QUIET: Duration = Duration::from_millis(300);
@@ -61,7 +61,7 @@ impl Stream {
     }
 
     async fn try_next(&mut self) -> Result<WatchResponse, Status> {
-        let next = tokio::time::timeout(PATIENCE, self.responses.message()).await.expect("a response in time");
+        let next = tokio::time::timeout(TIMEOUT, self.responses.message()).await.expect("a response in time");
         next.map(|response| response.expect("the stream goes on"))
     }
 
@@ -385,7 +385,7 @@ fn a_watch_goes_on_elsewhere_without_a_gap_when_its_node_is_killed() {
             }
             cluster.kill(at);
             // What had arrived before the end still counts.
-            while let Ok(Ok(response)) = tokio::time::timeout(PATIENCE, stream.try_next()).await {
+            while let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, stream.try_next()).await {
                 note(&mut seen, &response.events);
             }
             let killed = at;

@@ -1,4 +1,4 @@
-//! `sinew watch` as a person or a script meets it.
+//! The `sinew watch` subcommand, used interactively and from scripts.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::client::revision;
 use crate::cluster::{Cluster, binary, is_reference};
-use crate::{PATIENCE, run};
+use crate::{TIMEOUT, run};
 
 /// A running `watch`, killed with the test.
 struct Verb {
@@ -29,7 +29,7 @@ impl Verb {
 
     /// The next lines of output.
     fn prints(&self, count: usize) -> Vec<String> {
-        (0..count).map(|_| self.out.recv_timeout(PATIENCE).expect("another line in time")).collect()
+        (0..count).map(|_| self.out.recv_timeout(TIMEOUT).expect("another line in time")).collect()
     }
 
     fn says(&mut self, line: &str) {
@@ -109,7 +109,7 @@ fn the_verb_prints_events_in_all_formats_runs_commands_and_reads_orders() {
 
         let mut interactive = Verb::start(&endpoint, &["-i"]);
         interactive.says("nonsense\n");
-        let complaint = interactive.err.recv_timeout(PATIENCE).expect("a complaint");
+        let complaint = interactive.err.recv_timeout(TIMEOUT).expect("a complaint");
         assert_eq!(complaint, "Invalid command nonsense (only support watch)");
         interactive.says(&format!("watch v/a {rev}\n"));
         assert_eq!(interactive.prints(3), ["PUT", "v/a", "1"]);
