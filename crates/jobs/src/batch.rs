@@ -1,8 +1,8 @@
-//! Several transactions as one request, and so as one entry of the log.
+//! Combines several transactions into one request, and therefore one log entry.
 //!
-//! Invariant: each part has its own guard and is decided by itself, with the result that it would have alone. The store
-//! judges all guards on the state before the request, so two parts are never together if one writes what the other
-//! writes or compares. What several parts compare alike stands once, around them: with it, all of them fail.
+//! Invariant: each part has its own guard and gets the result that it would get alone. The store evaluates all guards
+//! against the state before the request, so two parts never share a batch if one writes a key that the other writes or
+//! compares. A guard that several parts have in common appears once, around them: if it fails, they all fail.
 
 use std::collections::BTreeSet;
 
@@ -11,28 +11,28 @@ use mvcc::{Compare, Op, OpResult, Txn, TxnResult};
 
 use crate::txn;
 
-/// Parts of one request. Together with what the largest of them does they are at most [`OPS_MAX`].
+/// Maximum parts per request. Together with the operations of the largest part, they stay within [`OPS_MAX`].
 pub const PARTS_MAX: usize = 110;
-/// Operations or compares of a transaction, those around it included: etcd's limit.
+/// etcd's limit on the operations or compares of a transaction, including those of enclosing transactions.
 const OPS_MAX: usize = base::limits::TXN_OPS_MAX;
-/// Bytes of one request; etcd takes 1.5 MiB.
+/// Maximum size of a request; etcd accepts 1.5 MiB.
 pub const BYTES_MAX: usize = 1024 * 1024;
-/// What an operation takes beside its keys and values, generously.
+/// A generous estimate of an operation's size, excluding keys and values.
 const OP_BYTES: usize = 32;
 
-/// Parts that may go together.
+/// Transactions that can be sent as one request.
 #[derive(Debug, Default)]
 pub struct Batch {
     parts: Vec<Op>,
-    /// Those with a guard in common, and the guard.
+    /// The parts that share the guard `common`.
     alike: Vec<Op>,
     common: Vec<Compare>,
-    /// The most that one part does.
+    /// The largest [`width`] of any part.
     widest: usize,
     written: BTreeSet<Bytes>,
     compared: BTreeSet<Bytes>,
     bytes: usize,
-    /// A part that touches ranges goes alone.
+    /// Set by a part that touches a range, which must be sent alone.
     is_closed: bool,
 }
 
@@ -73,15 +73,15 @@ impl Footprint {
 }
 
 impl Batch {
-    /// Adds a part, or gives it back if it must wait for the next batch.
+    /// Adds a part.
     ///
     /// # Errors
-    /// The part.
+    /// Returns the part if it must wait for the next batch.
     pub fn add(&mut self, part: Txn) -> Result<(), Txn> {
         let mut footprint = Footprint::default();
         footprint.add(&part);
         let widest = self.widest.max(width(&part));
-        // As if they were alike, which takes a level more, and the compares of that.
+        // Assumes a shared guard, which adds a nesting level and its compares.
         let is_wide = self.len() + 3 + widest > OPS_MAX;
         let is_full = is_wide || self.bytes + footprint.bytes > BYTES_MAX || self.is_closed;
         let meets = footprint.written.iter().any(|key| self.written.contains(key) || self.compared.contains(key))
@@ -98,13 +98,13 @@ impl Batch {
         Ok(())
     }
 
-    /// The same for a part that has these compares in common with all others that are added so. In the request they
-    /// come behind the other parts.
+    /// Adds a part that shares the compares `common` with all other parts added by this method. These parts come last
+    /// in the request.
     ///
     /// # Errors
-    /// The part.
+    /// Returns the part if it must wait for the next batch.
     pub fn add_alike(&mut self, common: &[Compare], part: Txn) -> Result<(), Txn> {
-        debug_assert!(self.common.is_empty() || self.common == common, "one guard for all of them");
+        debug_assert!(self.common.is_empty() || self.common == common, "shared parts must have the same guard");
         if self.alike.is_empty() && common.iter().any(|compare| self.written.contains(&compare.key)) {
             return Err(part);
         }
@@ -137,26 +137,27 @@ impl Batch {
     }
 }
 
-/// Operations or compares on the longest way through a transaction, as etcd counts them.
+/// The number of operations or compares on the longest path through a transaction, as etcd counts them.
 fn width(txn: &Txn) -> usize {
     let inner = txn.success.iter().chain(&txn.failure).map(|op| if let Op::Txn(inner) = op { width(inner) } else { 0 });
     txn.compares.len().max(txn.success.len()).max(txn.failure.len()) + inner.max().unwrap_or(0)
 }
 
-/// The answers to the parts of a batch, in their order: so many with a guard of their own, then those that were alike.
+/// Splits the result of a batch into those of its parts: first `own` with their own guard, then `shared` with the
+/// common guard.
 #[must_use]
 pub fn answers_of(result: TxnResult, own: usize, alike: usize) -> Vec<TxnResult> {
     let mut all = answers(result);
     let together = if alike > 0 && all.len() > own { all.pop() } else { None };
     let found = together.filter(|together| together.succeeded).map(answers).unwrap_or_default();
-    // Where the guard that they share did not hold, none of them did.
+    // If the shared guard failed, so did all of its parts.
     let failed = std::iter::repeat_with(TxnResult::default).take(alike - found.len().min(alike));
     all.extend(found);
     all.extend(failed);
     all
 }
 
-/// The answers to transactions in a transaction, in their order.
+/// The results of the nested transactions, in order.
 #[must_use]
 pub fn answers(result: TxnResult) -> Vec<TxnResult> {
     let answer = |result| match result {
@@ -166,8 +167,8 @@ pub fn answers(result: TxnResult) -> Vec<TxnResult> {
     result.responses.into_iter().filter_map(|response| answer(response.result)).collect()
 }
 
-/// Small parts in groups, as one request: for moving many tasks that nobody else moves. Each has at most
-/// [`SMALL_OPS_MAX`] operations, and no two write or compare the same key.
+/// Nests small parts in groups within one request, to move many uncontended tasks at once. Each part must have at most
+/// [`SMALL_OPS_MAX`] operations, and no two may write or compare the same key.
 #[must_use]
 pub fn grouped(parts: Vec<Txn>) -> Txn {
     let mut groups = Vec::new();
@@ -182,7 +183,7 @@ pub fn grouped(parts: Vec<Txn>) -> Txn {
 const GROUP_PARTS: usize = 50;
 /// Parts of one request of [`grouped`].
 pub const GROUPED_MAX: usize = 1000;
-/// See [`grouped`].
+/// Maximum operations per part of [`grouped`].
 pub const SMALL_OPS_MAX: usize = 8;
 const _: () = assert!(GROUPED_MAX / GROUP_PARTS + GROUP_PARTS + SMALL_OPS_MAX <= base::limits::TXN_OPS_MAX);
 
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_are_alike_are_answered_in_their_order() {
+    fn results_of_shared_parts_keep_their_order() {
         let common = [txn::exists("open".into())];
         for own in [0, 1, 40] {
             let mut batch = Batch::default();
@@ -227,8 +228,8 @@ mod tests {
             assert!(own + alike > 100, "{own} and {alike}");
             let txn = batch.into_txn();
             assert_eq!(mvcc::Command::Txn(txn.clone()).validate(&mvcc::Limits::default()), Ok(()));
-            assert_eq!(txn.success.len(), own + 1, "one guard for all that are alike");
-            // As the store answers: a part that succeeded says so, and with the guard all of them fail.
+            assert_eq!(txn.success.len(), own + 1, "the shared guard appears once");
+            // Mimics the store: each part succeeds unless the shared guard fails.
             let outcome = |result| mvcc::OpOutcome { revision: base::Revision(1), result: OpResult::Txn(result) };
             let answer = |succeeded, count| TxnResult {
                 succeeded,
@@ -255,6 +256,6 @@ mod tests {
         let mut large = Batch::default();
         assert_eq!((0..100).filter(|&at| large.add(put(at, BYTES_MAX / 4)).is_ok()).count(), 3);
         let mut larger = Batch::default();
-        assert!(larger.add(put(0, 2 * BYTES_MAX)).is_ok(), "the store is to say that it is too large");
+        assert!(larger.add(put(0, 2 * BYTES_MAX)).is_ok(), "the store rejects oversized parts");
     }
 }

@@ -1,12 +1,12 @@
-//! The time that planned times, deadlines and retention are compared with: what most members say it is.
+//! The cluster's wall-clock time, used for schedules, deadlines and retention.
 //!
-//! Invariant: one clock that is far off moves nothing, also if it is the leader's. The time is the median of the
-//! members' clocks, of two in the middle the earlier one, because what comes too late is made up for, and what came too
-//! early cannot be taken back. Between two comparisons it goes on with a clock that nobody sets.
+//! Invariant: one badly skewed clock has no effect, even if it is the leader's. The time is the median of the members'
+//! clocks. With an even count it is the earlier of the middle two, because a late action can be made up and an early
+//! one cannot be undone. Between comparisons, the time advances with the monotonic clock.
 
 use base::Instant;
 
-/// A clock that is further off is worth a word to people.
+/// A larger skew produces a warning.
 const OFF_MS_MAX: u64 = 5_000;
 
 /// The members' clocks, compared at one moment.
@@ -18,8 +18,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Compares this member's clock, `own_ms` at the moment `at`, with others that are so much ahead of it. `voters` is
-    /// how many members decide about this one; none if too few of them were heard to know whose clock is right.
+    /// Takes the median of this member's clock, which read `own_ms` at `at`, and the others, given as offsets from it.
+    /// Returns `None` unless the samples cover a majority of `voters`.
     #[must_use]
     pub fn agree(own_ms: u64, at: Instant, others_ahead_ms: &[i64], voters: usize) -> Option<Self> {
         let mut ahead = [others_ahead_ms, &[0]].concat();
@@ -31,19 +31,19 @@ impl Clock {
         Some(Self { wall_ms: own_ms.saturating_add_signed(median), at, own_ahead_ms: median.saturating_neg() })
     }
 
-    /// Milliseconds since 1970 at a moment.
+    /// The Unix time in milliseconds at `at`.
     #[must_use]
     pub fn now_ms(&self, at: Instant) -> u64 {
         self.wall_ms.saturating_add(u64::try_from(at.since(self.at).as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// What people should know about this member's clock.
+    /// A warning for the operator if this member's clock is skewed.
     #[must_use]
     pub fn complaint(&self) -> Option<String> {
         let seconds = self.own_ahead_ms.unsigned_abs() / 1000;
         let way = if self.own_ahead_ms > 0 { "ahead of" } else { "behind" };
         (self.own_ahead_ms.unsigned_abs() > OFF_MS_MAX).then(|| {
-            format!("the clock of this member is {seconds} s {way} those of the others, by which jobs go: set it right")
+            format!("this member's clock is {seconds} s {way} the cluster time that jobs use: synchronize it")
         })
     }
 }
@@ -67,12 +67,12 @@ mod tests {
         assert_eq!(agreed(&[-YEAR, 10 - YEAR], 3), Some(10 - YEAR), "this one");
         assert_eq!(agreed(&[-YEAR], 3), Some(-YEAR), "of two the earlier one");
         assert_eq!(agreed(&[YEAR], 3), Some(0), "of two the earlier one");
-        assert_eq!(agreed(&[], 3), None, "nobody was heard");
+        assert_eq!(agreed(&[], 3), None, "no other member responded");
         assert_eq!(agreed(&[0], 4), None, "half is no majority");
     }
 
     #[test]
-    fn time_goes_on_whatever_somebody_sets() {
+    fn time_advances_with_the_monotonic_clock() {
         let clock = Clock::agree(NOON, Instant(1_000_000), &[0, 0], 3).unwrap();
         assert_eq!(clock.now_ms(Instant(3_500_000)), NOON + 2_500);
         assert_eq!(clock.complaint(), None);

@@ -1,27 +1,27 @@
-//! What people may do to a job as a whole, and in which of its states.
+//! Operator actions on a whole job, and the states in which each is allowed.
 
 use mvcc::Txn;
 
 use crate::job;
 use crate::record::{JobState, Known};
 
-/// See the module.
+/// An operator action on a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
-    /// Hand out no more tasks for a while.
+    /// Stop assigning tasks until resumed.
     Pause,
-    /// Go on after that.
+    /// Resume a paused job.
     Resume,
     /// End it before its tasks are done.
     Cancel {
-        /// Why, for those who ask later.
+        /// The reason, stored with the job.
         reason: String,
-        /// Wait for the tasks that run, instead of stopping them.
+        /// Let running tasks finish instead of stopping them.
         lets_finish: bool,
     },
     /// Make failed tasks ready again.
     Retry {
-        /// Cancelled ones as well.
+        /// Retry cancelled tasks as well.
         cancelled: bool,
     },
     /// Delete it with its results.
@@ -29,10 +29,10 @@ pub enum Control {
 }
 
 impl Control {
-    /// The step that does it, or begins to: a [`crate::keeper`] goes on.
+    /// The transaction that performs the action, or starts it for a [`crate::reaper`] to complete.
     ///
     /// # Errors
-    /// Says why the job cannot have it now.
+    /// The job's state does not allow the action.
     pub fn step(&self, known: &Known, now_ms: u64) -> Result<Txn, String> {
         use JobState::{Cancelling, Ended, Loading, Open, Paused, Removing, Retrying, Waiting};
         let state = known.job.state;

@@ -1,4 +1,4 @@
-//! How many tasks stand in which state: counted by the store, all at one revision.
+//! Task counts by state, computed by the store at a single revision.
 
 use mvcc::{Op, OpResult, RangeRequest, Txn, TxnResult};
 use serde::{Deserialize, Serialize};
@@ -15,19 +15,19 @@ pub struct Counts {
     pub ready: u64,
     /// Waiting for a slot of their key.
     pub blocked: u64,
-    /// To be repeated.
+    /// Waiting for a retry.
     pub delayed: u64,
     /// With a worker.
     pub running: u64,
     /// Done.
     pub committed: u64,
-    /// Given up.
+    /// Failed permanently.
     pub failed: u64,
-    /// Not wanted any more.
+    /// Cancelled.
     pub cancelled: u64,
-    /// Runs, not tasks: those that were repeated because they ended with an error.
+    /// Runs (not tasks) that were retried after an error.
     pub repeated_after_error: u64,
-    /// The same because their worker was lost.
+    /// Runs that were retried because their worker was lost.
     pub repeated_after_loss: u64,
 }
 
@@ -57,7 +57,7 @@ impl Counts {
         Repeated::ALL.into_iter().for_each(|why| *self.of_repeated(why) += *other.of_repeated(why));
     }
 
-    /// The number of one state.
+    /// The counter for one state.
     pub fn of(&mut self, group: Group) -> &mut u64 {
         match group {
             Group::Ready => &mut self.ready,
@@ -70,7 +70,7 @@ impl Counts {
         }
     }
 
-    /// The number of runs that were repeated for one reason.
+    /// The counter for runs that were retried for one reason.
     pub fn of_repeated(&mut self, why: Repeated) -> &mut u64 {
         match why {
             Repeated::AfterError => &mut self.repeated_after_error,
@@ -95,7 +95,7 @@ pub fn request(known: &Known) -> Txn {
     txn::always(known.places().iter().map(|place| Op::Txn(txn::always(ops(place).collect()))).collect())
 }
 
-/// The answer to [`request`], or to a request that begins like it.
+/// Parses the response to [`request`], or to a request that starts with the same reads.
 #[must_use]
 pub fn read(result: &TxnResult) -> Counts {
     let mut counts = Counts::default();
@@ -107,7 +107,7 @@ pub fn read(result: &TxnResult) -> Counts {
     counts
 }
 
-/// The counts of one lane, out of an answer that begins with those of [`ops`].
+/// Parses the counts of one lane from a response that starts with the reads of [`ops`].
 pub(crate) fn read_lane(result: &TxnResult) -> Counts {
     let mut counts = Counts::default();
     let mut found = result.responses.iter().map(|response| match &response.result {

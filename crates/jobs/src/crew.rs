@@ -1,11 +1,12 @@
-//! The workers of one job that share a session: what is read, written and started next, as a function of what happened.
+//! A worker pool: the workers of one job that share a session. A pure state machine decides what to read, write and
+//! start next.
 //!
-//! Invariant: a task is started only after the answer that it was claimed, and a report is repeated until the store
-//! says what became of it. An answer that was lost changes nothing: each request can be sent again, and then tells what
-//! the first one did. A crew that vanishes leaves tasks that others take back when its session ends.
+//! Invariant: a task starts only after its claim is acknowledged, and a report is retried until the store returns its
+//! outcome. A lost response is harmless: every request can be resent, and then returns what the first attempt did. If a
+//! pool disappears, others reclaim its tasks when its session expires.
 //!
 //! ```text
-//! ready, finished, woken, looked, answered, session_* ──► Crew ── poll(now) ──► Effect
+//! add_workers, finished, wake, on_scan, on_response, session_* ──► WorkerPool ── poll(now) ──► Effect
 //! ```
 
 mod answers;
@@ -23,55 +24,55 @@ use crate::queue::{Free, Look, Seen, Taken, WINDOW};
 use crate::record::{Holder, JobState, Known, Past};
 use crate::task::{self, Changes, Idle, Outcome, Run};
 
-/// Requests on their way at a time. What comes meanwhile goes into the next one together.
+/// Maximum requests in flight. Steps that arrive meanwhile are batched into the next request.
 const BATCHES_MAX: usize = 2;
-/// Between two looks at the queue; the longer, the more looks in a row have found nothing.
+/// The pause between queue scans. It grows with each consecutive empty scan.
 const LOOK_PAUSE_MS: std::ops::RangeInclusive<u64> = 10..=160;
-/// A crew that holds tasks looks this often whether they are still wanted.
+/// How often a pool that holds tasks checks whether they are still wanted.
 const CHECK_MS: u64 = 1000;
-/// A session that nobody needs ends after this time.
+/// An unused session is closed after this time.
 const SESSION_IDLE_MS: u64 = 10_000;
-/// Pauses after a request without an answer.
+/// The backoff after a request without a response.
 const RETRY_MS: std::ops::RangeInclusive<u64> = 50..=2000;
-/// A worker that ends a late run itself has this long to say so.
+/// How long a worker that times out a run itself has to report it.
 const LATE_GRACE_MS: u64 = 2000;
-/// One of so many tasks comes from the lowest priority that has any.
+/// One in this many claims goes to the lowest priority that has tasks.
 const LOWEST_EVERY: usize = 16;
-/// Bytes of an error that are kept.
+/// Error texts are truncated to this size.
 pub const ERROR_BYTES_MAX: usize = 4096;
 
-/// What the host is to do.
+/// An action for the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Read this, and call [`Crew::looked`].
+    /// Run this read, and pass the response to [`WorkerPool::on_scan`](super::WorkerPool::on_scan).
     Look(Txn),
-    /// Carry this out, and call [`Crew::answered`] with the number.
+    /// Run this write, and pass the number and response to [`WorkerPool::on_response`](super::WorkerPool::on_response).
     Write(u64, Txn),
-    /// Make a lease with the key of a session, and call [`Crew::session_opened`] or [`Crew::session_lost`].
+    /// Create a lease with a session key, and call `session_opened` or `session_lost` on the pool.
     OpenSession,
-    /// End that lease.
+    /// Revoke the lease of this session.
     CloseSession(String),
-    /// Have a worker do this, and call [`Crew::finished`].
+    /// Assign this run to a worker, and call `finished` on the pool when it ends.
     Start(Box<Run>),
-    /// Have the worker stop, and call [`Crew::finished`] with [`End::Released`]; for [`Why::Closing`] with
-    /// [`End::interrupted`].
+    /// Stop the worker, and call `finished` with [`End::Released`], or with [`End::interrupted`] for
+    /// [`StopReason::Closing`].
     Stop(u32, Revision, Why),
-    /// What became of a report.
+    /// The outcome of a report.
     Told(u32, Revision, Outcome),
-    /// Something that people should know.
+    /// A warning for the operator.
     Complain(String),
-    /// There is nothing more to do, and why.
+    /// No work remains, for this reason.
     Ended(String),
-    /// The job has not ended, but this crew cannot work for it, and why.
+    /// The job has not ended, but this pool cannot work on it, for this reason.
     GiveUp(String),
 }
 
 /// Why a worker must stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Why {
-    /// Somebody else has the task, or may have it.
+    /// Another worker holds the task, or may hold it.
     Lost,
-    /// The run has taken longer than the job allows.
+    /// The run exceeded the job's timeout.
     Late,
     /// The job was cancelled.
     Cancelled,
@@ -84,11 +85,11 @@ pub enum Why {
 pub enum End {
     /// With a result.
     Done(Bytes, Changes),
-    /// With an error. `true` if another run would not help.
+    /// With an error, and `true` if a retry would not help.
     Failed(String, bool),
-    /// Not at all: somebody else is to do it.
+    /// Without running: the task is released for another worker.
     Released,
-    /// Nobody knows: its worker is gone.
+    /// With an unknown outcome: the worker was lost.
     Lost,
 }
 
@@ -100,27 +101,27 @@ impl End {
         crate::input::check_target(task).map_or_else(|reason| Self::Failed(reason, true), |()| Self::Released)
     }
 
-    /// That of a run whose worker is shutting down. It counts as a try, since the task may have had its effect.
+    /// The end of a run whose worker is shutting down. It counts as an attempt, since the task may have had its effect.
     #[must_use]
     pub fn interrupted() -> Self {
         Self::Failed("its worker was stopped; it may have run".to_owned(), false)
     }
 
-    /// That of a run that took longer than this.
+    /// The end of a run that exceeded `timeout`.
     #[must_use]
     pub fn late(timeout: Duration) -> Self {
         Self::Failed(format!("no result within {timeout:?}"), false)
     }
 }
 
-/// The answer to a request.
+/// The store's response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Carried out at this revision.
+    /// Applied at this revision.
     Done(Revision, TxnResult),
-    /// Nobody knows, or it is worth another try.
+    /// The outcome is unknown, or the failure is transient.
     Unknown,
-    /// Refused for a reason that stays.
+    /// Rejected permanently.
     Refused(String),
 }
 
@@ -135,9 +136,9 @@ enum CrewStep {
 #[derive(Debug, Clone)]
 struct Sending {
     step: CrewStep,
-    /// It may be what others were refused for.
+    /// Sent alone, because it may be the reason why its batch was rejected.
     alone: bool,
-    /// It is a claim like others beside it, see [`Batch::add_alike`].
+    /// A claim under the batch's shared guard; see [`Batch::add_shared`](crate::batch::Batch::add_shared).
     alike: bool,
 }
 
@@ -146,7 +147,7 @@ struct Held {
     run: Run,
     end: Option<End>,
     is_stopping: bool,
-    /// When a look first found it here. The time in the run itself may be that of another host's clock.
+    /// When a scan first saw it in this pool. The time in the run itself may come from another host's clock.
     noticed_ms: Option<u64>,
 }
 
@@ -169,11 +170,11 @@ pub struct Crew {
     known: Known,
     place: Place,
     prng: Prng,
-    /// How long an idle crew waits for a sign before it looks by itself.
+    /// How long an idle pool waits for a wake-up before it scans anyway.
     patience_ms: u64,
     /// Workers without a task.
     room: usize,
-    /// It looks for tasks also without workers: somebody decides who gets them.
+    /// Scans even without workers, because a [`crate::PoolSet`] assigns them on demand.
     is_scout: bool,
     session: Session,
     idle_since_ms: u64,
@@ -187,7 +188,7 @@ pub struct Crew {
     is_full: bool,
     taken: Taken,
     claiming: BTreeSet<u32>,
-    /// Claimed since the look that is under way began, which may still show them.
+    /// Tasks claimed since the current scan started, which may still list them.
     fresh: BTreeSet<u32>,
     held: BTreeMap<u32, Held>,
     steps: VecDeque<Sending>,
@@ -202,7 +203,7 @@ pub struct Crew {
     resume_ms: u64,
     retry_ms: u64,
     is_closing: bool,
-    /// Why there is nothing more to do.
+    /// The reason why no work remains.
     over: Option<String>,
     effects: Vec<Effect>,
 }
@@ -246,13 +247,13 @@ impl Crew {
         }
     }
 
-    /// Where the job's keys lie.
+    /// The keys of its lane.
     #[must_use]
     pub fn place(&self) -> &Place {
         &self.place
     }
 
-    /// The job as it was seen last.
+    /// The job as last read.
     #[must_use]
     pub fn job(&self) -> &Known {
         &self.known
@@ -264,59 +265,59 @@ impl Crew {
         self.room
     }
 
-    /// So many more workers have nothing to do.
+    /// Adds idle workers.
     pub fn ready(&mut self, more: usize) {
         self.room += more;
     }
 
-    /// So many workers without a task are gone.
+    /// Removes idle workers.
     pub fn left(&mut self, fewer: usize) {
         self.room = self.room.saturating_sub(fewer);
     }
 
-    /// Has it look for tasks also when it has no workers.
+    /// Makes the pool scan for tasks even when it has no workers.
     pub fn scout(&mut self) {
         self.is_scout = true;
     }
 
-    /// Takes the workers away that it has no tasks for.
+    /// Removes the workers for which it has no tasks, and returns their number.
     pub fn withdraw(&mut self) -> usize {
         let surplus = self.free().saturating_sub(self.waiting());
         self.room -= surplus;
         surplus
     }
 
-    /// Tasks that workers could have now, as far as is known.
+    /// The number of tasks that could be claimed, as of the last scan.
     #[must_use]
     pub fn waiting(&self) -> usize {
         if self.is_full || self.is_closing { 0 } else { self.queue.len() }
     }
 
-    /// Tasks that it has, or is about to have.
+    /// The number of tasks held or being claimed.
     #[must_use]
     pub fn busy(&self) -> usize {
         self.held.len() + self.claiming.len()
     }
 
-    /// Something about the job has changed.
+    /// Notifies the pool that the job has changed.
     pub fn woken(&mut self) {
         self.is_woken = true;
     }
 
-    /// Whether this run is still this crew's.
+    /// Whether this pool still holds the run.
     #[must_use]
     pub fn holds(&self, index: u32, token: Revision) -> bool {
         self.held.get(&index).is_some_and(|held| held.run.token == token)
     }
 
-    /// Takes over a run that a worker brings along, as the store has it. Returns false if it is too late for that.
+    /// Takes over the stored run of a reconnecting worker. Returns false if the run is already lost or being stopped.
     pub fn bring(&mut self, run: Run) -> bool {
         let (index, session) = (run.index, run.holder.session.clone());
         match self.held.get_mut(&index) {
             Some(held) if held.run.token != run.token || held.is_stopping || held.end == Some(End::Lost) => {
                 return false;
             }
-            // It may have been with another crew in between.
+            // Another pool may have held it in the meantime.
             Some(held) => held.run.holder = run.holder,
             None => {
                 self.taken.add(run.holder.past.key.as_ref(), run.holder.slots);
@@ -340,7 +341,7 @@ impl Crew {
         }
     }
 
-    /// There is a session for the tasks of this crew.
+    /// Notifies the pool that its session is open.
     pub fn session_opened(&mut self, id: &str) {
         self.session = Session::Open(id.to_owned());
         let strange = self.held.values().filter(|held| held.end.is_none() && held.run.holder.session != id);
@@ -354,13 +355,13 @@ impl Crew {
         matches!(&self.session, Session::Open(open) if open == id)
     }
 
-    /// The session has ended, or could not be made. Runs go on: they count unless somebody has taken them back.
+    /// The session expired or could not be created. Runs continue, and count unless they have been reclaimed.
     pub fn session_lost(&mut self, now_ms: u64) {
         self.session = Session::Closed;
         self.wait(now_ms);
     }
 
-    /// Gives everything back. Done when [`Crew::is_done`] says so.
+    /// Releases all tasks. Closing is complete when [`WorkerPool::is_done`] returns true.
     pub fn close(&mut self) {
         self.is_closing = true;
         self.room = 0;
@@ -368,19 +369,19 @@ impl Crew {
         self.stop_all(Why::Closing);
     }
 
-    /// Whether nothing is held, and nothing on its way.
+    /// Whether no task is held and no write is pending.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.held.is_empty() && self.steps.is_empty() && self.sent.is_empty()
     }
 
-    /// Whether there are workers and nothing for them, as far as is known.
+    /// Whether it wants tasks and the last scan found none.
     #[must_use]
     pub fn is_hungry(&self) -> bool {
         self.looked_ms.is_some() && self.wants_tasks() && !self.has_more && !self.is_closing
     }
 
-    /// What to do now.
+    /// Returns the actions that are due.
     pub fn poll(&mut self, now_ms: u64) -> Vec<Effect> {
         self.maybe_look(now_ms);
         self.maybe_change_session(now_ms);
@@ -429,7 +430,7 @@ impl Crew {
         self.retry_ms = (self.retry_ms * 2).min(*RETRY_MS.end());
     }
 
-    /// Workers for whom no task is claimed yet.
+    /// Idle workers for which no claim is pending.
     pub(crate) fn free(&self) -> usize {
         if self.is_closing { 0 } else { self.room.saturating_sub(self.claiming.len()) }
     }
@@ -439,8 +440,8 @@ impl Crew {
         (self.free() > 0 || self.is_scout) && (self.is_full || self.queue.len() < enough)
     }
 
-    /// Whether it looks now and then also without room: the job may have ended, and what waits for workers of others
-    /// may be taken by somebody else meanwhile.
+    /// Whether it must scan periodically even without idle workers: the job may have ended, or another pool may have
+    /// claimed the queued tasks.
     fn needs_checks(&self) -> bool {
         !self.held.is_empty() || self.is_woken && !self.is_closing || self.is_scout && !self.queue.is_empty()
     }
@@ -463,12 +464,12 @@ impl Crew {
         }
     }
 
-    /// The answer to a look.
+    /// Handles the response to a scan.
     pub fn looked(&mut self, answer: Answer, now_ms: u64) {
         let Some(look) = self.look.take() else { return };
         self.stop_late_runs(now_ms);
         let seen = match answer {
-            // A member that lags may not have heard of the job yet, or not that it goes on.
+            // A lagging member may not have seen the job yet, or its latest state.
             Answer::Done(revision, result) if revision >= self.known.changed => look.read(result, &mut self.prng),
             Answer::Done(..) | Answer::Unknown => {
                 self.is_woken = true;
@@ -482,7 +483,7 @@ impl Crew {
         }
     }
 
-    /// Fails the runs of workers that say nothing: a task that is held here goes to no other worker of this crew.
+    /// Fails the timed-out runs of unresponsive workers: while a task is held, no other worker of this pool gets it.
     fn stop_late_runs(&mut self, now_ms: u64) {
         let timeout_ms = self.known.job.rules.timeout_ms;
         let mut late = Vec::new();
@@ -498,7 +499,7 @@ impl Crew {
         }
     }
 
-    /// Stops the runs whose tasks are in the queue again: somebody has taken them back.
+    /// Stops the runs whose tasks are back in the queue, because they were reclaimed.
     fn stop_lost_runs(&mut self, queued: &[Idle]) {
         for idle in queued {
             let Some(held) = self.held.get_mut(&idle.index) else { continue };
@@ -580,7 +581,7 @@ impl Crew {
         }
     }
 
-    /// Sends what waits, with as many claims as there is room for. Returns whether there was anything.
+    /// Sends the pending steps, and as many claims as fit. Returns whether anything was sent.
     fn send(&mut self, now_ms: u64) -> bool {
         let (mut batch, mut going) = (Batch::default(), Vec::new());
         for _ in 0..self.steps.len().min(2 * PARTS_MAX) {
@@ -671,7 +672,7 @@ impl Crew {
         None
     }
 
-    /// The transaction of a step; none if there is nothing left to do.
+    /// The transaction for a step, or `None` if the step is obsolete.
     fn part(&mut self, sending: &Sending, now_ms: u64) -> Option<Txn> {
         match &sending.step {
             CrewStep::Claim(idle, holder) => Some(task::claim_again(&self.place, idle, holder)),
@@ -708,7 +709,7 @@ fn after(known: &Known, past: &Past, now_ms: u64, prng: &mut Prng) -> State {
     task::after_failure(past, rules.tries, rules.pause_ms, now_ms, prng.next_u64())
 }
 
-/// The beginning of an error, cut between two characters.
+/// Truncates an error text at a character boundary.
 fn shortened(error: &str) -> String {
     error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()
 }

@@ -1,7 +1,7 @@
-//! Workers for several crews: for the lanes of a job, or for several jobs.
+//! Shares workers among several pools: the lanes of one job, or several jobs.
 //!
-//! Invariant: a worker that has nothing to do belongs to no crew until one has a task for it; then [`FairShare`] says
-//! whose turn it is. With one crew all workers are its own, and nothing is decided here.
+//! Invariant: an idle worker belongs to no pool until one has a task for it, and [`FairShare`] then picks the job. A
+//! single pool owns all workers, and nothing is decided here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +12,12 @@ use crate::fair_share::{Doing, FairShare};
 use crate::keys::Place;
 use crate::record::Known;
 
-/// Crews that one host has at most: each may hold a session and looks for itself.
+/// Maximum pools per host. Each may hold a session and scans on its own.
 pub const CREWS_MAX: usize = 64;
-/// Tasks that one worker process may have room for.
+/// Maximum concurrent tasks per worker process.
 pub const ROOM_MAX: usize = 1000;
 
-/// See the module. Crews are known by their number.
+/// Worker pools that share workers, addressed by index.
 #[derive(Debug)]
 pub struct Crews {
     crews: Vec<Crew>,
@@ -31,7 +31,7 @@ pub struct Crews {
 }
 
 impl Crews {
-    /// One crew for each lane of each job.
+    /// Creates one pool for each lane of each job.
     #[must_use]
     pub fn new(jobs: &[Known], seed: u64, patience_ms: u64) -> Self {
         let mut prng = Prng::new(seed);
@@ -47,41 +47,41 @@ impl Crews {
         Self { crews, jobs: firsts, fair_share: FairShare::default(), idle: 0, ended: BTreeMap::new() }
     }
 
-    /// One crew.
+    /// The pool at this index.
     ///
     /// # Panics
-    /// If there is none of this number.
+    /// If the index is out of range.
     pub fn at(&mut self, number: usize) -> &mut Crew {
         &mut self.crews[number]
     }
 
-    /// How many there are.
+    /// The number of pools.
     #[must_use]
     pub fn count(&self) -> usize {
         self.crews.len()
     }
 
-    /// Where the keys of each crew lie, in their order.
+    /// The lane of each pool, in order.
     pub fn places(&self) -> impl Iterator<Item = &Place> {
         self.crews.iter().map(Crew::place)
     }
 
-    /// The job of one crew as it was seen last.
+    /// The job of one pool, as last read.
     ///
     /// # Panics
-    /// If there is none of this number.
+    /// If the index is out of range.
     #[must_use]
     pub fn job(&self, number: usize) -> &Known {
         self.crews[number].job()
     }
 
-    /// See [`Crew::is_hungry`].
+    /// Whether this pool wants tasks and its last scan found none.
     #[must_use]
     pub fn is_hungry(&self, number: usize) -> bool {
         self.crews[number].is_hungry()
     }
 
-    /// So many more workers have nothing to do.
+    /// Adds idle workers.
     pub fn ready(&mut self, more: usize) {
         match &mut self.crews[..] {
             [only] => only.ready(more),
@@ -89,7 +89,7 @@ impl Crews {
         }
     }
 
-    /// So many workers without a task are gone.
+    /// Removes idle workers.
     pub fn left(&mut self, fewer: usize) {
         if let [only] = &mut self.crews[..] {
             return only.left(fewer);
@@ -97,7 +97,7 @@ impl Crews {
         let idle = self.idle.min(fewer);
         self.idle -= idle;
         let mut missing = fewer - idle;
-        // The others are about to get a task, which then is given back.
+        // The remaining ones are about to get a task, which will be released.
         for crew in &mut self.crews {
             let before = crew.room();
             crew.left(missing);
@@ -112,19 +112,19 @@ impl Crews {
         }
     }
 
-    /// Whether one of them has this run.
+    /// Whether any pool holds this run.
     #[must_use]
     pub fn holds(&self, index: u32, token: Revision) -> bool {
         self.crews.iter().any(|crew| crew.holds(index, token))
     }
 
-    /// Gives everything back.
+    /// Releases all tasks.
     pub fn close(&mut self) {
         self.idle = 0;
         self.crews.iter_mut().for_each(Crew::close);
     }
 
-    /// Whether nothing is held, and nothing on its way.
+    /// Whether no task is held and no write is pending.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.crews.iter().all(Crew::is_done)
@@ -136,7 +136,7 @@ impl Crews {
         self.crews.iter().map(Crew::wake_ms).min().unwrap_or(u64::MAX)
     }
 
-    /// What to do now, for which crew. [`Effect::Ended`] comes when all of them have ended.
+    /// Returns the actions that are due, each with its pool. [`Effect::Ended`] is returned once all pools have ended.
     pub fn poll(&mut self, now_ms: u64) -> Vec<(usize, Effect)> {
         if self.crews.len() > 1 {
             self.share_out(now_ms);
@@ -180,7 +180,7 @@ impl Crews {
         while self.idle > 0
             && let Some(job) = self.fair_share.next(&mut jobs)
         {
-            // The lanes of a job go on side by side.
+            // Balance the lanes of a job.
             let lanes = self.crews[ranges[job].clone()].iter_mut().filter(|crew| crew.waiting() > crew.free());
             let Some(crew) = lanes.min_by_key(|crew| crew.busy() + crew.free()) else { break };
             crew.ready(1);

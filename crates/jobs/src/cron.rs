@@ -1,8 +1,8 @@
-//! Planned times in cron's words: five fields, in the time of one zone.
+//! Cron expressions: five fields, evaluated in one time zone.
 //!
-//! Invariant: the next time follows from the one before alone. Where clocks go forward, a time that does not exist is
-//! the first moment after the gap. Where they go back, a time that comes twice counts once, except for plans that
-//! run in all 24 hours: those mean every real hour.
+//! Invariant: the next time depends only on the previous one. When clocks go forward, a skipped time becomes the first
+//! moment after the gap. When they go back, a repeated time counts once. Expressions that cover all 24 hours are the
+//! exception: they fire in every real hour.
 //!
 //! ```text
 //! minute hour day month weekday      30 6 * * mon-fri      */15 * * * *      @daily
@@ -68,7 +68,7 @@ impl Field {
     }
 }
 
-/// A plan.
+/// A parsed cron expression with its time zone.
 #[derive(Debug, Clone)]
 pub struct Cron {
     minute: Field,
@@ -80,10 +80,10 @@ pub struct Cron {
 }
 
 impl Cron {
-    /// Reads a stored plan and the name of its zone. New plans go through [`normalize`] first.
+    /// Parses a stored expression and the name of its zone. New expressions go through [`normalize`] first.
     ///
     /// # Errors
-    /// Says which field is wrong, or that there is no such zone, or that the time never comes.
+    /// A field is invalid, the zone is unknown, or the expression never fires.
     pub fn read(text: &str, zone: &str) -> Result<Self, String> {
         let zone = TimeZoneDatabase::bundled()
             .get(zone)
@@ -107,7 +107,7 @@ impl Cron {
         };
         match cron.next(0) {
             Some(_) => Ok(cron),
-            None => Err(format!("{text:?} never comes: no such day exists")),
+            None => Err(format!("{text:?} never fires: no such day exists")),
         }
     }
 
@@ -129,7 +129,7 @@ impl Cron {
         None
     }
 
-    /// As in cron: if both kinds of day are restricted, either will do.
+    /// As in cron: if both day and weekday are restricted, either may match.
     fn is_planned(&self, date: Date) -> bool {
         let weekday = self.weekday.has(match date.weekday() {
             Weekday::Sunday => 0,
@@ -150,7 +150,7 @@ impl Cron {
         times
     }
 
-    /// The real times of a time on the clock: mostly one.
+    /// Adds the instants at which the local clock shows `time`: usually exactly one.
     fn add_times(&self, time: DateTime, times: &mut Vec<Timestamp>) {
         let is_hourly = self.hour.allowed.count_ones() == 24;
         let at = |offset: Offset| offset.to_timestamp(time).ok();
@@ -179,7 +179,7 @@ impl Cron {
         Timestamp::from_second(high).ok()
     }
 
-    /// A time as people of the zone write it.
+    /// Formats a time in the expression's zone.
     #[must_use]
     pub fn local(&self, time_ms: u64) -> String {
         let time = i64::try_from(time_ms).ok().and_then(|time| Timestamp::from_millisecond(time).ok());
@@ -203,11 +203,11 @@ pub fn stamp(time_ms: u64) -> String {
     utc(time_ms - time_ms % 60_000).replace(['-', ':'], "").replace("00Z", "Z")
 }
 
-/// Checks a new plan, and rewrites `?` and ranges that wrap around as `*` and lists. Every release reads the result, so
-/// a schedule fires no matter which member leads during an upgrade. Everything else stays as it was written.
+/// Validates a new expression, and rewrites `?` as `*` and wrapping ranges as lists. Every release can parse the
+/// result, so a schedule fires no matter which member leads during an upgrade. Everything else stays as written.
 ///
 /// # Errors
-/// Says which field is wrong. The number of fields is left to [`Cron::read`].
+/// A field is invalid. [`Cron::read`] checks the number of fields.
 pub fn normalize(text: &str) -> Result<String, String> {
     let fields: Vec<&str> = text.split_whitespace().collect();
     if fields.len() != UNITS.len() {
@@ -255,7 +255,7 @@ impl Unit {
     fn item(&self, part: &str) -> Result<Item, String> {
         let Self { name, least, most, names, .. } = *self;
         let wrong =
-            || format!("{part:?} is no {name}: write numbers from {least} to {most}, as in 1,15 or 1-5 or */10");
+            || format!("{part:?} is not a valid {name}: write numbers from {least} to {most}, as in 1,15 or 1-5 or */10");
         let number = |word: &str| {
             let named = (least..).zip(names).find(|(_, known)| known.eq_ignore_ascii_case(word));
             let number = named.map_or_else(|| word.parse().ok(), |(number, _)| Some(number));
@@ -353,7 +353,7 @@ mod tests {
         ] {
             assert_eq!(normalize(plan).as_deref(), Ok(stored));
         }
-        assert!(normalize("? * * * *").unwrap_err().contains("no minute"));
+        assert!(normalize("? * * * *").unwrap_err().contains("not a valid minute"));
     }
 
     #[test]
@@ -366,12 +366,12 @@ mod tests {
     fn wrong_plans_are_explained() {
         for (plan, zone, word) in [
             ("* * * *", "UTC", "4 fields"),
-            ("60 * * * *", "UTC", "\"60\" is no minute"),
-            ("* * 0 * *", "UTC", "no day"),
-            ("* * * foo *", "UTC", "no month"),
-            ("*/0 * * * *", "UTC", "no minute"),
-            ("5- * * * *", "UTC", "no minute"),
-            ("0 0 31 2 *", "UTC", "never comes"),
+            ("60 * * * *", "UTC", "\"60\" is not a valid minute"),
+            ("* * 0 * *", "UTC", "not a valid day"),
+            ("* * * foo *", "UTC", "not a valid month"),
+            ("*/0 * * * *", "UTC", "not a valid minute"),
+            ("5- * * * *", "UTC", "not a valid minute"),
+            ("0 0 31 2 *", "UTC", "never fires"),
             ("* * * * *", "Europe/Nowhere", "no time zone"),
         ] {
             let error = Cron::read(plan, zone).unwrap_err();

@@ -1,9 +1,9 @@
-//! Which of several jobs gets the next free worker.
+//! Chooses which of several jobs gets the next idle worker.
 //!
-//! Invariant: as long as they have tasks, jobs get the time of the workers in the proportion of their shares, however
-//! long their tasks take. A job that had nothing to do does not make up for it later.
+//! Invariant: jobs that have tasks get worker time in proportion to their shares, however long their tasks take. A job
+//! earns no credit while it is idle.
 
-/// What a millisecond costs a job with a share of 1: so much that nothing is lost to rounding with greater ones.
+/// The cost of a millisecond at share 1. Large enough that division by higher shares loses little to rounding.
 const COST: u64 = 1_000_000;
 
 /// What one job has used.
@@ -18,14 +18,14 @@ struct Job {
     is_active: bool,
 }
 
-/// See the module.
+/// Tracks the worker time that each job has used.
 #[derive(Debug, Clone, Default)]
 pub struct FairShare {
     jobs: Vec<Job>,
     seen_ms: u64,
 }
 
-/// What one job does at the moment.
+/// The current load of one job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Doing {
     /// 1 to 100.
@@ -43,7 +43,7 @@ impl Doing {
 }
 
 impl FairShare {
-    /// Takes the time into account since the last call. `jobs` are always the same, in the same order.
+    /// Accounts for the time since the last call. `jobs` must list the same jobs in the same order on every call.
     pub fn pass(&mut self, now_ms: u64, jobs: &[Doing]) {
         let passed_ms = if self.jobs.is_empty() { 0 } else { now_ms.saturating_sub(self.seen_ms) };
         self.seen_ms = now_ms;
@@ -58,17 +58,17 @@ impl FairShare {
         }
         let least = self.jobs.iter().filter(|job| job.is_active).map(|job| job.used).min().unwrap_or(0);
         for (job, doing) in self.jobs.iter_mut().zip(jobs).filter(|(job, doing)| !job.is_active && doing.waiting > 0) {
-            debug_assert_eq!(job.busy, doing.busy as u64, "noted above");
+            debug_assert_eq!(job.busy, doing.busy as u64, "the busy count is out of date");
             (job.used, job.is_active) = (job.used.max(least), true);
         }
     }
 
-    /// Gives a worker to one of the jobs that have tasks waiting, and notes it in `jobs`; none if no job has.
+    /// Assigns a worker to a job with waiting tasks, and updates `jobs`. Returns `None` if no task is waiting.
     pub fn next(&mut self, jobs: &mut [Doing]) -> Option<usize> {
         let waits = |at: &usize| jobs[*at].waiting > 0;
         let chosen = (0..jobs.len().min(self.jobs.len())).filter(waits).min_by_key(|&at| self.jobs[at].used)?;
         let (job, doing) = (&mut self.jobs[chosen], &mut jobs[chosen]);
-        // However short a task is, it is a turn. Else all that are free at once would go to one job.
+        // Charge a minimum per task. Otherwise all workers that are idle at the same time would go to one job.
         job.used += doing.cost(1);
         (job.busy, job.begun) = (job.busy + 1, job.begun + 1);
         (doing.waiting, doing.busy) = (doing.waiting - 1, doing.busy + 1);

@@ -1,8 +1,8 @@
-//! Reads a file of tasks: one task a line, in JSON.
+//! Parses a task file: one JSON task per line.
 //!
-//! Invariant: either all lines are tasks, or nothing is returned but what is wrong with which line. Files are taken as
-//! editors of other systems and spreadsheets save them, where that has one meaning only: with a byte order mark, in
-//! UTF-16, with `\r\n`, or with a whole line in quotes.
+//! Invariant: the result is either all tasks, or only errors with their line numbers. Files saved by other systems'
+//! editors and by spreadsheets are accepted where that is unambiguous: with a byte order mark, in UTF-16, with `\r\n`,
+//! or with a whole line in quotes.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ use crate::job::TASKS_MAX;
 use crate::keys::SHARED_KEY_BYTES_MAX;
 use crate::record::Task;
 
-/// Wrong lines that are explained; after that, reading stops.
+/// Parsing stops after this many invalid lines.
 const ERRORS_MAX: usize = 10;
 /// The lowest priority.
 const PRIORITY_MAX: u64 = 9;
 
-const ADVICE: &str = "write {\"target\": \"KEY\"}, {\"payload\": ...} or a text in quotes; \"key\" and \"priority\" \
-                      may stand beside them";
+const ADVICE: &str = "write {\"target\": \"KEY\"}, {\"payload\": ...} or a quoted string; \"key\" and \"priority\" \
+                      are optional";
 
 /// The tasks in `bytes`, each with at most `payload_max` bytes.
 ///
@@ -49,17 +49,17 @@ pub fn read(bytes: &[u8], payload_max: usize) -> Result<Vec<Task>, Vec<String>> 
     if errors.is_empty() { Ok(tasks) } else { Err(errors) }
 }
 
-/// The text of a file, whatever it is written in.
+/// Decodes a UTF-8 or UTF-16 file.
 ///
 /// # Errors
-/// It is written in something else.
+/// The file has another encoding, or is corrupt.
 pub fn text(bytes: &[u8]) -> Result<String, String> {
     let units = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         if !rest.len().is_multiple_of(2) {
-            return Err("the file begins like UTF-16 and ends in the middle of a character".to_owned());
+            return Err("the UTF-16 file ends in the middle of a character".to_owned());
         }
         let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).map_err(|_| "the file begins like UTF-16 and is damaged".to_owned())
+        String::from_utf16(&units).map_err(|_| "the file has a UTF-16 byte order mark but is not valid UTF-16".to_owned())
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => return units(rest, u16::from_le_bytes),
@@ -84,16 +84,16 @@ fn task(line: &str, payload_max: usize) -> Result<Task, String> {
     let task = match value.get().as_bytes().first() {
         Some(b'{') => of_fields(serde_json::from_str(line).map_err(|error| explained(line, &error))?)?,
         Some(b'"' | b'-' | b'0'..=b'9') => Task { payload: payload(value)?, ..Task::default() },
-        _ => return Err(format!("this is no task: {ADVICE}")),
+        _ => return Err(format!("this is not a task: {ADVICE}")),
     };
     check(&task, payload_max)?;
     Ok(task)
 }
 
-/// Whether a job may have this many tasks.
+/// Checks the number of tasks in a job.
 ///
 /// # Errors
-/// Names the limit.
+/// The number exceeds the limit.
 pub fn check_count(tasks: usize) -> Result<(), String> {
     match tasks <= TASKS_MAX {
         true => Ok(()),
@@ -101,10 +101,10 @@ pub fn check_count(tasks: usize) -> Result<(), String> {
     }
 }
 
-/// Whether the target of a task, if it has one, can be a key.
+/// Checks that the target of a task, if any, is a valid key.
 ///
 /// # Errors
-/// Names the limit.
+/// The target is too long.
 pub fn check_target(task: &Task) -> Result<(), String> {
     match task.target.as_ref().map_or(0, String::len) {
         0..=KEY_BYTES_MAX => Ok(()),
@@ -112,21 +112,21 @@ pub fn check_target(task: &Task) -> Result<(), String> {
     }
 }
 
-/// Whether a job may have this task.
+/// Validates a task.
 ///
 /// # Errors
-/// Says what is wrong with it.
+/// A field is out of bounds.
 pub fn check(task: &Task, payload_max: usize) -> Result<(), String> {
     check_target(task)?;
     if task.payload.len() > payload_max {
         let bytes = task.payload.len();
         return Err(format!(
-            "its payload has {bytes} bytes, and {payload_max} may be: store it elsewhere and name it, or raise \
+            "its payload has {bytes} bytes, but the limit is {payload_max}: store it elsewhere and refer to it, or raise \
              --task-bytes"
         ));
     }
     if task.key.as_ref().is_some_and(|key| key.is_empty() || key.len() > SHARED_KEY_BYTES_MAX) {
-        return Err(format!("\"key\" is a text of 1 to {SHARED_KEY_BYTES_MAX} bytes, in quotes"));
+        return Err(format!("\"key\" must be a string of 1 to {SHARED_KEY_BYTES_MAX} bytes"));
     }
     if u64::from(task.priority) > PRIORITY_MAX {
         return Err("\"priority\" is a number from 0 (first) to 9".to_owned());
@@ -136,14 +136,14 @@ pub fn check(task: &Task, payload_max: usize) -> Result<(), String> {
 
 fn explained(line: &str, error: &serde_json::Error) -> String {
     if line.contains(['\u{201c}', '\u{201d}', '\u{201e}']) {
-        return "it has typographic quotes: JSON wants plain ones (\")".to_owned();
+        return "it has typographic quotes: JSON requires plain ones (\")".to_owned();
     }
     let text = error.to_string();
-    // The line within the line is always the first.
-    format!("this is no JSON ({}): {ADVICE}", text.replace(" at line 1 column", " at column"))
+    // The parser sees one line at a time, so its line number is always 1.
+    format!("this is not valid JSON ({}): {ADVICE}", text.replace(" at line 1 column", " at column"))
 }
 
-/// What a spreadsheet made of a line of JSON: the whole in quotes, with each quote in it doubled.
+/// Undoes CSV quoting: the whole line in quotes, with each inner quote doubled.
 fn unquoted(line: &str) -> Option<String> {
     let inner = line.strip_prefix('"')?.strip_suffix('"')?;
     let is_cell = (inner.starts_with("{\"\"") || inner.starts_with("\"\"")) && !inner.replace("\"\"", "").contains('"');
@@ -174,15 +174,15 @@ fn of_fields(fields: BTreeMap<String, &RawValue>) -> Result<Task, String> {
             }
             ("target", _) => return Err("\"target\" is the name of a key, in quotes".to_owned()),
             ("key", Value::String(key)) => task.key = Some(key),
-            ("key", _) => return Err(format!("\"key\" is a text of 1 to {SHARED_KEY_BYTES_MAX} bytes, in quotes")),
+            ("key", _) => return Err(format!("\"key\" must be a string of 1 to {SHARED_KEY_BYTES_MAX} bytes")),
             ("priority", value) => {
                 let priority = value.as_u64().and_then(|priority| u8::try_from(priority).ok());
                 task.priority = priority.ok_or("\"priority\" is a number from 0 (first) to 9")?;
             }
-            (other, _) => return Err(format!("a task has no {other:?}: {ADVICE}")),
+            (other, _) => return Err(format!("a task has no {other:?} field: {ADVICE}")),
         }
     }
-    if says_what { Ok(task) } else { Err(format!("it does not say what to do: {ADVICE}")) }
+    if says_what { Ok(task) } else { Err(format!("the task has neither a target nor a payload: {ADVICE}")) }
 }
 
 #[cfg(test)]
@@ -232,14 +232,14 @@ mod tests {
     #[test]
     fn wrong_lines_are_named() {
         for (text, line, word) in [
-            ("7\n{\"target\": \"a\"", "line 2: ", "no JSON"),
+            ("7\n{\"target\": \"a\"", "line 2: ", "not valid JSON"),
             ("\u{201c}a\u{201d}", "line 1: ", "typographic"),
             ("{\"machine\": \"a\"}", "line 1: ", "no \"machine\""),
-            ("{\"key\": \"a\"}", "line 1: ", "what to do"),
+            ("{\"key\": \"a\"}", "line 1: ", "neither a target"),
             ("{\"target\": 7}", "line 1: ", "\"target\" is"),
             ("{\"payload\": 1, \"priority\": 10}", "line 1: ", "0 (first) to 9"),
-            ("[1]", "line 1: ", "no task"),
-            ("\"a\" \"b\"", "line 1: ", "no JSON"),
+            ("[1]", "line 1: ", "not a task"),
+            ("\"a\" \"b\"", "line 1: ", "not valid JSON"),
         ] {
             let error = errors(text);
             assert!(error.starts_with(line) && error.contains(word), "{text}: {error}");

@@ -1,7 +1,7 @@
-//! What may happen to a job as a whole.
+//! The transactions that create, load and change a job as a whole.
 //!
-//! Invariant: the definition of a job and the key `open`, without which no task can be claimed, change together. A
-//! change names the definition that it was made for, so of two only one happens.
+//! Invariant: a job's definition and the key `open`, which every claim requires, change together. Each change compares
+//! the revision of the definition that it is based on, so only one of two concurrent changes succeeds.
 
 use std::collections::BTreeSet;
 
@@ -14,19 +14,19 @@ use crate::keys::{self, Group, Place, State};
 use crate::record::{Damaged, Job, JobState, Known, Past, Task, encode};
 use crate::txn;
 
-/// Tasks of one job.
+/// Maximum tasks per job.
 pub const TASKS_MAX: usize = 10_000_000;
-/// What a task takes in the store beside its payload and target.
+/// The disk space of a task, excluding its payload and target.
 const TASK_SPACE_BYTES: u64 = 500;
 /// Tasks written by one request.
 const LOAD_TASKS_MAX: usize = 1_500;
-/// Tasks in one group of such a request: with two operations each, and the groups, at most 128.
+/// Tasks per nested group of a load request. At two operations each, plus the groups, the total is at most 128.
 const LOAD_GROUP: usize = 30;
 /// Bytes of tasks written by one request.
 const LOAD_BYTES_MAX: usize = 512 * 1024;
 const _: () = assert!(LOAD_TASKS_MAX / LOAD_GROUP + 1 + 2 * LOAD_GROUP <= base::limits::TXN_OPS_MAX);
 
-/// Makes a job without tasks. If there is one of this name, the answer has it.
+/// Creates a job without tasks. If the name is taken, the response contains the existing job.
 #[must_use]
 pub fn create(name: &str, job: &Job) -> Txn {
     let key = keys::job(name);
@@ -48,8 +48,8 @@ pub fn chunk(tasks: &[Task]) -> usize {
     fits.count().max(1)
 }
 
-/// Writes the next tasks of a lane. `fingerprint` is that of the list up to the last of them, unless that of the whole
-/// list stands in the job.
+/// Writes the next tasks of a lane. `fingerprint` covers the list up to the last of them; it is `None` if the job
+/// already stores the fingerprint of the whole list.
 #[must_use]
 pub fn load(place: &Place, loaded: &Loaded, tasks: &[Task], fingerprint: Option<&str>) -> Txn {
     let (key, changed) = (place.load(), loaded.changed);
@@ -70,7 +70,7 @@ pub fn load(place: &Place, loaded: &Loaded, tasks: &[Task], fingerprint: Option<
     Txn { compares: vec![txn::is_changed_at(key.clone(), changed)], success, failure: vec![txn::get(key)] }
 }
 
-/// How far a lane is loaded.
+/// The load progress of a lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded {
     /// The next task.
@@ -82,47 +82,47 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// Reads it, for a lane that begins with task `from`.
+    /// Parses the load progress of a lane that starts at task `from`.
     ///
     /// # Errors
-    /// Another value.
+    /// The value is malformed.
     pub fn read(found: Option<&KeyValue>, from: u32) -> Result<Self, Damaged> {
         let Some(kv) = found else { return Ok(Self { next: from, changed: Revision(0), fingerprint: None }) };
         let text = String::from_utf8_lossy(&kv.value);
         let (next, fingerprint) = text.split_once(' ').map_or((&*text, None), |(next, rest)| (next, Some(rest)));
         let Ok(next) = next.parse() else {
             let key = String::from_utf8_lossy(&kv.key).into_owned();
-            return Err(Damaged { key, why: "it is no number".to_owned() });
+            return Err(Damaged { key, why: "it is not a number".to_owned() });
         };
         Ok(Self { next, changed: kv.mod_revision, fingerprint: fingerprint.map(str::to_owned) })
     }
 }
 
-/// Changes a job, unless somebody else did since it was read.
+/// Changes a job, unless it has changed since it was read.
 fn change(known: &Known, job: &Job, mut more: Vec<Op>) -> Txn {
     let key = keys::job(&known.name);
     more.push(txn::put(key.clone(), encode(job)));
     Txn { compares: vec![txn::is_changed_at(key, known.changed)], success: more, failure: Vec::new() }
 }
 
-/// The same with another state.
+/// The definition with a new state.
 fn enter(known: &Known, state: JobState, now_ms: u64) -> Job {
     Job { state, since_ms: now_ms, ..known.job.clone() }
 }
 
-/// Has the tasks handed out.
+/// Opens the job, so that its tasks can be claimed.
 #[must_use]
 pub fn open(known: &Known, now_ms: u64) -> Txn {
     let job = Job { report: None, reason: None, has_begun: true, ..enter(known, JobState::Open, now_ms) };
     change(known, &job, known.places().iter().map(|place| txn::put(place.open(), Bytes::new())).collect())
 }
 
-/// Changes a job so that no more tasks are handed out.
+/// Changes a job so that no more tasks can be claimed.
 fn close(known: &Known, job: &Job) -> Txn {
     change(known, job, known.places().iter().map(|place| txn::delete(place.open())).collect())
 }
 
-/// Says that all tasks are there: the job begins, or waits for others.
+/// Marks loading as complete: the job opens, or waits for its dependencies.
 #[must_use]
 pub fn loaded(known: &Known, now_ms: u64) -> Txn {
     if known.job.rules.after.is_empty() || known.job.has_begun {
@@ -131,20 +131,20 @@ pub fn loaded(known: &Known, now_ms: u64) -> Txn {
     change(known, &enter(known, JobState::Waiting, now_ms), Vec::new())
 }
 
-/// Hands out no more tasks for a while.
+/// Pauses the job.
 #[must_use]
 pub fn pause(known: &Known, now_ms: u64) -> Txn {
     close(known, &enter(known, JobState::Paused, now_ms))
 }
 
-/// Ends a job before its tasks are done. Somebody has to go on with [`crate::keeper`].
+/// Starts cancelling a job. A [`crate::reaper`] completes the cancellation.
 #[must_use]
 pub fn cancel(known: &Known, reason: &str, lets_finish: bool, now_ms: u64) -> Txn {
     let job = Job { reason: Some(reason.to_owned()), lets_finish, ..enter(known, JobState::Cancelling, now_ms) };
     close(known, &job)
 }
 
-/// Has failed tasks, or cancelled ones too, made ready again. Somebody has to go on with [`crate::keeper`].
+/// Starts making failed (and optionally cancelled) tasks ready again. A [`crate::reaper`] completes the retry.
 #[must_use]
 pub fn retry(known: &Known, cancelled: bool, now_ms: u64) -> Txn {
     let state = known.job.state;
@@ -163,7 +163,7 @@ pub fn retried(known: &Known, now_ms: u64) -> Txn {
     if known.job.stays_paused { pause(&next, now_ms) } else { loaded(&next, now_ms) }
 }
 
-/// Says that all tasks are final. `counts` are of the revision at which the definition was read.
+/// Ends a job whose tasks are all final. `counts` must be from the revision at which the definition was read.
 #[must_use]
 pub fn end(known: &Known, counts: Counts, now_ms: u64) -> Txn {
     let job = Job { report: Some(counts), ..enter(known, JobState::Ended, now_ms) };
@@ -182,13 +182,13 @@ pub fn end(known: &Known, counts: Counts, now_ms: u64) -> Txn {
     txn
 }
 
-/// Has the keys of the job deleted. Somebody has to go on with [`crate::keeper`].
+/// Starts deleting the job's keys. A [`crate::reaper`] completes the removal.
 #[must_use]
 pub fn remove(known: &Known, now_ms: u64) -> Txn {
     close(known, &enter(known, JobState::Removing, now_ms))
 }
 
-/// The last step of that.
+/// Deletes the definition once all other keys of the job are gone.
 #[must_use]
 pub fn removed(known: &Known) -> Txn {
     let key = keys::job(&known.name);
@@ -197,20 +197,20 @@ pub fn removed(known: &Known) -> Txn {
     Txn { compares, success: vec![txn::delete(key)], failure: Vec::new() }
 }
 
-/// What is known of a list of tasks, which may come piece by piece.
+/// A summary of a task list, built incrementally.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct List {
     pub(crate) tasks: u32,
     pub(crate) priorities: BTreeSet<u8>,
     /// Whether tasks share keys.
     pub has_keys: bool,
-    /// What they take in the store until their history is compacted: what is written now, and what their end adds.
+    /// Their disk space until history is compacted, including what their completion writes.
     pub space_bytes: u64,
     sums: (u32, u32),
 }
 
 impl List {
-    /// Of all these tasks.
+    /// Summarizes a complete list.
     #[must_use]
     pub fn of(tasks: &[Task]) -> Self {
         let mut list = Self::default();
@@ -222,7 +222,7 @@ impl List {
     pub fn add(&mut self, task: &Task) {
         let value = task.encode();
         let rest = format!("{:?} {} {}", task.key, task.priority, value.len());
-        // Two sums over different bytes, because a submission that goes on with another list would mix both.
+        // Two checksums over different bytes, because resuming a submission with another list would mix the two lists.
         self.sums.0 = crc32c::crc32c_append(crc32c::crc32c_append(self.sums.0, &value), rest.as_bytes());
         self.sums.1 = crc32c::crc32c_append(crc32c::crc32c_append(self.sums.1, rest.as_bytes()), &value);
         self.tasks = self.tasks.saturating_add(1);
@@ -238,11 +238,11 @@ impl List {
         self.tasks
     }
 
-    /// Whether these are too many for what is free: a job may take half of it. `announced` is how many tasks
-    /// there will be, if more are to come.
+    /// Checks that the job needs at most half of the free space. `announced` is the final number of tasks, if more are
+    /// to come.
     ///
     /// # Errors
-    /// Says what to do.
+    /// The job is too large.
     pub fn check_room(&self, announced: u32, stored_bytes: u64, quota_bytes: u64) -> Result<(), String> {
         let free = quota_bytes.saturating_sub(stored_bytes);
         let needed = self.space_bytes + u64::from(announced.saturating_sub(self.tasks)) * TASK_SPACE_BYTES;
@@ -256,7 +256,7 @@ impl List {
         ))
     }
 
-    /// A fingerprint: a second submission goes on only with the same list.
+    /// Identifies the list: a submission can be resumed only with the same list.
     #[must_use]
     pub fn fingerprint(&self) -> String {
         format!("{}-{:08x}{:08x}", self.tasks, self.sums.0, self.sums.1)

@@ -1,8 +1,8 @@
-//! What has to be done for a job that none of its workers does: runs whose worker is lost, tasks of a cancelled job,
-//! its end, jobs that wait for others, and what is kept too long.
+//! Housekeeping that no worker does: reclaims the runs of lost workers, completes cancellations and retries, ends jobs,
+//! starts jobs whose dependencies have ended, and removes expired jobs.
 //!
-//! Invariant: a keeper remembers nothing. It reads, and each of its steps is refused by the store if what it read is
-//! out of date; so any number of them may run, and one may stop at any moment.
+//! Invariant: a reaper is stateless. The store rejects each of its steps if the data that it read is stale, so any
+//! number of reapers may run, and each may stop at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,11 +21,11 @@ use crate::txn;
 
 /// How long a cancelled task may take to stop.
 const STOP_MS: u64 = 10_000;
-/// What a run may take longer than allowed, because its worker ends it and clocks differ.
+/// Added to a run's timeout, because its worker normally enforces the timeout and clocks differ.
 const TIMEOUT_GRACE_MS: u64 = 30_000;
-/// A job that is not loaded after this time never will be.
+/// A job that is still loading after this time is removed.
 const LOADING_MS_MAX: u64 = 24 * 3600 * 1000;
-/// Runs looked at in one round.
+/// Runs examined per round.
 const RUNS: usize = 1000;
 /// Sessions of a lane.
 const SESSIONS_MAX: usize = 10_000;
@@ -41,7 +41,7 @@ pub fn list() -> RangeRequest {
     txn::first_of(crate::keys::jobs(), 0)
 }
 
-/// The answer to [`list`], and what of it cannot be read.
+/// Parses the response to [`list`] into jobs and unreadable definitions.
 #[must_use]
 pub fn listed(kvs: &[KeyValue]) -> (Jobs, Vec<Damaged>) {
     let (mut jobs, mut damaged) = (Jobs::new(), Vec::new());
@@ -54,7 +54,7 @@ pub fn listed(kvs: &[KeyValue]) -> (Jobs, Vec<Damaged>) {
     (jobs, damaged)
 }
 
-/// Whether there can be something to do for a job now, so that it is worth a look.
+/// Whether the job may need housekeeping, and so is worth a [`scan`].
 #[must_use]
 pub fn may_need(known: &Known, now_ms: u64) -> bool {
     match known.job.state {
@@ -82,7 +82,7 @@ fn look_at(known: &Known, place: &Place, tasks: &Range<u32>, prng: &mut Prng) ->
         JobState::Retrying => &[Group::Failed],
         _ => &[],
     };
-    // Not always from the first run on: there may be more than one look shows.
+    // Sometimes start at a random task: there may be more runs than one scan returns.
     let skipped = prng.below(2) * prng.below(u64::from(tasks.end.saturating_sub(tasks.start).max(1)));
     let from = tasks.start.saturating_add(u32::try_from(skipped).unwrap_or(0));
     let mut reads: Vec<_> = count::ops(place).collect();
@@ -125,11 +125,11 @@ fn read(place: Place, result: TxnResult) -> Result<Seen, Damaged> {
     Ok(Seen { place, counts, runs, sessions, rest: ranges.flatten().collect() })
 }
 
-/// The steps to take now. If there are any, it is worth looking again at once. `jobs` are all jobs, read before; they
-/// matter for one that waits or has ended.
+/// The steps to take. If there are any, scan again at once. `jobs` holds all jobs, read earlier; it matters only for a
+/// job that is waiting or has ended.
 ///
 /// # Errors
-/// Damaged values: nothing can be done for this job before somebody repairs them.
+/// A value is damaged. The job cannot make progress until it is repaired.
 pub fn steps(known: &Known, jobs: &Jobs, result: TxnResult, now_ms: u64, prng: &mut Prng) -> Result<Vec<Txn>, Damaged> {
     let lanes = known.places().into_iter().zip(batch::answers(result)).map(|(place, result)| read(place, result));
     let lanes = lanes.collect::<Result<Vec<Seen>, _>>()?;
@@ -176,7 +176,7 @@ fn is_awaited(known: &Known, jobs: &Jobs) -> bool {
     waiting.any(|other| other.job.rules.after.contains(&known.name))
 }
 
-/// Has a job begin that waited for others, or says that it never will.
+/// Opens a job whose dependencies have ended, or cancels it if they cannot be met.
 fn begin(known: &Known, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
     let rules = &known.job.rules;
     let mut compares = Vec::new();
@@ -204,7 +204,7 @@ fn begin(known: &Known, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
     Some(open)
 }
 
-/// Takes back what nobody works on any more.
+/// Reclaims the runs that are lost or timed out.
 fn lost_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
     let (place, rules) = (&seen.place, &known.job.rules);
     let mut parts = Vec::new();
@@ -226,7 +226,7 @@ fn lost_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> Vec<Tx
     batches(parts)
 }
 
-/// Takes running tasks of a cancelled job away from workers that do not stop, or are gone.
+/// Reclaims the running tasks of a cancelled job from workers that are lost or do not stop.
 fn cancelled_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
     if known.job.lets_finish || known.job.since_ms + STOP_MS > now_ms {
         // Lost ones become delayed, and are cancelled in the next round.
@@ -247,7 +247,7 @@ fn batches(parts: Vec<Txn>) -> Vec<Txn> {
     for part in parts {
         if let Err(part) = batch.add(part) {
             requests.push(std::mem::take(&mut batch).into_txn());
-            batch.add(part).expect("an empty batch takes any part");
+            batch.add(part).expect("an empty batch accepts any part");
         }
     }
     if !batch.is_empty() {
@@ -256,7 +256,7 @@ fn batches(parts: Vec<Txn>) -> Vec<Txn> {
     requests
 }
 
-/// Moves tasks that nobody works on, many at a time, as long as the job is as it was read.
+/// Moves idle tasks in bulk, provided that the job has not changed since it was read.
 fn moves(known: &Known, lanes: &[Seen], to: &dyn Fn(&Past) -> State) -> Result<Vec<Txn>, Damaged> {
     let is_unchanged = txn::is_changed_at(crate::keys::job(&known.name), known.changed);
     let request = |parts: &[Txn]| Txn { compares: vec![is_unchanged.clone()], ..grouped(parts.to_vec()) };
@@ -266,7 +266,7 @@ fn moves(known: &Known, lanes: &[Seen], to: &dyn Fn(&Past) -> State) -> Result<V
         for kv in rest {
             let Some(idle) = Idle::read(place, kv)? else { continue };
             let to = to(&idle.past);
-            // Who retries a task gives it all its tries again.
+            // A retry resets the attempt counters.
             let past = match to {
                 State::Ready { .. } => Past { errors: 0, losses: 0, ..idle.past.clone() },
                 _ => idle.past.clone(),

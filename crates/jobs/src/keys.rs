@@ -1,7 +1,7 @@
-//! Names of keys: where everything about jobs is stored.
+//! The key layout of jobs.
 //!
-//! Invariant: all keys of a job lie below `sinew-jobs/LANE/`, so that each step is a transaction on one directory. A
-//! task stands in exactly one state, and that is one key.
+//! Invariant: all keys of a job's tasks are under `sinew-jobs/LANE/`, so each step is a transaction on one directory. A
+//! task is in exactly one state, which is represented by one key.
 //!
 //! ```text
 //! sinew-jobs/-/job/J          definition and state of job J
@@ -18,17 +18,17 @@ use std::fmt::Display;
 use base::Revision;
 use bytes::Bytes;
 
-/// All of it lies below this.
+/// The prefix of all job keys.
 pub const ROOT: &str = "sinew-jobs/";
 
-/// Characters of a job's name.
+/// Maximum length of a job's name.
 pub const NAME_MAX: usize = 100;
-/// Bytes of the key that tasks may share.
+/// Maximum size of the key that tasks may share.
 pub const SHARED_KEY_BYTES_MAX: usize = 512;
 /// Lanes that jobs are spread over by their names.
 const LANES: u32 = 64;
 
-/// The state of a task: its place in the store.
+/// The state of a task, which is encoded in its key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     /// `q/P/I`: may be claimed.
@@ -40,40 +40,40 @@ pub enum State {
     Blocked {
         /// The key.
         key: String,
-        /// As for a ready task.
+        /// 0 to 9, 0 first.
         priority: u8,
     },
-    /// `w/MS/I`: is repeated, but not before this time.
+    /// `w/MS/I`: will be retried, but not before this time.
     Delayed {
         /// Milliseconds since 1970.
         until_ms: u64,
     },
-    /// `r/I`: somebody works on it.
+    /// `r/I`: held by a worker.
     Running,
     /// `c/I`: its result is written. Final.
     Committed,
-    /// `f/I`: given up.
+    /// `f/I`: failed permanently.
     Failed,
-    /// `x/I`: not wanted any more.
+    /// `x/I`: cancelled.
     Cancelled,
 }
 
 /// A state without its details: the first letter of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// See [`State::Ready`].
+    /// May be claimed.
     Ready,
-    /// See [`State::Blocked`].
+    /// Waits for a slot of its key.
     Blocked,
-    /// See [`State::Delayed`].
+    /// Waits for a retry.
     Delayed,
-    /// See [`State::Running`].
+    /// Held by a worker.
     Running,
-    /// See [`State::Committed`].
+    /// Its result is written.
     Committed,
-    /// See [`State::Failed`].
+    /// Failed permanently.
     Failed,
-    /// See [`State::Cancelled`].
+    /// Cancelled.
     Cancelled,
 }
 
@@ -81,7 +81,7 @@ impl Group {
     /// All of them.
     pub const ALL: [Self; 7] =
         [Self::Ready, Self::Blocked, Self::Delayed, Self::Running, Self::Committed, Self::Failed, Self::Cancelled];
-    /// Those that a job waits for.
+    /// The states that are not final.
     pub const OPEN: [Self; 4] = [Self::Ready, Self::Blocked, Self::Delayed, Self::Running];
 
     fn letter(self) -> char {
@@ -134,7 +134,7 @@ impl Repeated {
     }
 }
 
-/// What a key of a job is.
+/// A parsed key of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entry {
     /// The number of loaded tasks.
@@ -151,7 +151,7 @@ pub enum Entry {
     Slot(u32),
 }
 
-/// Where the keys of one job lie.
+/// Builds and parses the keys of one job in one lane.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     job: String,
@@ -159,7 +159,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// The place of a job in a lane.
+    /// The keys of `job` in `lane`.
     #[must_use]
     pub fn new(job: &str, lane: &str) -> Self {
         Self { job: job.to_owned(), lane: lane.to_owned() }
@@ -179,7 +179,7 @@ impl Place {
         Bytes::from(format!("{ROOT}{}/~/{rest}", self.lane))
     }
 
-    /// What all keys of the job begin with, its definition excepted.
+    /// The prefix of all keys of the job, except its definition.
     #[must_use]
     pub fn all(&self) -> Bytes {
         self.key("")
@@ -203,7 +203,7 @@ impl Place {
         self.key(format_args!("t/{index:08x}"))
     }
 
-    /// What the keys of all tasks begin with.
+    /// The prefix of all submitted tasks.
     #[must_use]
     pub fn tasks(&self) -> Bytes {
         self.key("t/")
@@ -220,7 +220,7 @@ impl Place {
         }
     }
 
-    /// What all keys of tasks in these states begin with.
+    /// The prefix of all tasks in this group of states.
     #[must_use]
     pub fn group(&self, group: Group) -> Bytes {
         self.key(format_args!("{}/", group.letter()))
@@ -232,13 +232,13 @@ impl Place {
         self.key(format_args!("{}/{index:08x}/{:016x}", why.letter(), token.0))
     }
 
-    /// What the keys of all such runs begin with.
+    /// The prefix of all runs that were retried for this reason.
     #[must_use]
     pub fn all_repeated(&self, why: Repeated) -> Bytes {
         self.key(format_args!("{}/", why.letter()))
     }
 
-    /// What the keys of ready tasks of one priority begin with.
+    /// The prefix of the ready tasks of one priority.
     #[must_use]
     pub fn ready(&self, priority: u8) -> Bytes {
         self.key(format_args!("q/{priority}/"))
@@ -250,7 +250,7 @@ impl Place {
         self.key(format_args!("w/{until_ms:015}/"))
     }
 
-    /// What the keys of tasks begin with that wait for a slot of `key`.
+    /// The prefix of the tasks that wait for a slot of `key`.
     #[must_use]
     pub fn blocked_by(&self, key: &str) -> Bytes {
         self.key(format_args!("b/{}/", escaped(key)))
@@ -262,7 +262,7 @@ impl Place {
         self.key(format_args!("k/{number:08x}"))
     }
 
-    /// What the job's slots begin with.
+    /// The prefix of the job's slots.
     #[must_use]
     pub fn job_slots(&self) -> Bytes {
         self.key("k/")
@@ -274,7 +274,7 @@ impl Place {
         self.lane_key(format_args!("k/{}/{number:08x}", escaped(key)))
     }
 
-    /// What the slots of all keys of the lane begin with.
+    /// The prefix of the slots of all keys in the lane.
     #[must_use]
     pub fn key_slots(&self) -> Bytes {
         self.lane_key("k/")
@@ -286,13 +286,13 @@ impl Place {
         self.lane_key(format_args!("s/{id}"))
     }
 
-    /// What the sessions of the lane begin with.
+    /// The prefix of the lane's sessions.
     #[must_use]
     pub fn sessions(&self) -> Bytes {
         self.lane_key("s/")
     }
 
-    /// What a key of this job is; none for one that no version of this program writes.
+    /// Parses a key of this job. Returns `None` for a key that Sinew never writes.
     #[must_use]
     pub fn read(&self, key: &[u8]) -> Option<Entry> {
         let prefix = self.all();
@@ -302,7 +302,7 @@ impl Place {
             "open" => Entry::Open,
             _ => read_numbered(rest)?,
         };
-        // Only the one way to write a key counts.
+        // Only the canonical spelling of a key is valid.
         let again = match &entry {
             Entry::Load => self.load(),
             Entry::Open => self.open(),
@@ -357,7 +357,7 @@ fn read_numbered(rest: &str) -> Option<Entry> {
     Some(Entry::State(state, index))
 }
 
-/// What the definitions of all jobs and schedules begin with.
+/// The prefix of all job and schedule definitions.
 #[must_use]
 pub fn definitions() -> Bytes {
     Bytes::from(format!("{ROOT}-/"))
@@ -369,7 +369,7 @@ pub fn job(name: &str) -> Bytes {
     Bytes::from(format!("{ROOT}-/job/{name}"))
 }
 
-/// What the definitions of all jobs begin with.
+/// The prefix of all job definitions.
 #[must_use]
 pub fn jobs() -> Bytes {
     job("")
@@ -388,13 +388,13 @@ pub fn schedule(name: &str) -> Bytes {
     Bytes::from(format!("{ROOT}-/cron/{name}"))
 }
 
-/// What the keys of all schedules begin with.
+/// The prefix of all schedules.
 #[must_use]
 pub fn schedules() -> Bytes {
     schedule("")
 }
 
-/// The last planned time of a schedule that is dealt with.
+/// The last scheduled time that has been handled.
 #[must_use]
 pub fn schedule_last(name: &str) -> Bytes {
     schedule(&format!("{name}/last"))
@@ -423,17 +423,17 @@ pub fn lane_beside(directory: &str) -> String {
     format!("@{}", escaped(directory))
 }
 
-/// Whether a job or a schedule may have this name.
+/// Validates the name of a job or schedule.
 ///
 /// # Errors
-/// Says what is wrong with it.
+/// The name is empty, too long, or has an invalid character.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     if name.is_empty() || name.len() > NAME_MAX {
         return Err(format!("a name has 1 to {NAME_MAX} characters, and this one has {}", name.len()));
     }
     if let Some(wrong) = name.chars().find(|&character| !is_plain(character)) {
-        return Err(format!("{wrong:?} cannot be in the name {name:?}: use letters, digits, `.`, `_` and `-`"));
+        return Err(format!("{wrong:?} is not allowed in the name {name:?}: use letters, digits, `.`, `_` and `-`"));
     }
     if !name.starts_with(|first: char| first.is_ascii_alphanumeric()) {
         return Err(format!("the name {name:?} must begin with a letter or a digit"));
@@ -441,18 +441,18 @@ pub fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a job may have a task for each key that begins like this.
+/// Checks that a job may have one task for each key with this prefix.
 ///
 /// # Errors
-/// The keys of jobs would be among them.
+/// The prefix overlaps the keys of jobs.
 pub fn check_prefix(prefix: &str) -> Result<(), String> {
     match prefix.starts_with(ROOT) || ROOT.starts_with(prefix) {
-        true => Err(format!("--from-keys {prefix:?}: name a prefix, and none that has the jobs in it")),
+        true => Err(format!("--from-keys {prefix:?}: give a non-empty prefix that does not overlap {ROOT}")),
         false => Ok(()),
     }
 }
 
-/// A text as one part of a key.
+/// Escapes a text for use as one segment of a key.
 fn escaped(text: &str) -> String {
     text.replace('%', "%25").replace('/', "%2F")
 }

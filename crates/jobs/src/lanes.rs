@@ -1,7 +1,7 @@
-//! Which tasks of a job lie in which lane, and so in which partition of the store.
+//! Assigns a job's tasks to lanes, and therefore to partitions.
 //!
-//! Invariant: a lane has the tasks from one number up to that of the next lane, so lanes in their order have the tasks
-//! in theirs. Whatever concerns the job as a whole concerns all its lanes in one transaction.
+//! Invariant: each lane holds a contiguous range of task indexes that ends where the next lane starts. A change to the
+//! job as a whole covers all its lanes in one transaction.
 
 use std::ops::Range;
 
@@ -22,7 +22,7 @@ pub struct Lane {
     pub from: u32,
 }
 
-/// Spreads so many tasks over lanes, in equal parts.
+/// Divides `tasks` tasks evenly among lanes.
 #[must_use]
 pub fn spread(job: &str, tasks: u32, lanes: usize) -> Vec<Lane> {
     let count = u32::try_from(lanes.clamp(1, LANES_MAX)).expect("small").min(tasks.max(1));
@@ -30,8 +30,8 @@ pub fn spread(job: &str, tasks: u32, lanes: usize) -> Vec<Lane> {
     (0..count).map(|at| Lane { name: keys::lane_after(job, at), from: from(at) }).collect()
 }
 
-/// Has each task lie where its target does, for the keys that begin with `prefix`, in their order. A key belongs to the
-/// directory up to its first `/`. If there are too many directories, or keys in none, all tasks are in one lane.
+/// Colocates each task with its target. The targets start with `prefix` and are sorted. A key's directory extends to
+/// its first `/`. If there are too many directories, or a key has none, all tasks go into one lane.
 #[must_use]
 pub fn beside(job: &str, prefix: &str, tasks: &[Task], lanes_max: usize) -> Vec<Lane> {
     if prefix.contains('/') {
@@ -50,13 +50,13 @@ pub fn beside(job: &str, prefix: &str, tasks: &[Task], lanes_max: usize) -> Vec<
     lanes
 }
 
-/// Part of each key of the job, so it must leave them room.
+/// The lane name is part of every key of the job, so its length is bounded.
 fn lane_is_short(name: &str) -> bool {
     name.len() <= keys::SHARED_KEY_BYTES_MAX
 }
 
 impl Known {
-    /// Where its keys lie, lane by lane, each with its tasks.
+    /// Each lane with its range of tasks.
     #[must_use]
     pub fn lanes(&self) -> Vec<(Place, Range<u32>)> {
         let job = &self.job;
@@ -65,20 +65,20 @@ impl Known {
         starts.zip(ends).map(|((lane, from), to)| (Place::new(&self.name, lane), from..to)).collect()
     }
 
-    /// Where its keys lie.
+    /// The keys of each lane.
     #[must_use]
     pub fn places(&self) -> Vec<Place> {
         self.lanes().into_iter().map(|(place, _)| place).collect()
     }
 
-    /// Where a task lies.
+    /// The lane of a task.
     #[must_use]
     pub fn place_of(&self, index: u32) -> Place {
         let lane = self.job.more_lanes.iter().rfind(|lane| lane.from <= index);
         Place::new(&self.name, lane.map_or(&self.job.lane, |lane| &lane.name))
     }
 
-    /// How many tasks may run at a time in one of its lanes. All of them together make the limit of the job.
+    /// The concurrency limit of one lane. The limits of all lanes add up to that of the job.
     #[must_use]
     pub fn limit_in(&self, place: &Place) -> Option<u32> {
         let places = self.places();
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn every_task_lies_in_one_lane() {
+    fn every_task_is_in_one_lane() {
         for (tasks, lanes) in [(0, 1), (1, 4), (5, 4), (1000, 16), (7, 1)] {
             let known = known(spread("a", tasks, lanes), tasks, 100);
             let mut next = 0;
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_lie_beside_the_directories_of_their_targets() {
+    fn tasks_are_colocated_with_the_directories_of_their_targets() {
         let names = |prefix: &str, targets: &[&str]| {
             let task = |target: &&str| Task { target: Some((*target).to_owned()), ..Task::default() };
             let lanes = beside("a", prefix, &targets.iter().map(task).collect::<Vec<_>>(), 3);

@@ -1,7 +1,7 @@
 //! Jobs: lists of tasks that any number of workers run, each with a result that counts exactly once.
 //!
-//! Invariant: everything is an ordinary key, and every step one transaction that any client of the store could send.
-//! The store checks each step's guard, so concurrent decisions do no harm.
+//! Invariant: all state is in ordinary keys, and every step is one transaction that any client could send. The store
+//! checks each step's guard, so concurrent decisions are safe.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -12,15 +12,15 @@
 //! | [`control`] | pause, resume, cancel, retry, remove; and in which state each is allowed |
 //! | [`batch`] | many steps as one request |
 //! | [`queue`] | which task is claimed next |
-//! | [`crew`] | workers behind one session: what they claim, read and write |
+//! | [`crew`] | workers that share a session: what they claim, read and write |
 //! | [`crews`], [`fair_share`] | crews for several lanes or jobs, and which job gets the next free worker |
-//! | [`keeper`] | housekeeping: takes back the tasks of lost workers, ends jobs |
+//! | [`keeper`] | housekeeping: reclaims the tasks of lost workers, ends jobs |
 //! | [`clock`] | the median of the members' clocks, for deadlines and schedules |
 //! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
-//! | [`count`], [`verify`] | how far a job is, and whether every task is accounted for |
+//! | [`count`], [`verify`] | a job's progress, and whether every task is accounted for |
 //!
-//! The crate is in layer 2 of ARCHITECTURE.md: no clock, file, thread or randomness. Its hosts are the command line
-//! and the server.
+//! The crate is in layer 2 of ARCHITECTURE.md: it uses no clock, file, thread or OS randomness. Its hosts are the
+//! command line, the server and the simulator.
 
 pub mod batch;
 pub mod clock;

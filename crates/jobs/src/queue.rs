@@ -1,7 +1,7 @@
-//! Finds tasks that may be claimed: one read of the first keys of each kind, however long the queue is.
+//! Finds claimable tasks with one bounded read of the first keys of each kind, however long the queue is.
 //!
-//! Invariant: what was read may be out of date at once, and only decides what is tried; each claim is judged by the
-//! store. So members that lag may answer, and any number of workers may look at the same window.
+//! Invariant: a scan may be stale, and only decides what is attempted; the store checks each claim. So lagging members
+//! may serve scans, and any number of workers may scan the same window.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +14,24 @@ use crate::record::{Damaged, Known, Slots};
 use crate::task::Idle;
 use crate::txn;
 
-/// Ready tasks seen at a time.
+/// Ready tasks read per scan.
 pub const WINDOW: usize = 1024;
-/// Tasks of another kind seen at a time.
+/// Tasks of each other kind read per scan.
 const WINDOW_OF_OTHERS: usize = 128;
-/// Slots seen at a time; more tasks than this never run in one lane.
+/// Slots read per scan. No lane runs more tasks than this.
 const SLOTS_MAX: usize = 10_000;
 
-/// One look at the queue of a job in one of its lanes.
+/// One scan of a job's queue in one lane.
 #[derive(Debug, Clone)]
 pub struct Look {
     known: Known,
     place: Place,
     now_ms: u64,
-    /// Where to go on among the tasks that wait for a slot.
+    /// Where to continue among the tasks that wait for a slot.
     blocked_from: Bytes,
 }
 
-/// What was seen.
+/// The result of a scan.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
     /// The job, if it is still there.
@@ -44,20 +44,20 @@ pub struct Seen {
     pub lowest: Vec<Idle>,
     /// Whether there were more ready tasks than fit.
     pub has_more: bool,
-    /// When the next repetition is due.
+    /// When the next retry is due.
     pub next_due_ms: Option<u64>,
     /// Slots of the job that are taken.
     pub job_slots: BTreeSet<u32>,
     /// Slots of keys that are taken.
     pub key_slots: BTreeMap<String, BTreeSet<u32>>,
-    /// Where the next look goes on among the tasks that wait for a slot.
+    /// Where the next scan continues among the tasks that wait for a slot.
     pub blocked_from: Bytes,
     /// Tasks that cannot be read.
     pub damaged: Vec<Damaged>,
 }
 
 impl Look {
-    /// A look at `known` as it was last.
+    /// Prepares a scan for the job as last read.
     #[must_use]
     pub fn new(known: &Known, place: &Place, now_ms: u64, blocked_from: Bytes) -> Self {
         let start = place.group(Group::Blocked);
@@ -89,11 +89,11 @@ impl Look {
         }
         // The first priority is in the window anyway.
         reads.extend(job.priorities.iter().skip(1).map(|&priority| of(place.ready(priority), WINDOW_OF_OTHERS)));
-        // Any member may answer, see above.
+        // Any member may serve the scan, since stale results are harmless.
         txn::always(reads.into_iter().map(|read| Op::Range(RangeRequest { serializable: true, ..read })).collect())
     }
 
-    /// Reads the answer.
+    /// Parses the response.
     ///
     /// # Errors
     /// A damaged definition.
@@ -126,7 +126,7 @@ impl Look {
             }
             let window = next();
             blocked = seen.idle(place, &window.kvs);
-            // Behind the last key of the window, or many tasks of one key would hide all others.
+            // Skip the rest of the window's last key. Otherwise many tasks with one key would hide all others.
             seen.blocked_from = match blocked.last().map(|idle| &idle.state) {
                 Some(State::Blocked { key, .. }) if window.more => txn::end_of(&place.blocked_by(key)),
                 _ => Bytes::new(),
@@ -170,8 +170,8 @@ fn slot(place: &Place, kv: &KeyValue) -> Option<u32> {
     }
 }
 
-/// What is tried first: by priority, and within one those that waited for a slot, then the others in random order, so
-/// that workers do not all try the same. Repetitions come at most every second.
+/// Orders the candidates by priority, with blocked tasks first within a priority. The rest of the order is random, so
+/// that workers do not all try the same task. Retries alternate with first runs.
 fn ordered(ready: Vec<Idle>, due: Vec<Idle>, blocked: Vec<Idle>, prng: &mut Prng) -> Vec<Idle> {
     let mut first_runs = shuffled(blocked, prng);
     first_runs.extend(shuffled(ready, prng));
@@ -193,28 +193,28 @@ fn shuffled(mut tasks: Vec<Idle>, prng: &mut Prng) -> Vec<Idle> {
     tasks
 }
 
-/// The slots that are taken, as far as one worker process knows.
+/// The slots in use, as far as one worker process knows.
 #[derive(Debug, Clone, Default)]
 pub struct Taken {
-    /// Slots of the job that there are.
+    /// The number of job slots in this lane.
     limit: Option<u32>,
     job: BTreeSet<u32>,
     keys: BTreeMap<String, BTreeSet<u32>>,
 }
 
-/// Slots for a task.
+/// The result of allocating slots for a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Free {
-    /// These.
+    /// The allocated slots.
     Slots(Slots),
-    /// As many tasks of the job run as may.
+    /// The job is at its concurrency limit.
     JobIsFull,
-    /// As many tasks with this key run as may.
+    /// The task's key is at its concurrency limit.
     KeyIsFull,
 }
 
 impl Taken {
-    /// Starts anew from what was seen.
+    /// Resets the slots to the result of a scan.
     pub fn see(&mut self, seen: &Seen, limit: Option<u32>) {
         self.limit = limit;
         self.job.clone_from(&seen.job_slots);
@@ -236,7 +236,7 @@ impl Taken {
         Free::Slots(slots)
     }
 
-    /// Counts slots that are held.
+    /// Marks slots as held.
     pub fn add(&mut self, key: Option<&String>, slots: Slots) {
         self.job.extend(slots.job);
         if let Some((key, number)) = key.zip(slots.key) {
@@ -244,7 +244,7 @@ impl Taken {
         }
     }
 
-    /// Gives slots back.
+    /// Releases slots.
     pub fn give(&mut self, key: Option<&String>, slots: Slots) {
         if let Some(number) = slots.job {
             self.job.remove(&number);
@@ -258,7 +258,7 @@ impl Taken {
 /// One of the free numbers below a limit.
 fn free(taken: Option<&BTreeSet<u32>>, limit: u32, prng: &mut Prng) -> Option<u32> {
     let is_free = |number: &u32| taken.is_none_or(|taken| !taken.contains(number));
-    // Workers that start at different places do not all try the same slot.
+    // A random start keeps workers from all trying the same slot.
     let start = u32::try_from(prng.below(u64::from(limit.max(1)))).unwrap_or(0);
     (start..limit).find(is_free).or_else(|| (0..start).find(is_free))
 }

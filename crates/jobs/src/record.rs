@@ -1,7 +1,7 @@
-//! Values: what the keys hold.
+//! The values stored under the keys of jobs.
 //!
-//! Invariant: a value is one line of JSON, and behind it the bytes that belong to the user (the task, its result), as
-//! they are. Fields that a later version adds are ignored by this one. Damaged values are errors, never panics.
+//! Invariant: a value is one line of JSON, followed by the user's bytes (the task or its result) unchanged. Unknown
+//! fields, which a later version may add, are ignored. A damaged value is an error, never a panic.
 
 use base::Revision;
 use bytes::Bytes;
@@ -13,10 +13,10 @@ use crate::count::Counts;
 use crate::job::List;
 use crate::lanes::Lane;
 
-/// A value that is not what jobs store.
+/// A value that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damaged {
-    /// The key, for people.
+    /// The key, for display.
     pub key: String,
     /// What is wrong.
     pub why: String,
@@ -38,11 +38,11 @@ impl std::fmt::Display for Damaged {
 pub enum JobState {
     /// Tasks are being written.
     Loading,
-    /// For other jobs.
+    /// Waiting for other jobs.
     Waiting,
-    /// Tasks are handed out.
+    /// Tasks can be claimed.
     Open,
-    /// No task is handed out; running ones go on.
+    /// No task can be claimed; running tasks continue.
     Paused,
     /// Tasks are being ended.
     Cancelling,
@@ -75,23 +75,23 @@ impl std::fmt::Display for JobState {
 pub struct Rules {
     /// Runs of a task before it counts as failed.
     pub tries: u32,
-    /// The pause before the first repetition; each next one is twice as long.
+    /// The backoff before the first retry. It doubles with each further retry.
     pub pause_ms: u64,
-    /// Longest run of a task.
+    /// The timeout of a run.
     pub timeout_ms: u64,
     /// The job is cancelled at this time.
     pub deadline_ms: Option<u64>,
-    /// Tasks of the job that run at a time.
+    /// Maximum concurrent tasks of the job.
     pub limit: Option<u32>,
-    /// Tasks with the same key that run at a time, of all jobs in the lane.
+    /// Maximum concurrent tasks with the same key, across all jobs in the lane.
     pub key_limit: u32,
     /// How long the job stays after its end.
     pub keep_ms: u64,
     /// Jobs that must have ended before this one begins.
     pub after: Vec<String>,
-    /// They may have ended in any way; else all their tasks must be committed.
+    /// Accept any outcome of those jobs. Otherwise all their tasks must be committed.
     pub after_any: bool,
-    /// How much it gets of workers that work for several jobs.
+    /// Its weight among jobs that share workers.
     pub share: u32,
 }
 
@@ -113,10 +113,10 @@ impl Default for Rules {
 }
 
 impl Rules {
-    /// Whether a job may have them.
+    /// Validates the rules.
     ///
     /// # Errors
-    /// Says which is wrong.
+    /// A rule is out of bounds.
     pub fn check(&self) -> Result<(), String> {
         let bounds = [
             ("tries of a task", self.tries, 1_000),
@@ -128,7 +128,7 @@ impl Rules {
             return Err(format!("{what}: {found} is not between 1 and {most}"));
         }
         if self.timeout_ms == 0 {
-            return Err("a run without any time can do nothing: give it a longer timeout".to_owned());
+            return Err("the timeout of a run must be greater than zero".to_owned());
         }
         if self.after.len() > AFTER_MAX {
             return Err(format!("a job begins after at most {AFTER_MAX} others, not {}", self.after.len()));
@@ -137,24 +137,24 @@ impl Rules {
     }
 }
 
-/// Jobs that one may wait for.
+/// Maximum dependencies of a job.
 const AFTER_MAX: usize = 16;
 
-/// The definition of a job, and how far it is.
+/// The definition and state of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     /// What may happen to its tasks.
     pub state: JobState,
     /// When this state began, in milliseconds since 1970.
     pub since_ms: u64,
-    /// Where its keys lie: those of the first tasks, if there are more lanes.
+    /// Its first lane.
     pub lane: String,
     /// The other lanes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_lanes: Vec<Lane>,
     /// How many tasks it has.
     pub tasks: u32,
-    /// Fingerprint of the list of tasks: a second submission goes on only with the same list.
+    /// The fingerprint of the task list: a submission can be resumed only with the same list.
     pub list: String,
     /// Priorities that its tasks have, in order.
     #[serde(default)]
@@ -162,7 +162,7 @@ pub struct Job {
     /// Whether tasks share keys.
     #[serde(default)]
     pub has_keys: bool,
-    /// What was asked for.
+    /// The submitted rules.
     #[serde(default)]
     pub rules: Rules,
     /// Why it is being cancelled, or was.
@@ -174,13 +174,13 @@ pub struct Job {
     /// Cancelled tasks are to be retried as well.
     #[serde(default)]
     pub retries_cancelled: bool,
-    /// It was paused when the retry began, and is to be so again.
+    /// It was paused when the retry started, and stays paused afterwards.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub stays_paused: bool,
     /// It has been open, so it waits for no other job any more.
     #[serde(default)]
     pub has_begun: bool,
-    /// How far away its deadline was when it was made.
+    /// The time between its creation and its deadline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_ms: Option<u64>,
     /// The schedule that made it.
@@ -227,7 +227,7 @@ impl Job {
         asked(self) == asked(other)
     }
 
-    /// For a job that has ended: why it was no success, if it was none.
+    /// Why an ended job did not fully succeed, or `None` if it did.
     #[must_use]
     pub fn shortfall(&self) -> Option<String> {
         let Counts { failed, cancelled, .. } = self.report.unwrap_or_default();
@@ -238,7 +238,7 @@ impl Job {
         }
     }
 
-    /// The same with what its tasks say about it.
+    /// Fills in the fields that are derived from the task list.
     #[must_use]
     pub fn with(self, list: &List) -> Self {
         let priorities = list.priorities.iter().copied().collect();
@@ -266,23 +266,23 @@ struct TaskHead {
 }
 
 impl Task {
-    /// As stored. Key and priority are in the state.
+    /// Encodes the task. Its key and priority are stored with its state.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         with_body(&TaskHead { target: self.target.clone() }, &self.payload)
     }
 
-    /// As it was stored, with what its state says.
+    /// Decodes a task, taking key and priority from `past`.
     ///
     /// # Errors
-    /// Other bytes.
+    /// The value is malformed.
     pub fn decode(kv: &KeyValue, past: &Past) -> Result<Self, Damaged> {
         let (head, payload) = split_body::<TaskHead>(kv)?;
         Ok(Self { payload, target: head.target, key: past.key.clone(), priority: past.priority })
     }
 }
 
-/// What a task takes along from state to state.
+/// The data that a task carries from state to state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Past {
@@ -295,16 +295,16 @@ pub struct Past {
     /// The last of these errors.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
-    /// See [`Task::key`].
+    /// The key that limits its concurrency.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// See [`Task::priority`].
+    /// 0 to 9, 0 first.
     #[serde(skip_serializing_if = "is_first")]
     pub priority: u8,
 }
 
 impl Past {
-    /// Runs that count.
+    /// The number of attempts so far.
     #[must_use]
     pub fn tries(&self) -> u32 {
         self.errors.saturating_add(self.losses)
@@ -323,17 +323,17 @@ pub struct Slots {
     pub key: Option<u32>,
 }
 
-/// Who works on a task.
+/// The worker that holds a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     /// The worker's session.
     pub session: String,
     /// When it began, in milliseconds since 1970.
     pub since_ms: u64,
-    /// What it holds.
+    /// The slots that it holds.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub slots: Slots,
-    /// What was before.
+    /// The task's earlier runs.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub past: Past,
 }
@@ -366,30 +366,30 @@ fn is_first(priority: &u8) -> bool {
 #[must_use]
 pub fn encode(value: &impl Serialize) -> Bytes {
     let text = serde_json::to_vec(value);
-    Bytes::from(text.expect("numbers and texts can be written as JSON"))
+    Bytes::from(text.expect("records contain only numbers and strings"))
 }
 
-/// Reads a value without a body.
+/// Decodes a value without a body.
 ///
 /// # Errors
-/// Other bytes.
+/// The value is malformed.
 pub fn decode<T: DeserializeOwned>(kv: &KeyValue) -> Result<T, Damaged> {
     serde_json::from_slice(&kv.value).map_err(|error| damaged(&kv.key, &error))
 }
 
-/// A line of JSON, and bytes behind it.
+/// Encodes a line of JSON followed by a body.
 #[must_use]
 pub fn with_body(head: &impl Serialize, body: &[u8]) -> Bytes {
     Bytes::from([&encode(head)[..], b"\n", body].concat())
 }
 
-/// Takes them apart.
+/// Splits a value into its JSON head and its body.
 ///
 /// # Errors
-/// Other bytes.
+/// The value is malformed.
 pub fn split_body<T: DeserializeOwned>(kv: &KeyValue) -> Result<(T, Bytes), Damaged> {
     let end = kv.value.iter().position(|&byte| byte == b'\n');
-    let end = end.ok_or_else(|| damaged(&kv.key, &"its first line does not end"))?;
+    let end = end.ok_or_else(|| damaged(&kv.key, &"its first line is not terminated"))?;
     let head = serde_json::from_slice(&kv.value[..end]).map_err(|error| damaged(&kv.key, &error))?;
     Ok((head, kv.value.slice(end + 1..)))
 }
@@ -398,7 +398,7 @@ fn damaged(key: &Bytes, why: &dyn std::fmt::Display) -> Damaged {
     Damaged { key: String::from_utf8_lossy(key).into_owned(), why: why.to_string() }
 }
 
-/// A job as it was read.
+/// A job as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
     /// Its name.
@@ -407,7 +407,7 @@ pub struct Known {
     pub job: Job,
     /// When the definition was changed last.
     pub changed: Revision,
-    /// When it was made: tells it from an earlier job of the same name.
+    /// Its create revision, which distinguishes it from an earlier job of the same name.
     pub created: Revision,
 }
 
@@ -415,7 +415,7 @@ impl Known {
     /// Reads the definition of a job.
     ///
     /// # Errors
-    /// Other bytes.
+    /// The value is malformed.
     pub fn read(kv: &KeyValue) -> Result<Self, Damaged> {
         let name = crate::keys::job_name(&kv.key).unwrap_or_default();
         Ok(Self { name, job: decode(kv)?, changed: kv.mod_revision, created: kv.create_revision })

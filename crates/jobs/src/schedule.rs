@@ -1,7 +1,7 @@
-//! Jobs that begin by themselves, at planned times.
+//! Schedules, which start jobs at planned times.
 //!
-//! Invariant: that a planned time is dealt with is written in the same transaction that makes its job, and only if
-//! nobody else did. So each planned time makes at most one job, whoever plans and however often.
+//! Invariant: a planned time is marked as handled in the same transaction that creates its job, and only if it was not
+//! marked before. So each planned time creates at most one job, however many members evaluate the schedule.
 
 use base::Revision;
 use bytes::Bytes;
@@ -16,12 +16,12 @@ use crate::lanes::Lane;
 use crate::record::{Damaged, Job, JobState, Known, Rules, decode, encode, split_body, with_body};
 use crate::txn;
 
-/// Planned times made up for with `--missed all`.
+/// Maximum missed times that `--missed all` catches up on.
 const MISSED_MAX: usize = 100;
 /// A planned time that is older was missed.
 const LATE_MS: u64 = 60_000;
 
-/// What to do about planned times at which nobody was there.
+/// The policy for planned times that were missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Missed {
@@ -34,14 +34,14 @@ pub enum Missed {
     None,
 }
 
-/// What to do while the job of an earlier time still runs.
+/// The policy for a planned time at which the previous job is still running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
-    /// Leave this time out.
+    /// Skip this time.
     #[default]
     Skip,
-    /// Begin when it has ended; of several such times, the first.
+    /// Start when it has ended. Of several such times, only the first counts.
     Wait,
     /// Cancel it, then begin.
     Replace,
@@ -49,17 +49,17 @@ pub enum Overlap {
     Allow,
 }
 
-/// A schedule as stored. Behind it stands the text of its tasks.
+/// A schedule as stored. The text of its tasks follows it in the value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// See [`Cron::read`].
+    /// The cron expression.
     pub cron: String,
     /// The name of a time zone.
     pub zone: String,
-    /// See [`Missed`].
+    /// The policy for missed times.
     #[serde(default)]
     pub missed: Missed,
-    /// See [`Overlap`].
+    /// The policy for overlapping jobs.
     #[serde(default)]
     pub overlap: Overlap,
     /// The rules of its jobs.
@@ -70,13 +70,13 @@ pub struct Schedule {
     pub from_keys: Option<String>,
 }
 
-/// How far a schedule is.
+/// The progress of a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Last {
-    /// The last planned time that is dealt with. 0 for a new schedule: it counts from when a server sees it, because
-    /// the clock of whoever made it may be far off.
+    /// The last planned time that was handled. 0 for a new schedule, which starts counting when a server first sees it,
+    /// because the clock of its creator may be skewed.
     pub time_ms: u64,
-    /// Planned times that were left out so far.
+    /// The number of planned times skipped so far.
     #[serde(default)]
     pub skipped: u64,
 }
@@ -91,7 +91,7 @@ pub struct Planned {
     /// The text of its tasks.
     pub tasks: Bytes,
     changed: Revision,
-    /// How far it is.
+    /// Its progress.
     pub last: Last,
     last_changed: Revision,
     /// The job it started last, if that still runs.
@@ -164,10 +164,10 @@ pub fn unfinished(name: &str, kvs: &[KeyValue]) -> Vec<Known> {
 }
 
 impl Planned {
-    /// The next step, if a planned time has come. `running` is the job it started last, as it was read.
+    /// The next step, if a planned time is due. `running` is the job that it started last.
     ///
     /// # Errors
-    /// A plan that this program cannot read.
+    /// The cron expression cannot be parsed.
     pub fn tick(&self, running: Option<&Known>, now_ms: u64) -> Result<Option<Txn>, String> {
         let cron = Cron::read(&self.schedule.cron, &self.schedule.zone)?;
         if self.last.time_ms == 0 {
@@ -181,7 +181,7 @@ impl Planned {
             time = next;
         }
         let Some((&first, &latest)) = times.first().zip(times.last()) else { return Ok(None) };
-        // A long absence is dealt with in several steps, of which only the last one may make a job.
+        // A long outage takes several steps, and only the last of them may create a job.
         let is_last = cron.next(latest).is_none_or(|next| next > now_ms);
         let (time_ms, begins, skipped) = match self.schedule.missed {
             Missed::All if times.len() > MISSED_MAX => {
@@ -200,7 +200,7 @@ impl Planned {
         Ok(Some(self.fire(running, time_ms, begins, skipped as u64, now_ms)))
     }
 
-    /// Has the planned times count from now on.
+    /// Starts counting planned times at `now_ms`.
     fn begin(&self, now_ms: u64) -> Txn {
         let key = keys::schedule_last(&self.name);
         let last = Last { time_ms: now_ms, ..self.last };
@@ -211,7 +211,7 @@ impl Planned {
     fn fire(&self, running: Option<&Known>, time_ms: u64, begins: bool, skipped: u64, now_ms: u64) -> Txn {
         let running = running.filter(|known| Some(&known.name) == self.running.as_ref());
         let mut rules = self.schedule.rules.clone();
-        // For a schedule the deadline is the time that its jobs have, also those that are made late.
+        // A schedule's deadline is a duration, which its jobs get in full even if they are created late.
         rules.deadline_ms = rules.deadline_ms.map(|time| now_ms + time);
         let mut more = Txn::default();
         let is_left_out = match (self.schedule.overlap, running) {

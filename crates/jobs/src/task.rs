@@ -1,8 +1,9 @@
-//! What may happen to a task: each step is one transaction with its own guard.
+//! The state transitions of a task, each as one guarded transaction.
 //!
-//! Invariant: the key of the old state goes and that of the new one comes in the same transaction, which compares the
-//! old one. So a task is in one state at any revision, and of two that move it only one does. The result of a run is
-//! written only against its token, the create revision of `r/I`, which goes in the same step: so it counts once.
+//! Invariant: one transaction compares and deletes the key of the old state and writes that of the new state. So a task
+//! is in exactly one state at every revision, and only one of two concurrent transitions succeeds. A result is written
+//! only if the run's token, the create revision of `r/I`, still matches. The same step deletes that key, so a result
+//! counts once.
 
 use base::Revision;
 use bytes::Bytes;
@@ -12,29 +13,29 @@ use crate::keys::{Entry, Place, Repeated, State};
 use crate::record::{Committed, Damaged, Holder, Past, Slots, Task, decode, encode, split_body, with_body};
 use crate::txn;
 
-/// Changes that a task may make in the transaction of its result, and conditions.
+/// Maximum changes, and maximum conditions, that a task may commit with its result.
 pub const CHANGES_MAX: usize = 60;
-/// Bytes of a result.
+/// Maximum size of a result.
 pub const RESULT_BYTES_MAX: usize = 1_000_000;
 
-/// A task that nobody works on, as it was read.
+/// A task that no worker holds, as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Idle {
-    /// Which.
+    /// The task's index.
     pub index: u32,
-    /// Where it stands.
+    /// Its state.
     pub state: State,
     /// When that was written.
     pub changed: Revision,
-    /// What was before.
+    /// Its earlier runs.
     pub past: Past,
 }
 
 impl Idle {
-    /// Reads a state key; none for one of another kind.
+    /// Parses a state key. Returns `None` for other keys, and for running and committed tasks.
     ///
     /// # Errors
-    /// A value that is not a task's past.
+    /// The value is malformed.
     pub fn read(place: &Place, kv: &KeyValue) -> Result<Option<Self>, Damaged> {
         let Some(Entry::State(state, index)) = place.read(&kv.key) else { return Ok(None) };
         if matches!(state, State::Running | State::Committed) {
@@ -53,11 +54,11 @@ impl Idle {
 pub struct Run {
     /// Which task.
     pub index: u32,
-    /// Higher in every run of this task.
+    /// The fencing token, which increases with every run of this task.
     pub token: Revision,
     /// As stored.
     pub holder: Holder,
-    /// What to do; not known to those who take a run back.
+    /// The task. Empty if the run was read only to be reclaimed.
     pub task: Task,
 }
 
@@ -65,7 +66,7 @@ impl Run {
     /// Reads `r/I`, without the task itself.
     ///
     /// # Errors
-    /// A value that names no holder.
+    /// The value is malformed.
     pub fn read(index: u32, kv: &KeyValue) -> Result<Self, Damaged> {
         Ok(Self { index, token: kv.create_revision, holder: decode(kv)?, task: Task::default() })
     }
@@ -80,7 +81,7 @@ impl Run {
         txn::is_created_at(self.key(place), self.token)
     }
 
-    /// Gives up the state and its slots.
+    /// Deletes the running state and releases its slots.
     fn leave(&self, place: &Place) -> Vec<Op> {
         let Slots { job, key } = self.holder.slots;
         let mut ops = vec![txn::delete(self.key(place))];
@@ -98,13 +99,13 @@ impl Run {
     }
 }
 
-/// What all claims of a session have in common: tasks may be claimed, and the session is there.
+/// The guard shared by all claims of a session: the job is open, and the session is alive.
 #[must_use]
 pub fn may_claim(place: &Place, session: &str) -> [Compare; 2] {
     [txn::exists(place.open()), txn::exists(place.session(session))]
 }
 
-/// Takes a task for a request that may have been carried out before: the answer tells who has the task.
+/// Retries a claim that may already have been applied. On failure, the response shows who holds the task.
 #[must_use]
 pub fn claim_again(place: &Place, idle: &Idle, holder: &Holder) -> Txn {
     let mut txn = claim(place, idle, holder);
@@ -130,7 +131,7 @@ pub fn claim(place: &Place, idle: &Idle, holder: &Holder) -> Txn {
     Txn { compares, success, failure: Vec::new() }
 }
 
-/// The run that a claim began; none if somebody else was first.
+/// The run that a claim started, or `None` if another worker was first.
 ///
 /// # Errors
 /// Damaged values.
@@ -144,7 +145,7 @@ pub fn claimed(idle: &Idle, holder: &Holder, revision: Revision, result: &TxnRes
     let (running, stored) = (found.next().flatten(), found.next().flatten());
     let Some(running) = running else { return Ok(None) };
     let mut run = Run::read(idle.index, running)?;
-    // The same session and time: it was this very request, and only its answer was lost.
+    // The same session and time mean that this very claim succeeded, and only its response was lost.
     if run.holder != *holder {
         return Ok(None);
     }
@@ -156,7 +157,7 @@ fn missing(index: u32) -> Damaged {
     Damaged { key: format!("task {index:08x}"), why: "it is missing".to_owned() }
 }
 
-/// First pair of each read of an answer.
+/// The first key-value pair of each read in a response.
 fn ranges(result: &TxnResult) -> impl Iterator<Item = Option<&KeyValue>> {
     result.responses.iter().filter_map(|response| match &response.result {
         OpResult::Range(range) => Some(range.kvs.first()),
@@ -174,13 +175,13 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Whether they may be part of a result.
+    /// Checks that the changes may be committed with a result.
     ///
     /// # Errors
-    /// Says which may not.
+    /// There are too many, or one is invalid or touches the keys of jobs.
     pub fn check(&self) -> Result<(), String> {
         if self.ops.len().max(self.conditions.len()) > CHANGES_MAX {
-            return Err(format!("a task may change {CHANGES_MAX} keys, and have as many conditions"));
+            return Err(format!("a task may change {CHANGES_MAX} keys at most, under at most {CHANGES_MAX} conditions"));
         }
         for op in &self.ops {
             let (key, end) = match op {
@@ -223,7 +224,7 @@ pub fn commit(place: &Place, run: &Run, result: &[u8], changes: &Changes) -> Txn
     Txn { compares: vec![run.is_held(place)], success, failure: vec![txn::get(committed)] }
 }
 
-/// What became of a report.
+/// The outcome of a report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// It counts. The next task in line for the key, if there is one.
@@ -234,13 +235,13 @@ pub enum Outcome {
     Refused,
 }
 
-/// The answer to [`commit`].
+/// Parses the response to [`commit`].
 ///
 /// # Errors
 /// Damaged values.
 pub fn committed(place: &Place, run: &Run, result: &TxnResult) -> Result<Outcome, Damaged> {
     if !result.succeeded {
-        // If the result there has this token, it was written by an earlier try whose answer was lost.
+        // If the stored result has this token, an earlier attempt wrote it and its response was lost.
         let Some(Some(stored)) = ranges(result).next() else { return Ok(Outcome::Lost) };
         let (head, _) = split_body::<Committed>(stored)?;
         return Ok(if head.token == run.token.0 { Outcome::Done(None) } else { Outcome::Lost });
@@ -259,7 +260,7 @@ fn next_in_line(place: &Place, result: &TxnResult) -> Result<Option<Idle>, Damag
     }
 }
 
-/// Ends a run without a result: `r` becomes `w`, `f`, or `q` if it is only given back.
+/// Ends a run without a result: `r` becomes `w` or `f`, or `q` if the task is only released.
 #[must_use]
 pub fn put_back(place: &Place, run: &Run, to: &State, past: &Past) -> Txn {
     let mut success = run.leave(place);
@@ -272,16 +273,16 @@ pub fn put_back(place: &Place, run: &Run, to: &State, past: &Past) -> Txn {
     Txn { compares: vec![run.is_held(place)], success, failure: Vec::new() }
 }
 
-/// The answer to [`put_back`].
+/// Parses the response to [`put_back`].
 ///
 /// # Errors
 /// Damaged values.
 pub fn was_put_back(place: &Place, result: &TxnResult) -> Result<Outcome, Damaged> {
-    // If an earlier try did it, the task may have gone on since: it is not this worker's, which is all that matters.
+    // If an earlier attempt succeeded, the task may have moved on. Either way, this worker does not hold it.
     if result.succeeded { next_in_line(place, result).map(Outcome::Done) } else { Ok(Outcome::Lost) }
 }
 
-/// The same for a run whose worker is gone, unless it has come back since `r/I` was `changed`.
+/// Reclaims a run whose session has expired, unless `r/I` was modified after revision `changed`.
 #[must_use]
 pub fn take_back(place: &Place, run: &Run, changed: Revision, to: &State, past: &Past) -> Txn {
     let mut txn = put_back(place, run, to, past);
@@ -290,7 +291,8 @@ pub fn take_back(place: &Place, run: &Run, changed: Revision, to: &State, past: 
     txn
 }
 
-/// The same for a run whose worker has left its crew, unless another crew has adopted it: that keeps the token.
+/// Puts back a run whose worker has left its pool, unless another pool has adopted it. Adoption keeps the token, so
+/// this compares the holder.
 #[must_use]
 pub fn abandon(place: &Place, run: &Run, to: &State, past: &Past) -> Txn {
     let mut txn = put_back(place, run, to, past);
@@ -298,7 +300,7 @@ pub fn abandon(place: &Place, run: &Run, to: &State, past: &Past) -> Txn {
     txn
 }
 
-/// Has a run go on under another session: the token stays.
+/// Moves a run to another session, keeping its token.
 #[must_use]
 pub fn adopt(place: &Place, run: &Run, session: &str) -> Txn {
     let holder = Holder { session: session.to_owned(), ..run.holder.clone() };
@@ -309,7 +311,8 @@ pub fn adopt(place: &Place, run: &Run, session: &str) -> Txn {
     }
 }
 
-/// Whether a run is still this worker's after [`adopt`]: under the new session, under the old one, or not at all.
+/// Parses the response to [`adopt`]: `Some(true)` if the run is under the new session, `Some(false)` if it is still
+/// under the old one, and `None` if it is lost.
 #[must_use]
 pub fn adopted(run: &Run, result: &TxnResult) -> Option<bool> {
     if result.succeeded {
@@ -319,7 +322,7 @@ pub fn adopted(run: &Run, result: &TxnResult) -> Option<bool> {
     held.then_some(false)
 }
 
-/// Moves a task that nobody works on.
+/// Changes the state of an idle task.
 #[must_use]
 pub fn shift(place: &Place, idle: &Idle, to: &State, past: &Past) -> Txn {
     let ops =
@@ -336,7 +339,7 @@ pub fn set_aside(place: &Place, idle: &Idle, key: &str) -> Txn {
 /// The error of a run whose worker is gone.
 pub const LOST: &str = "its worker was lost; it may have run";
 
-/// What follows a run that failed, or whose worker was lost: a repetition, or the end.
+/// The state after a failed or lost run: delayed for a retry, or failed.
 #[must_use]
 pub fn after_failure(past: &Past, tries: u32, pause_ms: u64, now_ms: u64, random: u64) -> State {
     if past.tries() >= tries {
@@ -344,11 +347,11 @@ pub fn after_failure(past: &Past, tries: u32, pause_ms: u64, now_ms: u64, random
     }
     let doublings = past.tries().saturating_sub(1).min(20);
     let pause = pause_ms.saturating_mul(1 << doublings).min(PAUSE_MS_MAX.max(pause_ms));
-    // Half of it is random, so that tasks that failed together do not come back together.
+    // Half of the backoff is jitter, so that tasks that failed together are not retried together.
     State::Delayed { until_ms: now_ms + pause / 2 + random % (pause / 2 + 1) }
 }
 
-/// Longest pause before a repetition, unless the first one is longer.
+/// The maximum backoff, unless the initial one is longer.
 const PAUSE_MS_MAX: u64 = 5 * 60 * 1000;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Short ways to write what a transaction compares and does.
+//! Shorthands for the compares and operations of a transaction.
 
 use base::{LeaseId, Revision};
 use bytes::Bytes;
@@ -39,7 +39,7 @@ pub fn has_value(key: Bytes, value: Bytes) -> Compare {
     compare(key, CompareResult::Equal, CompareTarget::Value(value))
 }
 
-/// No key begins like this.
+/// No key has this prefix.
 #[must_use]
 pub fn is_empty(prefix: Bytes) -> Compare {
     let range_end = end_of(&prefix);
@@ -52,7 +52,7 @@ pub fn put(key: Bytes, value: Bytes) -> Op {
     Op::Put(Put { key, value, ..Put::default() })
 }
 
-/// Writes a key that goes with a lease.
+/// Writes a key attached to a lease.
 #[must_use]
 pub fn put_leased(key: Bytes, value: Bytes, lease: LeaseId) -> Op {
     Op::Put(Put { key, value, lease, ..Put::default() })
@@ -70,14 +70,14 @@ pub fn get(key: Bytes) -> Op {
     Op::Range(RangeRequest { key, ..RangeRequest::default() })
 }
 
-/// The first keys from one on, below another.
+/// Reads the first `limit` keys of a range.
 #[must_use]
 pub fn first(key: Bytes, range_end: Bytes, limit: usize) -> RangeRequest {
     let limit = i64::try_from(limit).unwrap_or(i64::MAX);
     RangeRequest { key, range_end, limit, ..RangeRequest::default() }
 }
 
-/// The first keys that begin like this.
+/// Reads the first `limit` keys with a prefix.
 #[must_use]
 pub fn first_of(prefix: Bytes, limit: usize) -> RangeRequest {
     let range_end = end_of(&prefix);

@@ -1,6 +1,7 @@
-//! Is every task accounted for exactly once? Reads all keys of a job at one revision and lists what is wrong.
+//! Verifies that every task is accounted for exactly once, by reading all keys of a job at one revision.
 //!
-//! Invariant: nothing here trusts the steps that wrote the keys. Counts, slots and states are compared with each other.
+//! Invariant: the check does not trust the steps that wrote the keys. It compares counts, slots and states with each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ const SHOWN_MAX: usize = 20;
 /// Keys of one page.
 pub const PAGE: usize = 10_000;
 
-/// A check under way.
+/// A check in progress.
 #[derive(Debug)]
 pub struct Check {
     known: Known,
@@ -27,9 +28,9 @@ pub struct Check {
     /// Whether the task itself was found.
     tasks: Vec<bool>,
     counts: Counts,
-    /// Slots that running tasks say they hold, by key.
+    /// The slots that running tasks claim to hold, by key.
     held: BTreeMap<Bytes, u32>,
-    /// Slots that there are, with the task in their value.
+    /// The slots that exist, with the task named in their value.
     slots: BTreeMap<Bytes, Bytes>,
     /// Runs by the key of their session.
     sessions: BTreeMap<Bytes, Vec<KeyValue>>,
@@ -49,7 +50,7 @@ pub struct Verdict {
     pub problems: Vec<String>,
     /// Problems that are not listed.
     pub more: usize,
-    /// Runs whose worker is gone. Somebody will take them back, or should have.
+    /// Runs whose session has expired, and which a reaper has yet to reclaim.
     pub lost_runs: Vec<KeyValue>,
 }
 
@@ -110,7 +111,7 @@ impl Check {
             let found = self.places.iter().find_map(|place| Some((place.clone(), place.read(&kv.key)?)));
             match found {
                 Some((place, entry)) => self.see_entry(&place, entry, kv),
-                None => self.complain(format!("{} is no key of a job", kv.key.escape_ascii())),
+                None => self.complain(format!("{} is not a valid job key", kv.key.escape_ascii())),
             }
         }
     }
@@ -122,13 +123,13 @@ impl Check {
             Entry::Repeated(why, ..) => *self.counts.of_repeated(why) += 1,
             Entry::Task(index) => match self.tasks.get_mut(index as usize) {
                 Some(found) => *found = true,
-                None => self.complain(format!("task {index:08x} is more than the job has")),
+                None => self.complain(format!("task {index:08x} is beyond the job's task count")),
             },
             Entry::State(state, index) => {
                 *self.counts.of(state.group()) += 1;
                 match self.states.get_mut(index as usize) {
                     Some(found) => *found = found.saturating_add(1),
-                    None => self.complain(format!("task {index:08x} has a state and is more than the job has")),
+                    None => self.complain(format!("task {index:08x} has a state and is beyond the job's task count")),
                 }
                 if self.places.len() > 1 && self.known.place_of(index) != *place {
                     self.complain(format!("task {index:08x} is in the wrong lane"));
@@ -161,7 +162,7 @@ impl Check {
         }
     }
 
-    /// The verdict, when all was seen.
+    /// The verdict, after all keys have been read.
     #[must_use]
     pub fn finish(mut self) -> Verdict {
         let states = std::mem::take(&mut self.states);
@@ -191,7 +192,7 @@ impl Check {
                 self.complain(format!("the job has ended, and {} tasks are not final", self.counts.left()));
             }
             if self.known.job.report != Some(self.counts) {
-                self.complain("the report of the job is not what its tasks say".to_owned());
+                self.complain("the job's report does not match the states of its tasks".to_owned());
             }
         }
         let lost = self.sessions.iter().filter(|(session, _)| !self.alive.contains(*session));

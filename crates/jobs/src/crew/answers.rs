@@ -1,6 +1,6 @@
-//! What a crew makes of the answers to its writes.
+//! Handles the responses to a worker pool's writes.
 //!
-//! Invariant: a step without an answer is sent again, and a refusal falls on the one step that caused it.
+//! Invariant: a step without a response is resent, and a rejection affects only the step that caused it.
 
 use base::Revision;
 use mvcc::TxnResult;
@@ -11,7 +11,7 @@ use crate::record::Holder;
 use crate::task::{self, Idle, Outcome, Run};
 
 impl Crew {
-    /// The answer to a request.
+    /// Handles the response to the write with this number.
     pub fn answered(&mut self, number: u64, answer: Answer, now_ms: u64) {
         let Some(going) = self.sent.remove(&number) else { return };
         match answer {
@@ -19,7 +19,7 @@ impl Crew {
                 self.retry_ms = *RETRY_MS.start();
                 let alike = going.iter().filter(|sending| sending.alike).count();
                 let answers = batch::answers_of(result, going.len() - alike, alike);
-                assert_eq!(answers.len(), going.len(), "one answer for each part of a request");
+                assert_eq!(answers.len(), going.len(), "a batch must have one result per part");
                 for (sending, result) in going.into_iter().zip(answers) {
                     self.settle(sending, revision, &result);
                 }
@@ -31,7 +31,7 @@ impl Crew {
             }
             Answer::Refused(reason) => match <[Sending; 1]>::try_from(going) {
                 Ok([sending]) => self.refused(sending.step, reason),
-                // One of them is to blame; the others must not suffer for it.
+                // Resend each step alone, so that only the offending one fails.
                 Err(going) => {
                     let alone = going.into_iter().map(|sending| Sending { alone: true, alike: false, ..sending });
                     self.steps.extend(alone);
@@ -57,7 +57,7 @@ impl Crew {
                     self.push(CrewStep::Report(index));
                 } else {
                     self.drop_run(index);
-                    self.effects.push(Effect::Complain(format!("task {index:08x} cannot be given back: {reason}")));
+                    self.effects.push(Effect::Complain(format!("task {index:08x} cannot be released: {reason}")));
                 }
             }
             CrewStep::SetAside(_) | CrewStep::Adopt(..) => self.effects.push(Effect::Complain(reason)),
@@ -81,7 +81,7 @@ impl Crew {
                 let Some(held) = self.held.get_mut(&index).filter(|held| held.end.is_none()) else { return };
                 match task::adopted(&held.run, result) {
                     Some(true) => held.run.holder.session = session,
-                    // The session is gone again; another one will come.
+                    // That session has expired too; the next one adopts the run.
                     Some(false) => {}
                     None => {
                         let token = held.run.token;
@@ -123,7 +123,7 @@ impl Crew {
         if let (Some(End::Lost), false, Session::Open(id)) = (&held.end, result.succeeded, &self.session)
             && *id != held.run.holder.session
         {
-            // The session that has it now may be this crew's own, by an adoption that was not answered in time.
+            // This pool's own session may hold the run, through an adoption whose response timed out.
             held.run.holder.session.clone_from(id);
             return self.push(CrewStep::Report(index));
         }
@@ -139,7 +139,7 @@ impl Crew {
         self.effects.push(Effect::Told(index, token, outcome.clone()));
         match outcome {
             Outcome::Refused => {
-                let error = "a condition of its changes did not hold: what it is about was changed meanwhile";
+                let error = "a condition of its changes did not hold: a compared key was modified concurrently";
                 held.end = Some(End::Failed(error.to_owned(), false));
                 self.push(CrewStep::Report(index));
             }
@@ -153,7 +153,7 @@ impl Crew {
             }
             Outcome::Lost => {
                 self.drop_run(index);
-                // Looks have passed over the task while it was held.
+                // Scans skipped the task while it was held.
                 self.is_woken = true;
             }
         }

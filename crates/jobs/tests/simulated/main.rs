@@ -56,9 +56,9 @@ fn found(planted: Planted) -> Option<String> {
 
 #[test]
 fn planted_faults_are_found() {
-    assert_eq!(found(Planted::SessionsUnseen), None, "an outdated look does no harm");
+    assert_eq!(found(Planted::SessionsUnseen), None, "a stale scan is harmless");
     for (planted, words) in [
-        // The run that really holds the task loses its slot with it, which then another task takes.
+        // The run that really holds the task loses its slot too, which another task then takes.
         (Planted::CommitWithoutToken, "slot"),
         (Planted::TakeBackWithoutSession, "from a worker that is there"),
         (Planted::SlotsStay, "held by no running task"),

@@ -1,4 +1,4 @@
-//! Single stories, step by step, on a store that loses nothing.
+//! Step-by-step scenarios on a store without faults.
 
 use base::Prng;
 use jobs::keys::State;
@@ -44,7 +44,7 @@ impl Stage {
         Crew::new(self.known(name), self.known(name).place_of(0), 1, 1000)
     }
 
-    /// A second passes. Returns what the crew has for its workers.
+    /// Advances time by a second, and returns the pool's effects for its workers.
     fn turn(&mut self, crew: &mut Crew) -> Vec<Effect> {
         self.now_ms += 1000;
         let mut rest = Vec::new();
@@ -86,7 +86,7 @@ impl Stage {
         run.task.priority
     }
 
-    /// A keeper does all there is to do.
+    /// Runs a reaper until it has nothing left to do.
     fn keep(&mut self) {
         let mut prng = Prng::new(1);
         for _ in 0..8 {
@@ -188,7 +188,7 @@ fn tasks_that_wait_for_their_key_keep_their_priorities() {
     let mut stage = Stage::new();
     stage.submit_with_key("a", Rules::default(), &[9, 9, 9, 0, 0, 0], Some("rack"));
     let mut crew = stage.crew("a");
-    // With room to spare, all tasks but one are set aside.
+    // With spare workers, all tasks but one are set aside.
     crew.ready(1);
     let mut run = stage.start(&mut crew);
     assert_eq!(stage.counts("a").blocked, 5);

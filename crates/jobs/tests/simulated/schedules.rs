@@ -1,4 +1,4 @@
-//! A schedule under members that lead for a while, vanish, and have clocks that are set to anything.
+//! A schedule under changing leaders, failing members and arbitrarily skewed clocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,10 +13,10 @@ const HOUR_MS: u64 = 3_600_000;
 const START_MS: u64 = 500_000 * HOUR_MS + 1;
 const HOURS: u64 = 200;
 const MEMBERS: usize = 3;
-/// Clocks that are right differ by so much.
+/// The maximum skew of correct clocks.
 const ERROR_MS: u64 = 200;
 
-/// A defect in whoever fires.
+/// A defect in the member that evaluates the schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     Nothing,
@@ -32,7 +32,7 @@ pub(crate) struct Planner {
     now_ms: u64,
     /// How much each member's clock is ahead.
     ahead_ms: [i64; MEMBERS],
-    /// Steps that are still on their way.
+    /// Steps that are still in flight.
     late: VecDeque<Txn>,
     /// Each job with the revisions at which it was made.
     made: BTreeMap<String, BTreeSet<Revision>>,
@@ -56,7 +56,7 @@ impl Planner {
         Self { store, prng, now_ms: START_MS, ahead_ms: [0; MEMBERS], late, made, fault }
     }
 
-    /// Lets time pass, and says what is wrong with the jobs that were made.
+    /// Runs the simulation, and checks the jobs that were created.
     pub(crate) fn run(mut self) -> Result<(), String> {
         // The schedule begins when the first step arrives.
         for _ in 0..20 {
@@ -64,7 +64,7 @@ impl Planner {
         }
         let end_ms = START_MS + HOURS * HOUR_MS;
         while self.now_ms < end_ms {
-            // Mostly somebody looks soon, now and then nobody for hours.
+            // The next check usually comes soon, and occasionally after hours.
             let pause = if self.prng.below(30) == 0 { 9 * HOUR_MS } else { HOUR_MS / 3 };
             self.now_ms += self.prng.below(pause);
             self.set_a_clock();
@@ -83,7 +83,7 @@ impl Planner {
         self.judge(end_ms)
     }
 
-    /// One clock at a time is anything, the others are nearly right.
+    /// One clock at a time is arbitrary, and the others are nearly right.
     fn set_a_clock(&mut self) {
         let wrong = self.prng.below(2 * MEMBERS as u64) as usize;
         for member in 0..MEMBERS {
@@ -99,7 +99,7 @@ impl Planner {
         }
         let others = (0..MEMBERS).filter(|member| *member != leader);
         let ahead: Vec<i64> = others.map(|other| self.ahead_ms[other] - self.ahead_ms[leader]).collect();
-        // One may not answer. Then there are two clocks, of which the later one may be wrong.
+        // One member may not respond. That leaves two clocks, of which the later one may be wrong.
         let heard = MEMBERS - 1 - self.prng.below(2) as usize;
         Clock::agree(own, Instant(0), &ahead[..heard], MEMBERS).map(|clock| clock.now_ms(Instant(0)))
     }

@@ -1,4 +1,4 @@
-//! The real state machine in memory, with a place to plant faults and an eye on every change.
+//! The real state machine in memory, with hooks to plant faults and to observe every change.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,9 @@ pub(crate) enum Planted {
     Nothing,
     /// Results are written without comparing the token of the run.
     CommitWithoutToken,
-    /// No defect: whoever takes lost runs back sees no session, as if all had ended a moment ago.
+    /// Not a defect: the reaper sees no sessions, as if all had just expired.
     SessionsUnseen,
-    /// The same, and runs are taken back without comparing the session.
+    /// The reaper sees no sessions, and reclaims runs without comparing the session.
     TakeBackWithoutSession,
     /// Slots are not given back together with the task.
     SlotsStay,
@@ -33,7 +33,7 @@ pub(crate) struct Store {
     planted: Planted,
     places: Vec<Place>,
     holders: BTreeMap<u32, Holder>,
-    /// What must never happen, and did.
+    /// The invariant violations observed so far.
     pub(crate) violations: Vec<String>,
 }
 
@@ -44,7 +44,7 @@ impl Store {
         Self { engine, machine, applied: 0, planted, places, holders: BTreeMap::new(), violations: Vec::new() }
     }
 
-    /// Carries out a request; what etcd would refuse is a bug of ours.
+    /// Applies a request. A request that etcd would reject is a bug.
     pub(crate) fn apply(&mut self, mut txn: Txn) -> (Revision, TxnResult) {
         self.spoil(&mut txn);
         let unseen = self.unseen(&txn);
@@ -78,7 +78,7 @@ impl Store {
         mvcc::range(&*self.engine.view(), request).expect("a range").result.kvs
     }
 
-    /// The reads whose answers are to be empty: their places, from the outermost transaction on.
+    /// The paths of the reads whose results are to be hidden, starting at the outermost transaction.
     fn unseen(&self, txn: &Txn) -> Vec<Vec<usize>> {
         let mut found = Vec::new();
         for (at, op) in txn.success.iter().enumerate() {
@@ -125,7 +125,7 @@ impl Store {
         }
     }
 
-    /// Notes who holds what, and that no run is called lost whose worker is there.
+    /// Tracks who holds each task, and checks that no run with a live session is declared lost.
     fn watch(&mut self, events: &[Event]) {
         for event in events.iter().filter(|event| event.kind == EventKind::Put) {
             let found = self.places.iter().find_map(|place| Some((place.clone(), place.read(&event.kv.key)?)));

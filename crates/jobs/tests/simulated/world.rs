@@ -1,7 +1,7 @@
-//! Worker processes, keepers and a network that loses, delays and reorders, all in virtual time.
+//! Simulates worker processes, reapers and a network that loses, delays and reorders messages, in virtual time.
 //!
-//! A run is a function of its seed. Processes are killed or stop for a while, longer than their sessions live; requests
-//! and answers get lost, and a request that was given up may still arrive.
+//! A run is a function of its seed. Processes are killed, or paused for longer than their sessions live. Requests and
+//! responses are lost, and a request that timed out may still arrive.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ const WORKERS: usize = 8;
 const END_MS: u64 = 3 * 3600 * 1000;
 const STEPS_MAX: u64 = 500_000;
 
-/// Who waits for an answer: a process, one of its crews, and the number of the request unless it was a look.
+/// Identifies a request: a process, one of its pools, and the number of the write, or `None` for a scan.
 type Asking = (u64, usize, Option<u64>);
 
 #[derive(Debug)]
@@ -34,17 +34,17 @@ enum Event {
     Arrive(Asking, Txn, bool),
     /// An answer arrives at a process.
     Answer(Asking, Answer),
-    /// A process has time.
+    /// A process polls its pools.
     Poll(u64),
     /// A worker has done its task.
     Work(u64, u32, Revision, End),
-    /// A session would end unless its process is well.
+    /// A session expires unless its process is healthy.
     Expire(u64, usize, String),
-    /// Something happens to a process.
+    /// A fault hits a process.
     Hurt,
     /// A keeper takes a round.
     Keep,
-    /// The operator gives up, or changes his mind.
+    /// The operator cancels or retries the job.
     Operate,
 }
 
@@ -92,7 +92,7 @@ impl World {
             world.start();
         }
         world.at(100, Event::Hurt);
-        // Two keepers, which know nothing of each other.
+        // Two independent reapers.
         world.at(500, Event::Keep);
         world.at(501, Event::Keep);
         if interferes {
@@ -140,7 +140,7 @@ impl World {
         self.at(0, Event::Poll(id));
     }
 
-    /// Sends a request: it is carried out and answered, or one of these, or much later than anybody waits.
+    /// Sends a request. It or its response may be lost, or it may arrive long after its timeout.
     fn send(&mut self, asking: Asking, txn: Txn) {
         let delay = 1 + self.prng.below(5);
         match self.prng.below(60) {
@@ -158,7 +158,7 @@ impl World {
         }
     }
 
-    /// Runs until the job has ended, and says what is wrong.
+    /// Runs until the job has ended, and checks the result.
     pub(crate) fn run(&mut self) -> Result<Summary, String> {
         let mut steps = 0_u64;
         while let Some(((now, _), event)) = self.events.pop_first() {
