@@ -42,9 +42,8 @@ impl Clock {
     pub fn complaint(&self) -> Option<String> {
         let seconds = self.own_ahead_ms.unsigned_abs() / 1000;
         let way = if self.own_ahead_ms > 0 { "ahead of" } else { "behind" };
-        (self.own_ahead_ms.unsigned_abs() > OFF_MS_MAX).then(|| {
-            format!("this member's clock is {seconds} s {way} the cluster time that jobs use: synchronize it")
-        })
+        (self.own_ahead_ms.unsigned_abs() > OFF_MS_MAX)
+            .then(|| format!("this member's clock is {seconds} s {way} the cluster time that jobs use: synchronize it"))
     }
 }
 

@@ -254,8 +254,9 @@ impl Unit {
 
     fn item(&self, part: &str) -> Result<Item, String> {
         let Self { name, least, most, names, .. } = *self;
-        let wrong =
-            || format!("{part:?} is not a valid {name}: write numbers from {least} to {most}, as in 1,15 or 1-5 or */10");
+        let wrong = || {
+            format!("{part:?} is not a valid {name}: write numbers from {least} to {most}, as in 1,15 or 1-5 or */10")
+        };
         let number = |word: &str| {
             let named = (least..).zip(names).find(|(_, known)| known.eq_ignore_ascii_case(word));
             let number = named.map_or_else(|| word.parse().ok(), |(number, _)| Some(number));

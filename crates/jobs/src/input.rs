@@ -59,7 +59,8 @@ pub fn text(bytes: &[u8]) -> Result<String, String> {
             return Err("the UTF-16 file ends in the middle of a character".to_owned());
         }
         let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).map_err(|_| "the file has a UTF-16 byte order mark but is not valid UTF-16".to_owned())
+        String::from_utf16(&units)
+            .map_err(|_| "the file has a UTF-16 byte order mark but is not valid UTF-16".to_owned())
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => return units(rest, u16::from_le_bytes),

@@ -12,9 +12,9 @@
 //! | [`control`] | pause, resume, cancel, retry, remove; and in which state each is allowed |
 //! | [`batch`] | many steps as one request |
 //! | [`queue`] | which task is claimed next |
-//! | [`crew`] | workers that share a session: what they claim, read and write |
-//! | [`crews`], [`fair_share`] | crews for several lanes or jobs, and which job gets the next free worker |
-//! | [`keeper`] | housekeeping: reclaims the tasks of lost workers, ends jobs |
+//! | [`worker_pool`] | workers that share a session: what they claim, read and write |
+//! | [`pool_set`], [`fair_share`] | crews for several lanes or jobs, and which job gets the next free worker |
+//! | [`reaper`] | housekeeping: reclaims the tasks of lost workers, ends jobs |
 //! | [`clock`] | the median of the members' clocks, for deadlines and schedules |
 //! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
 //! | [`count`], [`verify`] | a job's progress, and whether every task is accounted for |
@@ -26,27 +26,27 @@ pub mod batch;
 pub mod clock;
 pub mod control;
 pub mod count;
-pub mod crew;
-pub mod crews;
 pub mod cron;
 pub mod fair_share;
 pub mod input;
 pub mod job;
-pub mod keeper;
 pub mod keys;
 pub mod lanes;
+pub mod pool_set;
 pub mod queue;
+pub mod reaper;
 pub mod record;
 pub mod schedule;
 pub mod task;
 pub mod txn;
 pub mod verify;
+pub mod worker_pool;
 
 pub use clock::Clock;
 pub use control::Control;
 pub use count::Counts;
-pub use crew::{Answer, Crew, Effect, End, Why};
-pub use crews::Crews;
 pub use keys::Place;
+pub use pool_set::Crews;
 pub use record::{Damaged, Job, JobState, Known, Rules, Task};
 pub use task::{Changes, Idle, Outcome, Run};
+pub use worker_pool::{Answer, Crew, Effect, End, Why};

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use mvcc::{KeyValue, RangeRequest, Txn};
 use serde::{Deserialize, Serialize};
 
-use crate::crews::CREWS_MAX;
 use crate::cron::{Cron, stamp};
 use crate::job;
 use crate::keys;
 use crate::lanes::Lane;
+use crate::pool_set::CREWS_MAX;
 use crate::record::{Damaged, Job, JobState, Known, Rules, decode, encode, split_body, with_body};
 use crate::txn;
 

@@ -181,7 +181,9 @@ impl Changes {
     /// There are too many, or one is invalid or touches the keys of jobs.
     pub fn check(&self) -> Result<(), String> {
         if self.ops.len().max(self.conditions.len()) > CHANGES_MAX {
-            return Err(format!("a task may change {CHANGES_MAX} keys at most, under at most {CHANGES_MAX} conditions"));
+            return Err(format!(
+                "a task may change {CHANGES_MAX} keys at most, under at most {CHANGES_MAX} conditions"
+            ));
         }
         for op in &self.ops {
             let (key, end) = match op {

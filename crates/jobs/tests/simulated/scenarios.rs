@@ -3,7 +3,7 @@
 use base::Prng;
 use jobs::keys::State;
 use jobs::{Answer, Changes, Control, Counts, Crew, Effect, End, Job, JobState, Known, Rules, Run, Task, Why};
-use jobs::{count, job, keeper, keys, lanes, txn};
+use jobs::{count, job, keys, lanes, reaper, txn};
 
 use crate::store::{Planted, Store};
 
@@ -90,10 +90,10 @@ impl Stage {
     fn keep(&mut self) {
         let mut prng = Prng::new(1);
         for _ in 0..8 {
-            let (jobs, _) = keeper::listed(&self.store.range(&keeper::list()));
+            let (jobs, _) = reaper::listed(&self.store.range(&reaper::list()));
             for known in jobs.values() {
-                let (_, seen) = self.store.apply(keeper::look(known, &mut prng));
-                for step in keeper::steps(known, &jobs, seen, self.now_ms, &mut prng).expect("readable") {
+                let (_, seen) = self.store.apply(reaper::look(known, &mut prng));
+                for step in reaper::steps(known, &jobs, seen, self.now_ms, &mut prng).expect("readable") {
                     self.store.apply(step);
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use base::{Instant, Prng, Revision};
 use jobs::schedule::{self, Missed, Overlap, Schedule};
-use jobs::{Clock, Place, Rules, cron, keeper, keys, txn};
+use jobs::{Clock, Place, Rules, cron, keys, reaper, txn};
 use mvcc::Txn;
 
 use crate::store::{Planted, Store};
@@ -128,7 +128,7 @@ impl Planner {
 
     fn apply(&mut self, step: Txn) -> Result<(), String> {
         self.store.apply(step);
-        for kv in self.store.range(&keeper::list()) {
+        for kv in self.store.range(&reaper::list()) {
             let name = keys::job_name(&kv.key).expect("the name of a job");
             self.made.entry(name.clone()).or_default().insert(kv.create_revision);
             if name > format!("s-{}", cron::stamp(self.now_ms + ERROR_MS)) {
@@ -141,7 +141,7 @@ impl Planner {
     /// Jobs are deleted after a while, so their names alone would not keep a time from being fired again.
     fn forget(&mut self) {
         if self.prng.below(5) == 0 {
-            let jobs = self.store.range(&keeper::list());
+            let jobs = self.store.range(&reaper::list());
             self.store.apply(txn::always(jobs.into_iter().map(|kv| txn::delete(kv.key)).collect()));
         }
     }

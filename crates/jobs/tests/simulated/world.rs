@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use base::{Prng, Revision};
 use bytes::Bytes;
-use jobs::crew::Answer;
 use jobs::keys;
 use jobs::lanes::{Lane, spread};
 use jobs::record::{Rules, Task};
-use jobs::{Changes, Crews, Effect, End, Job, JobState, Known, Place, job, keeper, txn, verify};
+use jobs::worker_pool::Answer;
+use jobs::{Changes, Crews, Effect, End, Job, JobState, Known, Place, job, reaper, txn, verify};
 use mvcc::{Txn, TxnResult};
 
 use crate::store::{Planted, Store, effect, effects};
@@ -312,10 +312,10 @@ impl World {
 
     fn keep(&mut self) {
         let known = self.known();
-        if keeper::may_need(&known, self.now) {
-            let (_, result): (_, TxnResult) = self.store.apply(keeper::look(&known, &mut self.prng));
-            let jobs = keeper::Jobs::new();
-            let steps = keeper::steps(&known, &jobs, result, self.now, &mut self.prng).expect("readable");
+        if reaper::may_need(&known, self.now) {
+            let (_, result): (_, TxnResult) = self.store.apply(reaper::look(&known, &mut self.prng));
+            let jobs = reaper::Jobs::new();
+            let steps = reaper::steps(&known, &jobs, result, self.now, &mut self.prng).expect("readable");
             for step in steps {
                 // It may be late, or get lost.
                 self.send((0, 0, Some(0)), step);

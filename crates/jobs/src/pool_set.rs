@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Prng, Revision};
 
-use crate::crew::{Crew, Effect, End};
 use crate::fair_share::{Doing, FairShare};
 use crate::keys::Place;
 use crate::record::Known;
+use crate::worker_pool::{Crew, Effect, End};
 
 /// Maximum pools per host. Each may hold a session and scans on its own.
 pub const CREWS_MAX: usize = 64;

@@ -9,7 +9,7 @@
 //! add_workers, finished, wake, on_scan, on_response, session_* ──► WorkerPool ── poll(now) ──► Effect
 //! ```
 
-mod answers;
+mod responses;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
