@@ -25,7 +25,7 @@ const OP_BYTES: usize = 32;
 pub struct Batch {
     parts: Vec<Op>,
     /// The parts that share the guard `common`.
-    alike: Vec<Op>,
+    shared: Vec<Op>,
     common: Vec<Compare>,
     /// The largest [`width`] of any part.
     widest: usize,
@@ -103,13 +103,13 @@ impl Batch {
     ///
     /// # Errors
     /// Returns the part if it must wait for the next batch.
-    pub fn add_alike(&mut self, common: &[Compare], part: Txn) -> Result<(), Txn> {
+    pub fn add_shared(&mut self, common: &[Compare], part: Txn) -> Result<(), Txn> {
         debug_assert!(self.common.is_empty() || self.common == common, "shared parts must have the same guard");
-        if self.alike.is_empty() && common.iter().any(|compare| self.written.contains(&compare.key)) {
+        if self.shared.is_empty() && common.iter().any(|compare| self.written.contains(&compare.key)) {
             return Err(part);
         }
         self.add(part)?;
-        self.alike.extend(self.parts.pop());
+        self.shared.extend(self.parts.pop());
         if self.common.is_empty() {
             self.common = common.to_vec();
             self.compared.extend(common.iter().map(|compare| compare.key.clone()));
@@ -118,7 +118,7 @@ impl Batch {
     }
 
     fn len(&self) -> usize {
-        self.parts.len() + self.alike.len()
+        self.parts.len() + self.shared.len()
     }
 
     /// Whether nothing was added.
@@ -130,8 +130,8 @@ impl Batch {
     /// The request.
     #[must_use]
     pub fn into_txn(mut self) -> Txn {
-        if !self.alike.is_empty() {
-            self.parts.push(Op::Txn(Txn { compares: self.common, success: self.alike, failure: Vec::new() }));
+        if !self.shared.is_empty() {
+            self.parts.push(Op::Txn(Txn { compares: self.common, success: self.shared, failure: Vec::new() }));
         }
         txn::always(self.parts)
     }
@@ -146,12 +146,12 @@ fn width(txn: &Txn) -> usize {
 /// Splits the result of a batch into those of its parts: first `own` with their own guard, then `shared` with the
 /// common guard.
 #[must_use]
-pub fn answers_of(result: TxnResult, own: usize, alike: usize) -> Vec<TxnResult> {
-    let mut all = answers(result);
-    let together = if alike > 0 && all.len() > own { all.pop() } else { None };
-    let found = together.filter(|together| together.succeeded).map(answers).unwrap_or_default();
+pub fn split_results(result: TxnResult, own: usize, shared: usize) -> Vec<TxnResult> {
+    let mut all = results(result);
+    let together = if shared > 0 && all.len() > own { all.pop() } else { None };
+    let found = together.filter(|together| together.succeeded).map(results).unwrap_or_default();
     // If the shared guard failed, so did all of its parts.
-    let failed = std::iter::repeat_with(TxnResult::default).take(alike - found.len().min(alike));
+    let failed = std::iter::repeat_with(TxnResult::default).take(shared - found.len().min(shared));
     all.extend(found);
     all.extend(failed);
     all
@@ -159,12 +159,12 @@ pub fn answers_of(result: TxnResult, own: usize, alike: usize) -> Vec<TxnResult>
 
 /// The results of the nested transactions, in order.
 #[must_use]
-pub fn answers(result: TxnResult) -> Vec<TxnResult> {
-    let answer = |result| match result {
-        OpResult::Txn(answer) => Some(answer),
+pub fn results(result: TxnResult) -> Vec<TxnResult> {
+    let nested = |result| match result {
+        OpResult::Txn(response) => Some(response),
         OpResult::Range(_) | OpResult::Put(_) | OpResult::DeleteRange(_) => None,
     };
-    result.responses.into_iter().filter_map(|response| answer(response.result)).collect()
+    result.responses.into_iter().filter_map(|response| nested(response.result)).collect()
 }
 
 /// Nests small parts in groups within one request, to move many uncontended tasks at once. Each part must have at most
@@ -223,23 +223,24 @@ mod tests {
             let mut batch = Batch::default();
             let name = |at: usize| -> &'static str { format!("k{at:03}").leak() };
             assert!((0..own).all(|at| batch.add(part(name(at), name(500 + at))).is_ok()));
-            let alike = (own..300).take_while(|&at| batch.add_alike(&common, part(name(at), name(500 + at))).is_ok());
-            let alike = alike.count();
-            assert!(own + alike > 100, "{own} and {alike}");
+            let shared = (own..300).take_while(|&at| batch.add_shared(&common, part(name(at), name(500 + at))).is_ok());
+            let shared = shared.count();
+            assert!(own + shared > 100, "{own} and {shared}");
             let txn = batch.into_txn();
             assert_eq!(mvcc::Command::Txn(txn.clone()).validate(&mvcc::Limits::default()), Ok(()));
             assert_eq!(txn.success.len(), own + 1, "the shared guard appears once");
             // Mimics the store: each part succeeds unless the shared guard fails.
             let outcome = |result| mvcc::OpOutcome { revision: base::Revision(1), result: OpResult::Txn(result) };
-            let answer = |succeeded, count| TxnResult {
+            let response = |succeeded, count| TxnResult {
                 succeeded,
                 responses: vec![outcome(TxnResult { succeeded: true, responses: Vec::new() }); count],
             };
             for holds in [true, false] {
-                let mut result = answer(true, own);
-                result.responses.push(outcome(answer(holds, if holds { alike } else { 0 })));
-                let told: Vec<bool> = answers_of(result, own, alike).iter().map(|answer| answer.succeeded).collect();
-                let expected = (0..own + alike).map(|at| at < own || holds);
+                let mut result = response(true, own);
+                result.responses.push(outcome(response(holds, if holds { shared } else { 0 })));
+                let told: Vec<bool> =
+                    split_results(result, own, shared).iter().map(|response| response.succeeded).collect();
+                let expected = (0..own + shared).map(|at| at < own || holds);
                 assert_eq!(told, expected.collect::<Vec<_>>());
             }
         }

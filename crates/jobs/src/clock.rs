@@ -39,7 +39,7 @@ impl Clock {
 
     /// A warning for the operator if this member's clock is skewed.
     #[must_use]
-    pub fn complaint(&self) -> Option<String> {
+    pub fn skew_warning(&self) -> Option<String> {
         let seconds = self.own_ahead_ms.unsigned_abs() / 1000;
         let way = if self.own_ahead_ms > 0 { "ahead of" } else { "behind" };
         (self.own_ahead_ms.unsigned_abs() > OFF_MS_MAX)
@@ -74,14 +74,15 @@ mod tests {
     fn time_advances_with_the_monotonic_clock() {
         let clock = Clock::agree(NOON, Instant(1_000_000), &[0, 0], 3).unwrap();
         assert_eq!(clock.now_ms(Instant(3_500_000)), NOON + 2_500);
-        assert_eq!(clock.complaint(), None);
+        assert_eq!(clock.skew_warning(), None);
     }
 
     #[test]
     fn a_clock_that_is_off_is_named() {
-        let complaint = |others: &[i64]| Clock::agree(NOON, Instant(0), others, 3).and_then(|clock| clock.complaint());
-        assert!(complaint(&[-60_000, -60_000]).unwrap().contains("60 s ahead"));
-        assert!(complaint(&[60_000, 60_000]).unwrap().contains("60 s behind"));
-        assert_eq!(complaint(&[-60_000, 0]), None, "it is the other one");
+        let skew_warning =
+            |others: &[i64]| Clock::agree(NOON, Instant(0), others, 3).and_then(|clock| clock.skew_warning());
+        assert!(skew_warning(&[-60_000, -60_000]).unwrap().contains("60 s ahead"));
+        assert!(skew_warning(&[60_000, 60_000]).unwrap().contains("60 s behind"));
+        assert_eq!(skew_warning(&[-60_000, 0]), None, "it is the other one");
     }
 }

@@ -3,7 +3,7 @@
 use mvcc::Txn;
 
 use crate::job;
-use crate::record::{JobState, Known};
+use crate::record::{JobRecord, JobState};
 
 /// An operator action on a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,28 +33,28 @@ impl Control {
     ///
     /// # Errors
     /// The job's state does not allow the action.
-    pub fn step(&self, known: &Known, now_ms: u64) -> Result<Txn, String> {
+    pub fn step(&self, record: &JobRecord, now_ms: u64) -> Result<Txn, String> {
         use JobState::{Cancelling, Ended, Loading, Open, Paused, Removing, Retrying, Waiting};
-        let state = known.job.state;
-        let refuse = |done: &str| Err(format!("the job {:?} is {state}, so it cannot be {done}", known.name));
+        let state = record.job.state;
+        let refuse = |done: &str| Err(format!("the job {:?} is {state}, so it cannot be {done}", record.name));
         match (self, state) {
-            (Self::Pause, Open | Paused) => Ok(job::pause(known, now_ms)),
+            (Self::Pause, Open | Paused) => Ok(job::pause(record, now_ms)),
             (Self::Pause, _) => refuse("paused"),
-            (Self::Resume, Open | Paused) => Ok(job::open(known, now_ms)),
+            (Self::Resume, Open | Paused) => Ok(job::open(record, now_ms)),
             (Self::Resume, _) => refuse("resumed"),
             (Self::Cancel { reason, lets_finish }, Waiting | Open | Paused | Cancelling | Retrying) => {
-                Ok(job::cancel(known, reason, *lets_finish, now_ms))
+                Ok(job::cancel(record, reason, *lets_finish, now_ms))
             }
             (Self::Cancel { .. }, _) => refuse("cancelled"),
             (Self::Retry { cancelled }, Ended)
-                if known.job.report.is_some_and(|all| all.failed == 0 && (!cancelled || all.cancelled == 0)) =>
+                if record.job.report.is_some_and(|all| all.failed == 0 && (!cancelled || all.cancelled == 0)) =>
             {
                 let advice = if *cancelled { "or was cancelled" } else { "(cancelled ones need --cancelled)" };
-                Err(format!("there is nothing to retry: no task of the job {:?} has failed {advice}", known.name))
+                Err(format!("there is nothing to retry: no task of the job {:?} has failed {advice}", record.name))
             }
-            (Self::Retry { cancelled }, Open | Paused | Ended | Retrying) => Ok(job::retry(known, *cancelled, now_ms)),
+            (Self::Retry { cancelled }, Open | Paused | Ended | Retrying) => Ok(job::retry(record, *cancelled, now_ms)),
             (Self::Retry { .. }, _) => refuse("retried"),
-            (Self::Remove, Loading | Ended | Removing) => Ok(job::remove(known, now_ms)),
+            (Self::Remove, Loading | Ended | Removing) => Ok(job::remove(record, now_ms)),
             (Self::Remove, _) => refuse("removed: cancel it first"),
         }
     }
@@ -70,9 +70,9 @@ mod tests {
 
     #[test]
     fn what_a_state_does_not_allow_is_refused_by_name() {
-        let known = |state| {
+        let record = |state| {
             let job = Job { state, ..Job::new(spread("a", 1, 1), Rules::default(), 0) };
-            Known { name: "a".to_owned(), job, changed: Revision(1), created: Revision(1) }
+            JobRecord { name: "a".to_owned(), job, changed: Revision(1), created: Revision(1) }
         };
         let cancel = Control::Cancel { reason: "a test".to_owned(), lets_finish: false };
         for (control, state, is_fine) in [
@@ -86,7 +86,7 @@ mod tests {
             (&Control::Remove, JobState::Ended, true),
             (&Control::Remove, JobState::Open, false),
         ] {
-            let step = control.step(&known(state), 5);
+            let step = control.step(&record(state), 5);
             assert_eq!(step.is_ok(), is_fine, "{control:?} {state}");
             assert!(step.is_ok() || step.unwrap_err().contains(&format!("is {state}, so it cannot be")));
         }

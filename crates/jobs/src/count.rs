@@ -3,8 +3,7 @@
 use mvcc::{Op, OpResult, RangeRequest, Txn, TxnResult};
 use serde::{Deserialize, Serialize};
 
-use crate::keys::{Group, Place, Repeated};
-use crate::record::Known;
+use crate::keys::{Group, LaneKeys, Repeated};
 use crate::txn;
 
 /// Tasks by state.
@@ -54,7 +53,7 @@ impl Counts {
     pub(crate) fn add(&mut self, other: &Self) {
         let mut other = *other;
         Group::ALL.into_iter().for_each(|group| *self.of(group) += *other.of(group));
-        Repeated::ALL.into_iter().for_each(|why| *self.of_repeated(why) += *other.of_repeated(why));
+        Repeated::ALL.into_iter().for_each(|reason| *self.of_repeated(reason) += *other.of_repeated(reason));
     }
 
     /// The counter for one state.
@@ -71,8 +70,8 @@ impl Counts {
     }
 
     /// The counter for runs that were retried for one reason.
-    pub fn of_repeated(&mut self, why: Repeated) -> &mut u64 {
-        match why {
+    pub fn of_repeated(&mut self, reason: Repeated) -> &mut u64 {
+        match reason {
             Repeated::AfterError => &mut self.repeated_after_error,
             Repeated::AfterLoss => &mut self.repeated_after_loss,
         }
@@ -83,16 +82,16 @@ impl Counts {
 pub(crate) const READS: usize = Group::ALL.len() + Repeated::ALL.len();
 
 /// Counts the keys of each state, and the runs that were repeated.
-pub(crate) fn ops(place: &Place) -> impl Iterator<Item = Op> {
-    let states = Group::ALL.into_iter().map(|group| place.group(group));
-    let repeated = Repeated::ALL.into_iter().map(|why| place.all_repeated(why));
+pub(crate) fn ops(lane: &LaneKeys) -> impl Iterator<Item = Op> {
+    let states = Group::ALL.into_iter().map(|group| lane.group(group));
+    let repeated = Repeated::ALL.into_iter().map(|reason| lane.all_repeated(reason));
     states.chain(repeated).map(|prefix| Op::Range(RangeRequest { count_only: true, ..txn::first_of(prefix, 0) }))
 }
 
 /// Reads the counts of a job, lane by lane.
 #[must_use]
-pub fn request(known: &Known) -> Txn {
-    txn::always(known.places().iter().map(|place| Op::Txn(txn::always(ops(place).collect()))).collect())
+pub fn request(lanes: &[LaneKeys]) -> Txn {
+    txn::always(lanes.iter().map(|lane| Op::Txn(txn::always(ops(lane).collect()))).collect())
 }
 
 /// Parses the response to [`request`], or to a request that starts with the same reads.
@@ -117,8 +116,8 @@ pub(crate) fn read_lane(result: &TxnResult) -> Counts {
     for group in Group::ALL {
         *counts.of(group) = found.next().unwrap_or(0);
     }
-    for why in Repeated::ALL {
-        *counts.of_repeated(why) = found.next().unwrap_or(0);
+    for reason in Repeated::ALL {
+        *counts.of_repeated(reason) = found.next().unwrap_or(0);
     }
     counts
 }

@@ -258,7 +258,7 @@ impl Unit {
             format!("{part:?} is not a valid {name}: write numbers from {least} to {most}, as in 1,15 or 1-5 or */10")
         };
         let number = |word: &str| {
-            let named = (least..).zip(names).find(|(_, known)| known.eq_ignore_ascii_case(word));
+            let named = (least..).zip(names).find(|(_, record)| record.eq_ignore_ascii_case(word));
             let number = named.map_or_else(|| word.parse().ok(), |(number, _)| Some(number));
             number.filter(|number| (least..=most).contains(number)).ok_or_else(wrong)
         };

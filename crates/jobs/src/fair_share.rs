@@ -27,7 +27,7 @@ pub struct FairShare {
 
 /// The current load of one job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Doing {
+pub struct JobLoad {
     /// 1 to 100.
     pub share: u32,
     /// Workers that it has.
@@ -36,7 +36,7 @@ pub struct Doing {
     pub waiting: usize,
 }
 
-impl Doing {
+impl JobLoad {
     fn cost(self, ms: u64) -> u64 {
         ms.saturating_mul(COST) / u64::from(self.share.max(1))
     }
@@ -44,34 +44,34 @@ impl Doing {
 
 impl FairShare {
     /// Accounts for the time since the last call. `jobs` must list the same jobs in the same order on every call.
-    pub fn pass(&mut self, now_ms: u64, jobs: &[Doing]) {
+    pub fn pass(&mut self, now_ms: u64, jobs: &[JobLoad]) {
         let passed_ms = if self.jobs.is_empty() { 0 } else { now_ms.saturating_sub(self.seen_ms) };
         self.seen_ms = now_ms;
         self.jobs.resize(jobs.len(), Job::default());
-        for (job, doing) in self.jobs.iter_mut().zip(jobs) {
+        for (job, load) in self.jobs.iter_mut().zip(jobs) {
             if passed_ms > 0 {
                 let begun = std::mem::take(&mut job.begun);
-                job.used += doing.cost(passed_ms.saturating_mul(job.busy).saturating_sub(begun));
+                job.used += load.cost(passed_ms.saturating_mul(job.busy).saturating_sub(begun));
             }
-            job.busy = doing.busy as u64;
-            job.is_active &= doing.busy + doing.waiting > 0;
+            job.busy = load.busy as u64;
+            job.is_active &= load.busy + load.waiting > 0;
         }
         let least = self.jobs.iter().filter(|job| job.is_active).map(|job| job.used).min().unwrap_or(0);
-        for (job, doing) in self.jobs.iter_mut().zip(jobs).filter(|(job, doing)| !job.is_active && doing.waiting > 0) {
-            debug_assert_eq!(job.busy, doing.busy as u64, "the busy count is out of date");
+        for (job, load) in self.jobs.iter_mut().zip(jobs).filter(|(job, load)| !job.is_active && load.waiting > 0) {
+            debug_assert_eq!(job.busy, load.busy as u64, "the busy count is out of date");
             (job.used, job.is_active) = (job.used.max(least), true);
         }
     }
 
     /// Assigns a worker to a job with waiting tasks, and updates `jobs`. Returns `None` if no task is waiting.
-    pub fn next(&mut self, jobs: &mut [Doing]) -> Option<usize> {
+    pub fn next(&mut self, jobs: &mut [JobLoad]) -> Option<usize> {
         let waits = |at: &usize| jobs[*at].waiting > 0;
         let chosen = (0..jobs.len().min(self.jobs.len())).filter(waits).min_by_key(|&at| self.jobs[at].used)?;
-        let (job, doing) = (&mut self.jobs[chosen], &mut jobs[chosen]);
+        let (job, load) = (&mut self.jobs[chosen], &mut jobs[chosen]);
         // Charge a minimum per task. Otherwise all workers that are idle at the same time would go to one job.
-        job.used += doing.cost(1);
+        job.used += load.cost(1);
         (job.busy, job.begun) = (job.busy + 1, job.begun + 1);
-        (doing.waiting, doing.busy) = (doing.waiting - 1, doing.busy + 1);
+        (load.waiting, load.busy) = (load.waiting - 1, load.busy + 1);
         Some(chosen)
     }
 }
@@ -88,14 +88,14 @@ mod tests {
         for now in 0..100_000 {
             ends.retain(|(end, _)| *end > now);
             let busy = |at: usize| ends.iter().filter(|(_, job)| *job == at).count();
-            let doing = |(at, &(share, _, from)): (usize, &(u32, u64, u64))| {
+            let load = |(at, &(share, _, from)): (usize, &(u32, u64, u64))| {
                 let waiting = if now >= from { 1000 } else { 0 };
-                Doing { share, busy: busy(at), waiting }
+                JobLoad { share, busy: busy(at), waiting }
             };
-            let mut doing: Vec<Doing> = jobs.iter().enumerate().map(doing).collect();
-            fair_share.pass(now, &doing);
+            let mut load: Vec<JobLoad> = jobs.iter().enumerate().map(load).collect();
+            fair_share.pass(now, &load);
             while ends.len() < workers
-                && let Some(at) = fair_share.next(&mut doing)
+                && let Some(at) = fair_share.next(&mut load)
             {
                 ends.push((now + jobs[at].1, at));
                 got[at] += jobs[at].1;
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn a_worker_is_for_whoever_has_tasks() {
         let mut fair_share = FairShare::default();
-        let mut jobs = [Doing { share: 100, ..Doing::default() }, Doing { share: 1, busy: 0, waiting: 2 }];
+        let mut jobs = [JobLoad { share: 100, ..JobLoad::default() }, JobLoad { share: 1, busy: 0, waiting: 2 }];
         fair_share.pass(5, &jobs);
         assert_eq!(
             [fair_share.next(&mut jobs), fair_share.next(&mut jobs), fair_share.next(&mut jobs)],

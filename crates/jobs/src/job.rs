@@ -10,8 +10,8 @@ use bytes::Bytes;
 use mvcc::{KeyValue, Op, Txn};
 
 use crate::count::Counts;
-use crate::keys::{self, Group, Place, State};
-use crate::record::{Damaged, Job, JobState, Known, Past, Task, encode};
+use crate::keys::{self, Group, LaneKeys, State};
+use crate::record::{Damaged, Job, JobRecord, JobState, Task, TaskHistory, encode};
 use crate::txn;
 
 /// Maximum tasks per job.
@@ -51,8 +51,8 @@ pub fn chunk(tasks: &[Task]) -> usize {
 /// Writes the next tasks of a lane. `fingerprint` covers the list up to the last of them; it is `None` if the job
 /// already stores the fingerprint of the whole list.
 #[must_use]
-pub fn load(place: &Place, loaded: &Loaded, tasks: &[Task], fingerprint: Option<&str>) -> Txn {
-    let (key, changed) = (place.load(), loaded.changed);
+pub fn load(lane: &LaneKeys, loaded: &Loaded, tasks: &[Task], fingerprint: Option<&str>) -> Txn {
+    let (key, changed) = (lane.load(), loaded.changed);
     let next = loaded.next + u32::try_from(tasks.len()).expect("a chunk is small");
     let value = fingerprint.map_or_else(|| next.to_string(), |fingerprint| format!("{next} {fingerprint}"));
     let mut success = vec![txn::put(key.clone(), Bytes::from(value))];
@@ -60,9 +60,9 @@ pub fn load(place: &Place, loaded: &Loaded, tasks: &[Task], fingerprint: Option<
     for group in tasks.chunks(LOAD_GROUP) {
         let mut ops = Vec::with_capacity(2 * group.len());
         for task in group {
-            let past = Past { key: task.key.clone(), priority: task.priority, ..Past::default() };
-            ops.push(txn::put(place.task(index), task.encode()));
-            ops.push(txn::put(place.state(&State::Ready { priority: task.priority }, index), encode(&past)));
+            let past = TaskHistory { key: task.key.clone(), priority: task.priority, ..TaskHistory::default() };
+            ops.push(txn::put(lane.task(index), task.encode()));
+            ops.push(txn::put(lane.state(&State::Ready { priority: task.priority }, index), encode(&past)));
             index += 1;
         }
         success.push(Op::Txn(txn::always(ops)));
@@ -92,89 +92,89 @@ impl Loaded {
         let (next, fingerprint) = text.split_once(' ').map_or((&*text, None), |(next, rest)| (next, Some(rest)));
         let Ok(next) = next.parse() else {
             let key = String::from_utf8_lossy(&kv.key).into_owned();
-            return Err(Damaged { key, why: "it is not a number".to_owned() });
+            return Err(Damaged { key, reason: "it is not a number".to_owned() });
         };
         Ok(Self { next, changed: kv.mod_revision, fingerprint: fingerprint.map(str::to_owned) })
     }
 }
 
 /// Changes a job, unless it has changed since it was read.
-fn change(known: &Known, job: &Job, mut more: Vec<Op>) -> Txn {
-    let key = keys::job(&known.name);
+fn change(record: &JobRecord, job: &Job, mut more: Vec<Op>) -> Txn {
+    let key = keys::job(&record.name);
     more.push(txn::put(key.clone(), encode(job)));
-    Txn { compares: vec![txn::is_changed_at(key, known.changed)], success: more, failure: Vec::new() }
+    Txn { compares: vec![txn::is_changed_at(key, record.changed)], success: more, failure: Vec::new() }
 }
 
 /// The definition with a new state.
-fn enter(known: &Known, state: JobState, now_ms: u64) -> Job {
-    Job { state, since_ms: now_ms, ..known.job.clone() }
+fn enter(record: &JobRecord, state: JobState, now_ms: u64) -> Job {
+    Job { state, since_ms: now_ms, ..record.job.clone() }
 }
 
 /// Opens the job, so that its tasks can be claimed.
 #[must_use]
-pub fn open(known: &Known, now_ms: u64) -> Txn {
-    let job = Job { report: None, reason: None, has_begun: true, ..enter(known, JobState::Open, now_ms) };
-    change(known, &job, known.places().iter().map(|place| txn::put(place.open(), Bytes::new())).collect())
+pub fn open(record: &JobRecord, now_ms: u64) -> Txn {
+    let job = Job { report: None, reason: None, has_begun: true, ..enter(record, JobState::Open, now_ms) };
+    change(record, &job, record.lane_keys().iter().map(|lane| txn::put(lane.open(), Bytes::new())).collect())
 }
 
 /// Changes a job so that no more tasks can be claimed.
-fn close(known: &Known, job: &Job) -> Txn {
-    change(known, job, known.places().iter().map(|place| txn::delete(place.open())).collect())
+fn close(record: &JobRecord, job: &Job) -> Txn {
+    change(record, job, record.lane_keys().iter().map(|lane| txn::delete(lane.open())).collect())
 }
 
 /// Marks loading as complete: the job opens, or waits for its dependencies.
 #[must_use]
-pub fn loaded(known: &Known, now_ms: u64) -> Txn {
-    if known.job.rules.after.is_empty() || known.job.has_begun {
-        return open(known, now_ms);
+pub fn loaded(record: &JobRecord, now_ms: u64) -> Txn {
+    if record.job.rules.after.is_empty() || record.job.has_begun {
+        return open(record, now_ms);
     }
-    change(known, &enter(known, JobState::Waiting, now_ms), Vec::new())
+    change(record, &enter(record, JobState::Waiting, now_ms), Vec::new())
 }
 
 /// Pauses the job.
 #[must_use]
-pub fn pause(known: &Known, now_ms: u64) -> Txn {
-    close(known, &enter(known, JobState::Paused, now_ms))
+pub fn pause(record: &JobRecord, now_ms: u64) -> Txn {
+    close(record, &enter(record, JobState::Paused, now_ms))
 }
 
 /// Starts cancelling a job. A [`crate::reaper`] completes the cancellation.
 #[must_use]
-pub fn cancel(known: &Known, reason: &str, lets_finish: bool, now_ms: u64) -> Txn {
-    let job = Job { reason: Some(reason.to_owned()), lets_finish, ..enter(known, JobState::Cancelling, now_ms) };
-    close(known, &job)
+pub fn cancel(record: &JobRecord, reason: &str, lets_finish: bool, now_ms: u64) -> Txn {
+    let job = Job { reason: Some(reason.to_owned()), lets_finish, ..enter(record, JobState::Cancelling, now_ms) };
+    close(record, &job)
 }
 
 /// Starts making failed (and optionally cancelled) tasks ready again. A [`crate::reaper`] completes the retry.
 #[must_use]
-pub fn retry(known: &Known, cancelled: bool, now_ms: u64) -> Txn {
-    let state = known.job.state;
-    let stays_paused = state == JobState::Paused || state == JobState::Retrying && known.job.stays_paused;
-    let job = Job { retries_cancelled: cancelled, stays_paused, ..enter(known, JobState::Retrying, now_ms) };
-    close(known, &job)
+pub fn retry(record: &JobRecord, cancelled: bool, now_ms: u64) -> Txn {
+    let state = record.job.state;
+    let stays_paused = state == JobState::Paused || state == JobState::Retrying && record.job.stays_paused;
+    let job = Job { retries_cancelled: cancelled, stays_paused, ..enter(record, JobState::Retrying, now_ms) };
+    close(record, &job)
 }
 
 /// Ends a retry: the job is paused if it was, and waits for others if it has never begun.
 #[must_use]
-pub fn retried(known: &Known, now_ms: u64) -> Txn {
-    let mut job = Job { report: None, reason: None, stays_paused: false, ..known.job.clone() };
+pub fn retried(record: &JobRecord, now_ms: u64) -> Txn {
+    let mut job = Job { report: None, reason: None, stays_paused: false, ..record.job.clone() };
     // A deadline that has passed would cancel the tasks again at once.
     job.rules.deadline_ms.take_if(|deadline| *deadline <= now_ms);
-    let next = Known { job, ..known.clone() };
-    if known.job.stays_paused { pause(&next, now_ms) } else { loaded(&next, now_ms) }
+    let next = JobRecord { job, ..record.clone() };
+    if record.job.stays_paused { pause(&next, now_ms) } else { loaded(&next, now_ms) }
 }
 
 /// Ends a job whose tasks are all final. `counts` must be from the revision at which the definition was read.
 #[must_use]
-pub fn end(known: &Known, counts: Counts, now_ms: u64) -> Txn {
-    let job = Job { report: Some(counts), ..enter(known, JobState::Ended, now_ms) };
-    let mut txn = close(known, &job);
-    for place in known.places() {
-        txn.compares.extend(Group::OPEN.map(|group| txn::is_empty(place.group(group))));
+pub fn end(record: &JobRecord, counts: Counts, now_ms: u64) -> Txn {
+    let job = Job { report: Some(counts), ..enter(record, JobState::Ended, now_ms) };
+    let mut txn = close(record, &job);
+    for lane in record.lane_keys() {
+        txn.compares.extend(Group::OPEN.map(|group| txn::is_empty(lane.group(group))));
     }
-    if let Some(schedule) = &known.job.schedule {
+    if let Some(schedule) = &record.job.schedule {
         let running = keys::schedule_running(schedule);
         txn.success.push(Op::Txn(Txn {
-            compares: vec![txn::has_value(running.clone(), Bytes::from(known.name.clone()))],
+            compares: vec![txn::has_value(running.clone(), Bytes::from(record.name.clone()))],
             success: vec![txn::delete(running)],
             failure: Vec::new(),
         }));
@@ -184,24 +184,24 @@ pub fn end(known: &Known, counts: Counts, now_ms: u64) -> Txn {
 
 /// Starts deleting the job's keys. A [`crate::reaper`] completes the removal.
 #[must_use]
-pub fn remove(known: &Known, now_ms: u64) -> Txn {
-    close(known, &enter(known, JobState::Removing, now_ms))
+pub fn remove(record: &JobRecord, now_ms: u64) -> Txn {
+    close(record, &enter(record, JobState::Removing, now_ms))
 }
 
 /// Deletes the definition once all other keys of the job are gone.
 #[must_use]
-pub fn removed(known: &Known) -> Txn {
-    let key = keys::job(&known.name);
-    let mut compares = vec![txn::is_changed_at(key.clone(), known.changed)];
-    compares.extend(known.places().iter().map(|place| txn::is_empty(place.all())));
+pub fn removed(record: &JobRecord) -> Txn {
+    let key = keys::job(&record.name);
+    let mut compares = vec![txn::is_changed_at(key.clone(), record.changed)];
+    compares.extend(record.lane_keys().iter().map(|lane| txn::is_empty(lane.all())));
     Txn { compares, success: vec![txn::delete(key)], failure: Vec::new() }
 }
 
 /// A summary of a task list, built incrementally.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct List {
-    pub(crate) tasks: u32,
-    pub(crate) priorities: BTreeSet<u8>,
+    tasks: u32,
+    priorities: BTreeSet<u8>,
     /// Whether tasks share keys.
     pub has_keys: bool,
     /// Their disk space until history is compacted, including what their completion writes.
@@ -243,7 +243,7 @@ impl List {
     ///
     /// # Errors
     /// The job is too large.
-    pub fn check_room(&self, announced: u32, stored_bytes: u64, quota_bytes: u64) -> Result<(), String> {
+    pub fn check_space(&self, announced: u32, stored_bytes: u64, quota_bytes: u64) -> Result<(), String> {
         let free = quota_bytes.saturating_sub(stored_bytes);
         let needed = self.space_bytes + u64::from(announced.saturating_sub(self.tasks)) * TASK_SPACE_BYTES;
         if quota_bytes == 0 || needed <= free / 2 {
@@ -263,14 +263,23 @@ impl List {
     }
 }
 
+impl Job {
+    /// Fills in the fields that are derived from the task list.
+    #[must_use]
+    pub fn with(self, list: &List) -> Self {
+        let priorities = list.priorities.iter().copied().collect();
+        Self { tasks: list.tasks, list: list.fingerprint(), priorities, has_keys: list.has_keys, ..self }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn tasks_that_are_announced_count_before_they_come() {
-        assert!(List::default().check_room(20_000, 0, 20_000_000).is_ok());
-        assert!(List::default().check_room(20_001, 0, 20_000_000).is_err());
+        assert!(List::default().check_space(20_000, 0, 20_000_000).is_ok());
+        assert!(List::default().check_space(20_001, 0, 20_000_000).is_err());
     }
 
     fn tasks(count: usize, bytes: usize) -> Vec<Task> {
@@ -284,21 +293,21 @@ mod tests {
         assert_eq!(chunk(&tasks(5, LOAD_BYTES_MAX / 2)), 1);
         assert_eq!(chunk(&tasks(5, 2 * LOAD_BYTES_MAX)), 1);
         let loaded = Loaded::read(None, 0).unwrap();
-        let txn = load(&Place::new("a", "0000"), &loaded, &tasks(LOAD_TASKS_MAX, 1), None);
+        let txn = load(&LaneKeys::new("a", "0000"), &loaded, &tasks(LOAD_TASKS_MAX, 1), None);
         assert_eq!(mvcc::Command::Txn(txn).validate(&mvcc::Limits::default()), Ok(()));
     }
 
     #[test]
     fn how_far_a_lane_is_loaded_is_read_back() {
-        let place = Place::new("a", "0000");
+        let lane = LaneKeys::new("a", "0000");
         for fingerprint in [None, Some("7-0011")] {
-            let txn = load(&place, &Loaded::read(None, 5).unwrap(), &tasks(2, 1), fingerprint);
+            let txn = load(&lane, &Loaded::read(None, 5).unwrap(), &tasks(2, 1), fingerprint);
             let Op::Put(put) = &txn.success[0] else { panic!("{txn:?}") };
             let kv = KeyValue { key: put.key.clone(), value: put.value.clone(), ..KeyValue::default() };
             let loaded = Loaded::read(Some(&kv), 5).unwrap();
             assert_eq!((loaded.next, loaded.fingerprint.as_deref()), (7, fingerprint));
         }
-        let damaged = KeyValue { key: place.load(), value: "x".into(), ..KeyValue::default() };
+        let damaged = KeyValue { key: lane.load(), value: "x".into(), ..KeyValue::default() };
         assert!(Loaded::read(Some(&damaged), 5).is_err());
     }
 

@@ -153,12 +153,12 @@ pub enum Entry {
 
 /// Builds and parses the keys of one job in one lane.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct LaneKeys {
     job: String,
     lane: String,
 }
 
-impl Place {
+impl LaneKeys {
     /// The keys of `job` in `lane`.
     #[must_use]
     pub fn new(job: &str, lane: &str) -> Self {
@@ -228,14 +228,14 @@ impl Place {
 
     /// A run that was repeated.
     #[must_use]
-    pub fn repeated(&self, why: Repeated, index: u32, token: Revision) -> Bytes {
-        self.key(format_args!("{}/{index:08x}/{:016x}", why.letter(), token.0))
+    pub fn repeated(&self, reason: Repeated, index: u32, token: Revision) -> Bytes {
+        self.key(format_args!("{}/{index:08x}/{:016x}", reason.letter(), token.0))
     }
 
     /// The prefix of all runs that were retried for this reason.
     #[must_use]
-    pub fn all_repeated(&self, why: Repeated) -> Bytes {
-        self.key(format_args!("{}/", why.letter()))
+    pub fn all_repeated(&self, reason: Repeated) -> Bytes {
+        self.key(format_args!("{}/", reason.letter()))
     }
 
     /// The prefix of the ready tasks of one priority.
@@ -308,7 +308,7 @@ impl Place {
             Entry::Open => self.open(),
             Entry::Task(index) => self.task(*index),
             Entry::State(state, index) => self.state(state, *index),
-            Entry::Repeated(why, index, token) => self.repeated(*why, *index, *token),
+            Entry::Repeated(reason, index, token) => self.repeated(*reason, *index, *token),
             Entry::Slot(number) => self.job_slot(*number),
         };
         (again == key).then_some(entry)
@@ -332,10 +332,10 @@ impl Place {
 
 fn read_numbered(rest: &str) -> Option<Entry> {
     let (kind, rest) = rest.split_once('/')?;
-    if let Some(why) = Repeated::ALL.into_iter().find(|why| kind.chars().eq([why.letter()])) {
+    if let Some(reason) = Repeated::ALL.into_iter().find(|reason| kind.chars().eq([reason.letter()])) {
         let (index, token) = rest.split_once('/')?;
         let token = Revision(i64::from_str_radix(token, 16).ok()?);
-        return Some(Entry::Repeated(why, u32::from_str_radix(index, 16).ok()?, token));
+        return Some(Entry::Repeated(reason, u32::from_str_radix(index, 16).ok()?, token));
     }
     let (detail, number) = rest.rsplit_once('/').map_or((None, rest), |(detail, number)| (Some(detail), number));
     let index = u32::from_str_radix(number, 16).ok()?;
@@ -467,7 +467,7 @@ mod tests {
 
     #[test]
     fn every_key_of_a_job_is_read_back() {
-        let place = Place::new("rollout", "0007");
+        let lane = LaneKeys::new("rollout", "0007");
         let states = [
             State::Ready { priority: 9 },
             State::Blocked { key: "a/b%2F%".to_owned(), priority: 3 },
@@ -478,46 +478,46 @@ mod tests {
             State::Cancelled,
         ];
         for state in states {
-            let key = place.state(&state, 0xabc);
-            assert!(key.starts_with(&place.group(state.group())), "{key:?}");
-            assert_eq!(place.read(&key), Some(Entry::State(state, 0xabc)));
+            let key = lane.state(&state, 0xabc);
+            assert!(key.starts_with(&lane.group(state.group())), "{key:?}");
+            assert_eq!(lane.read(&key), Some(Entry::State(state, 0xabc)));
         }
-        assert_eq!(place.read(&place.task(7)), Some(Entry::Task(7)));
-        assert_eq!(place.read(&place.job_slot(7)), Some(Entry::Slot(7)));
-        for why in Repeated::ALL {
-            let key = place.repeated(why, 7, Revision(0x1f));
-            assert!(key.starts_with(&place.all_repeated(why)), "{key:?}");
-            assert_eq!(place.read(&key), Some(Entry::Repeated(why, 7, Revision(0x1f))));
+        assert_eq!(lane.read(&lane.task(7)), Some(Entry::Task(7)));
+        assert_eq!(lane.read(&lane.job_slot(7)), Some(Entry::Slot(7)));
+        for reason in Repeated::ALL {
+            let key = lane.repeated(reason, 7, Revision(0x1f));
+            assert!(key.starts_with(&lane.all_repeated(reason)), "{key:?}");
+            assert_eq!(lane.read(&key), Some(Entry::Repeated(reason, 7, Revision(0x1f))));
         }
-        assert_eq!(place.read(&place.load()), Some(Entry::Load));
-        assert_eq!(place.read(&place.open()), Some(Entry::Open));
-        assert_eq!(place.read_key_slot(&place.key_slot("a/b", 3)), Some(("a/b".to_owned(), 3)));
-        assert_eq!(place.read_session(&place.session("7f")), Some("7f".to_owned()));
+        assert_eq!(lane.read(&lane.load()), Some(Entry::Load));
+        assert_eq!(lane.read(&lane.open()), Some(Entry::Open));
+        assert_eq!(lane.read_key_slot(&lane.key_slot("a/b", 3)), Some(("a/b".to_owned(), 3)));
+        assert_eq!(lane.read_session(&lane.session("7f")), Some("7f".to_owned()));
         assert_eq!(job_name(&job("rollout")), Some("rollout".to_owned()));
     }
 
     #[test]
     fn the_keys_are_part_of_the_format() {
-        let place = Place::new("rollout", &lane_of("rollout"));
+        let lane = LaneKeys::new("rollout", &lane_of("rollout"));
         let key = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-        assert_eq!(key(place.state(&State::Ready { priority: 3 }, 255)), "sinew-jobs/0036/rollout/q/3/000000ff");
+        assert_eq!(key(lane.state(&State::Ready { priority: 3 }, 255)), "sinew-jobs/0036/rollout/q/3/000000ff");
         let delayed = State::Delayed { until_ms: 1_797_877_487_000 };
-        assert_eq!(key(place.state(&delayed, 1)), "sinew-jobs/0036/rollout/w/001797877487000/00000001");
-        assert_eq!(key(place.key_slot("m/1", 0)), "sinew-jobs/0036/~/k/m%2F1/00000000");
-        let repeated = place.repeated(Repeated::AfterLoss, 1, Revision(255));
+        assert_eq!(key(lane.state(&delayed, 1)), "sinew-jobs/0036/rollout/w/001797877487000/00000001");
+        assert_eq!(key(lane.key_slot("m/1", 0)), "sinew-jobs/0036/~/k/m%2F1/00000000");
+        let repeated = lane.repeated(Repeated::AfterLoss, 1, Revision(255));
         assert_eq!(key(repeated), "sinew-jobs/0036/rollout/l/00000001/00000000000000ff");
         assert_eq!(lane_beside("/machines/"), "@%2Fmachines%2F");
     }
 
     #[test]
     fn strange_keys_are_no_entries() {
-        let place = Place::new("a", "0000");
+        let lane = LaneKeys::new("a", "0000");
         for rest in
             ["", "t/1", "t/0000000G", "q/00000001", "q/x/00000001", "r/0/00000001", "z/00000001", "w/5/00000001"]
         {
-            assert_eq!(place.read(&place.key(rest)), None, "{rest}");
+            assert_eq!(lane.read(&lane.key(rest)), None, "{rest}");
         }
-        assert_eq!(place.read(b"sinew-jobs/0000/b/t/00000001"), None);
+        assert_eq!(lane.read(b"sinew-jobs/0000/b/t/00000001"), None);
     }
 
     #[test]

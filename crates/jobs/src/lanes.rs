@@ -5,22 +5,11 @@
 
 use std::ops::Range;
 
-use serde::{Deserialize, Serialize};
-
-use crate::keys::{self, Place};
-use crate::record::{Known, Task};
+use crate::keys::{self, LaneKeys};
+use crate::record::{JobRecord, Lane, Task};
 
 /// Lanes of one job: one transaction ends them all, with four conditions for each.
 pub const LANES_MAX: usize = 16;
-
-/// One lane of a job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lane {
-    /// Its name, see [`crate::keys`].
-    pub name: String,
-    /// Its first task.
-    pub from: u32,
-}
 
 /// Divides `tasks` tasks evenly among lanes.
 #[must_use]
@@ -55,35 +44,35 @@ fn lane_is_short(name: &str) -> bool {
     name.len() <= keys::SHARED_KEY_BYTES_MAX
 }
 
-impl Known {
+impl JobRecord {
     /// Each lane with its range of tasks.
     #[must_use]
-    pub fn lanes(&self) -> Vec<(Place, Range<u32>)> {
+    pub fn lanes(&self) -> Vec<(LaneKeys, Range<u32>)> {
         let job = &self.job;
         let starts = std::iter::once((&job.lane, 0)).chain(job.more_lanes.iter().map(|lane| (&lane.name, lane.from)));
         let ends = job.more_lanes.iter().map(|lane| lane.from).chain([job.tasks]);
-        starts.zip(ends).map(|((lane, from), to)| (Place::new(&self.name, lane), from..to)).collect()
+        starts.zip(ends).map(|((lane, from), to)| (LaneKeys::new(&self.name, lane), from..to)).collect()
     }
 
     /// The keys of each lane.
     #[must_use]
-    pub fn places(&self) -> Vec<Place> {
-        self.lanes().into_iter().map(|(place, _)| place).collect()
+    pub fn lane_keys(&self) -> Vec<LaneKeys> {
+        self.lanes().into_iter().map(|(lane, _)| lane).collect()
     }
 
     /// The lane of a task.
     #[must_use]
-    pub fn place_of(&self, index: u32) -> Place {
+    pub fn lane_of(&self, index: u32) -> LaneKeys {
         let lane = self.job.more_lanes.iter().rfind(|lane| lane.from <= index);
-        Place::new(&self.name, lane.map_or(&self.job.lane, |lane| &lane.name))
+        LaneKeys::new(&self.name, lane.map_or(&self.job.lane, |lane| &lane.name))
     }
 
     /// The concurrency limit of one lane. The limits of all lanes add up to that of the job.
     #[must_use]
-    pub fn limit_in(&self, place: &Place) -> Option<u32> {
-        let places = self.places();
-        let count = u32::try_from(places.len()).expect("a few lanes");
-        let at = places.iter().position(|other| other == place).and_then(|at| u32::try_from(at).ok()).unwrap_or(0);
+    pub fn limit_in(&self, lane: &LaneKeys) -> Option<u32> {
+        let lanes = self.lane_keys();
+        let count = u32::try_from(lanes.len()).expect("a few lanes");
+        let at = lanes.iter().position(|other| other == lane).and_then(|at| u32::try_from(at).ok()).unwrap_or(0);
         self.job.rules.limit.map(|limit| limit / count + u32::from(at < limit % count))
     }
 }
@@ -95,30 +84,30 @@ mod tests {
     use super::*;
     use crate::record::{Job, Rules};
 
-    fn known(lanes: Vec<Lane>, tasks: u32, limit: u32) -> Known {
+    fn record(lanes: Vec<Lane>, tasks: u32, limit: u32) -> JobRecord {
         let mut job = Job::new(lanes, Rules { limit: Some(limit), ..Rules::default() }, 0);
         job.tasks = tasks;
-        Known { name: "a".into(), job, changed: Revision(1), created: Revision(1) }
+        JobRecord { name: "a".into(), job, changed: Revision(1), created: Revision(1) }
     }
 
     #[test]
     fn every_task_is_in_one_lane() {
         for (tasks, lanes) in [(0, 1), (1, 4), (5, 4), (1000, 16), (7, 1)] {
-            let known = known(spread("a", tasks, lanes), tasks, 100);
+            let record = record(spread("a", tasks, lanes), tasks, 100);
             let mut next = 0;
-            for (place, range) in known.lanes() {
+            for (lane, range) in record.lanes() {
                 assert_eq!(range.start, next);
-                assert!(range.clone().all(|index| known.place_of(index) == place));
+                assert!(range.clone().all(|index| record.lane_of(index) == lane));
                 next = range.end;
             }
-            assert_eq!((next, known.places().len()), (tasks, lanes.min(tasks.max(1) as usize)));
+            assert_eq!((next, record.lane_keys().len()), (tasks, lanes.min(tasks.max(1) as usize)));
         }
     }
 
     #[test]
     fn lanes_share_the_limit() {
-        let known = known(spread("a", 100, 3), 100, 8);
-        let limits: Vec<_> = known.places().iter().map(|place| known.limit_in(place).unwrap()).collect();
+        let record = record(spread("a", 100, 3), 100, 8);
+        let limits: Vec<_> = record.lane_keys().iter().map(|lane| record.limit_in(lane).unwrap()).collect();
         assert_eq!(limits, [3, 3, 2]);
     }
 

@@ -13,7 +13,7 @@
 //! | [`batch`] | many steps as one request |
 //! | [`queue`] | which task is claimed next |
 //! | [`worker_pool`] | workers that share a session: what they claim, read and write |
-//! | [`pool_set`], [`fair_share`] | crews for several lanes or jobs, and which job gets the next free worker |
+//! | [`pool_set`], [`fair_share`] | pools for several lanes or jobs, and which job gets the next free worker |
 //! | [`reaper`] | housekeeping: reclaims the tasks of lost workers, ends jobs |
 //! | [`clock`] | the median of the members' clocks, for deadlines and schedules |
 //! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
@@ -45,8 +45,8 @@ pub mod worker_pool;
 pub use clock::Clock;
 pub use control::Control;
 pub use count::Counts;
-pub use keys::Place;
-pub use pool_set::Crews;
-pub use record::{Damaged, Job, JobState, Known, Rules, Task};
-pub use task::{Changes, Idle, Outcome, Run};
-pub use worker_pool::{Answer, Crew, Effect, End, Why};
+pub use keys::LaneKeys;
+pub use pool_set::PoolSet;
+pub use record::{Damaged, Job, JobRecord, JobState, Lane, Rules, Task};
+pub use task::{Changes, IdleTask, Outcome, Run};
+pub use worker_pool::{Effect, End, StopReason, StoreResponse, WorkerPool};

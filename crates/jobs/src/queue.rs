@@ -9,9 +9,9 @@ use base::Prng;
 use bytes::Bytes;
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 
-use crate::keys::{self, Group, Place, State};
-use crate::record::{Damaged, Known, Slots};
-use crate::task::Idle;
+use crate::keys::{self, Group, LaneKeys, State};
+use crate::record::{Damaged, JobRecord, Slots};
+use crate::task::IdleTask;
 use crate::txn;
 
 /// Ready tasks read per scan.
@@ -23,9 +23,9 @@ const SLOTS_MAX: usize = 10_000;
 
 /// One scan of a job's queue in one lane.
 #[derive(Debug, Clone)]
-pub struct Look {
-    known: Known,
-    place: Place,
+pub struct QueueScan {
+    record: JobRecord,
+    lane: LaneKeys,
     now_ms: u64,
     /// Where to continue among the tasks that wait for a slot.
     blocked_from: Bytes,
@@ -33,15 +33,15 @@ pub struct Look {
 
 /// The result of a scan.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
+pub struct ScanResult {
     /// The job, if it is still there.
-    pub job: Option<Known>,
+    pub job: Option<JobRecord>,
     /// Whether tasks may be claimed.
     pub is_open: bool,
     /// Tasks to try, in this order.
-    pub tasks: Vec<Idle>,
+    pub tasks: Vec<IdleTask>,
     /// Ready tasks of the lowest priority that has any, unless that is the first one.
-    pub lowest: Vec<Idle>,
+    pub lowest: Vec<IdleTask>,
     /// Whether there were more ready tasks than fit.
     pub has_more: bool,
     /// When the next retry is due.
@@ -56,39 +56,39 @@ pub struct Seen {
     pub damaged: Vec<Damaged>,
 }
 
-impl Look {
+impl QueueScan {
     /// Prepares a scan for the job as last read.
     #[must_use]
-    pub fn new(known: &Known, place: &Place, now_ms: u64, blocked_from: Bytes) -> Self {
-        let start = place.group(Group::Blocked);
+    pub fn new(record: &JobRecord, lane: &LaneKeys, now_ms: u64, blocked_from: Bytes) -> Self {
+        let start = lane.group(Group::Blocked);
         let blocked_from = if blocked_from.is_empty() { start } else { blocked_from };
-        Self { known: known.clone(), place: place.clone(), now_ms, blocked_from }
+        Self { record: record.clone(), lane: lane.clone(), now_ms, blocked_from }
     }
 
     /// What to read.
     #[must_use]
     pub fn request(&self) -> Txn {
-        let place = &self.place;
-        let (job, due) = (&self.known.job, place.delayed_from(self.now_ms + 1));
+        let lane = &self.lane;
+        let (job, due) = (&self.record.job, lane.delayed_from(self.now_ms + 1));
         let of = |prefix: Bytes, limit| txn::first_of(prefix, limit);
-        let end = |group| txn::end_of(&place.group(group));
+        let end = |group| txn::end_of(&lane.group(group));
         let names = |request| RangeRequest { keys_only: true, ..request };
         let mut reads = vec![
-            RangeRequest { key: keys::job(place.job()), ..RangeRequest::default() },
-            RangeRequest { key: place.open(), ..RangeRequest::default() },
-            of(place.group(Group::Ready), WINDOW),
-            txn::first(place.group(Group::Delayed), due.clone(), WINDOW_OF_OTHERS),
+            RangeRequest { key: keys::job(lane.job()), ..RangeRequest::default() },
+            RangeRequest { key: lane.open(), ..RangeRequest::default() },
+            of(lane.group(Group::Ready), WINDOW),
+            txn::first(lane.group(Group::Delayed), due.clone(), WINDOW_OF_OTHERS),
             names(txn::first(due, end(Group::Delayed), 1)),
         ];
         if job.rules.limit.is_some() {
-            reads.push(names(of(place.job_slots(), SLOTS_MAX)));
+            reads.push(names(of(lane.job_slots(), SLOTS_MAX)));
         }
         if job.has_keys {
-            reads.push(names(of(place.key_slots(), SLOTS_MAX)));
+            reads.push(names(of(lane.key_slots(), SLOTS_MAX)));
             reads.push(txn::first(self.blocked_from.clone(), end(Group::Blocked), WINDOW_OF_OTHERS));
         }
         // The first priority is in the window anyway.
-        reads.extend(job.priorities.iter().skip(1).map(|&priority| of(place.ready(priority), WINDOW_OF_OTHERS)));
+        reads.extend(job.priorities.iter().skip(1).map(|&priority| of(lane.ready(priority), WINDOW_OF_OTHERS)));
         // Any member may serve the scan, since stale results are harmless.
         txn::always(reads.into_iter().map(|read| Op::Range(RangeRequest { serializable: true, ..read })).collect())
     }
@@ -97,64 +97,64 @@ impl Look {
     ///
     /// # Errors
     /// A damaged definition.
-    pub fn read(&self, result: TxnResult, prng: &mut Prng) -> Result<Seen, Damaged> {
+    pub fn read(&self, result: TxnResult, prng: &mut Prng) -> Result<ScanResult, Damaged> {
         let mut ranges = result.responses.into_iter().map(|response| match response.result {
             OpResult::Range(range) => range,
             OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => mvcc::RangeResult::default(),
         });
         let mut next = || ranges.next().unwrap_or_default();
-        let place = &self.place;
-        let job = next().kvs.first().map(Known::read).transpose()?;
-        let mut seen = Seen { job, is_open: !next().kvs.is_empty(), ..Seen::default() };
+        let lane = &self.lane;
+        let job = next().kvs.first().map(JobRecord::read).transpose()?;
+        let mut scanned = ScanResult { job, is_open: !next().kvs.is_empty(), ..ScanResult::default() };
         let ready = next();
-        seen.has_more = ready.more;
-        let ready = seen.idle(place, &ready.kvs);
+        scanned.has_more = ready.more;
+        let ready = scanned.idle(lane, &ready.kvs);
         let due = next().kvs;
-        let due = seen.idle(place, &due);
-        seen.next_due_ms = next().kvs.first().and_then(|kv| match place.read(&kv.key) {
+        let due = scanned.idle(lane, &due);
+        scanned.next_due_ms = next().kvs.first().and_then(|kv| match lane.read(&kv.key) {
             Some(keys::Entry::State(State::Delayed { until_ms }, _)) => Some(until_ms),
             _ => None,
         });
-        if self.known.job.rules.limit.is_some() {
+        if self.record.job.rules.limit.is_some() {
             let slots = next().kvs;
-            seen.job_slots = slots.iter().filter_map(|kv| slot(place, kv)).collect();
+            scanned.job_slots = slots.iter().filter_map(|kv| slot(lane, kv)).collect();
         }
         let mut blocked = Vec::new();
-        if self.known.job.has_keys {
-            for (key, number) in next().kvs.iter().filter_map(|kv| place.read_key_slot(&kv.key)) {
-                seen.key_slots.entry(key).or_default().insert(number);
+        if self.record.job.has_keys {
+            for (key, number) in next().kvs.iter().filter_map(|kv| lane.read_key_slot(&kv.key)) {
+                scanned.key_slots.entry(key).or_default().insert(number);
             }
             let window = next();
-            blocked = seen.idle(place, &window.kvs);
+            blocked = scanned.idle(lane, &window.kvs);
             // Skip the rest of the window's last key. Otherwise many tasks with one key would hide all others.
-            seen.blocked_from = match blocked.last().map(|idle| &idle.state) {
-                Some(State::Blocked { key, .. }) if window.more => txn::end_of(&place.blocked_by(key)),
+            scanned.blocked_from = match blocked.last().map(|idle| &idle.state) {
+                Some(State::Blocked { key, .. }) if window.more => txn::end_of(&lane.blocked_by(key)),
                 _ => Bytes::new(),
             };
-            let key_limit = self.known.job.rules.key_limit as usize;
+            let key_limit = self.record.job.rules.key_limit as usize;
             blocked.retain(|idle| {
-                let taken = idle.past.key.as_ref().and_then(|key| seen.key_slots.get(key));
+                let taken = idle.past.key.as_ref().and_then(|key| scanned.key_slots.get(key));
                 taken.map_or(0, BTreeSet::len) < key_limit
             });
         }
         let mut lowest = Vec::new();
-        for _ in self.known.job.priorities.iter().skip(1) {
+        for _ in self.record.job.priorities.iter().skip(1) {
             let found = next().kvs;
             if !found.is_empty() {
-                lowest = seen.idle(place, &found);
+                lowest = scanned.idle(lane, &found);
             }
         }
-        seen.tasks = ordered(ready, due, blocked, prng);
-        seen.lowest = shuffled(lowest, prng);
-        Ok(seen)
+        scanned.tasks = ordered(ready, due, blocked, prng);
+        scanned.lowest = shuffled(lowest, prng);
+        Ok(scanned)
     }
 }
 
-impl Seen {
-    fn idle(&mut self, place: &Place, kvs: &[KeyValue]) -> Vec<Idle> {
+impl ScanResult {
+    fn idle(&mut self, lane: &LaneKeys, kvs: &[KeyValue]) -> Vec<IdleTask> {
         let mut tasks = Vec::with_capacity(kvs.len());
         for kv in kvs {
-            match Idle::read(place, kv) {
+            match IdleTask::read(lane, kv) {
                 Ok(idle) => tasks.extend(idle),
                 Err(damaged) => self.damaged.push(damaged),
             }
@@ -163,8 +163,8 @@ impl Seen {
     }
 }
 
-fn slot(place: &Place, kv: &KeyValue) -> Option<u32> {
-    match place.read(&kv.key) {
+fn slot(lane: &LaneKeys, kv: &KeyValue) -> Option<u32> {
+    match lane.read(&kv.key) {
         Some(keys::Entry::Slot(number)) => Some(number),
         _ => None,
     }
@@ -172,7 +172,7 @@ fn slot(place: &Place, kv: &KeyValue) -> Option<u32> {
 
 /// Orders the candidates by priority, with blocked tasks first within a priority. The rest of the order is random, so
 /// that workers do not all try the same task. Retries alternate with first runs.
-fn ordered(ready: Vec<Idle>, due: Vec<Idle>, blocked: Vec<Idle>, prng: &mut Prng) -> Vec<Idle> {
+fn ordered(ready: Vec<IdleTask>, due: Vec<IdleTask>, blocked: Vec<IdleTask>, prng: &mut Prng) -> Vec<IdleTask> {
     let mut first_runs = shuffled(blocked, prng);
     first_runs.extend(shuffled(ready, prng));
     first_runs.sort_by_key(|idle| idle.past.priority);
@@ -186,7 +186,7 @@ fn ordered(ready: Vec<Idle>, due: Vec<Idle>, blocked: Vec<Idle>, prng: &mut Prng
     tasks
 }
 
-fn shuffled(mut tasks: Vec<Idle>, prng: &mut Prng) -> Vec<Idle> {
+fn shuffled(mut tasks: Vec<IdleTask>, prng: &mut Prng) -> Vec<IdleTask> {
     for at in (1..tasks.len()).rev() {
         tasks.swap(at, prng.below(at as u64 + 1) as usize);
     }
@@ -195,7 +195,7 @@ fn shuffled(mut tasks: Vec<Idle>, prng: &mut Prng) -> Vec<Idle> {
 
 /// The slots in use, as far as one worker process knows.
 #[derive(Debug, Clone, Default)]
-pub struct Taken {
+pub struct SlotUsage {
     /// The number of job slots in this lane.
     limit: Option<u32>,
     job: BTreeSet<u32>,
@@ -204,7 +204,7 @@ pub struct Taken {
 
 /// The result of allocating slots for a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Free {
+pub enum Allocation {
     /// The allocated slots.
     Slots(Slots),
     /// The job is at its concurrency limit.
@@ -213,27 +213,29 @@ pub enum Free {
     KeyIsFull,
 }
 
-impl Taken {
+impl SlotUsage {
     /// Resets the slots to the result of a scan.
-    pub fn see(&mut self, seen: &Seen, limit: Option<u32>) {
+    pub fn reset(&mut self, scanned: &ScanResult, limit: Option<u32>) {
         self.limit = limit;
-        self.job.clone_from(&seen.job_slots);
-        self.keys.clone_from(&seen.key_slots);
+        self.job.clone_from(&scanned.job_slots);
+        self.keys.clone_from(&scanned.key_slots);
     }
 
     /// Finds slots for a task and takes them.
-    pub fn take(&mut self, known: &Known, idle: &Idle, prng: &mut Prng) -> Free {
+    pub fn take(&mut self, record: &JobRecord, idle: &IdleTask, prng: &mut Prng) -> Allocation {
         let mut slots = Slots::default();
         if let Some(limit) = self.limit {
-            let Some(free) = free(Some(&self.job), limit, prng) else { return Free::JobIsFull };
+            let Some(free) = free(Some(&self.job), limit, prng) else { return Allocation::JobIsFull };
             slots.job = Some(free);
         }
         if let Some(key) = &idle.past.key {
-            let Some(free) = free(self.keys.get(key), known.job.rules.key_limit, prng) else { return Free::KeyIsFull };
+            let Some(free) = free(self.keys.get(key), record.job.rules.key_limit, prng) else {
+                return Allocation::KeyIsFull;
+            };
             slots.key = Some(free);
         }
         self.add(idle.past.key.as_ref(), slots);
-        Free::Slots(slots)
+        Allocation::Slots(slots)
     }
 
     /// Marks slots as held.
@@ -245,7 +247,7 @@ impl Taken {
     }
 
     /// Releases slots.
-    pub fn give(&mut self, key: Option<&String>, slots: Slots) {
+    pub fn release(&mut self, key: Option<&String>, slots: Slots) {
         if let Some(number) = slots.job {
             self.job.remove(&number);
         }
@@ -268,11 +270,11 @@ mod tests {
     use base::Revision;
 
     use super::*;
-    use crate::record::Past;
+    use crate::record::TaskHistory;
 
-    fn idle(index: u32, priority: u8) -> Idle {
-        let past = Past { priority, ..Past::default() };
-        Idle { index, state: State::Ready { priority }, changed: Revision(1), past }
+    fn idle(index: u32, priority: u8) -> IdleTask {
+        let past = TaskHistory { priority, ..TaskHistory::default() };
+        IdleTask { index, state: State::Ready { priority }, changed: Revision(1), past }
     }
 
     #[test]

@@ -14,9 +14,9 @@ use mvcc::{DeleteRange, KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 use crate::batch::{self, Batch, GROUPED_MAX, grouped};
 use crate::count::{self, Counts};
 use crate::job;
-use crate::keys::{Entry, Group, Place, State};
-use crate::record::{Damaged, JobState, Known, Past};
-use crate::task::{self, Idle, Run};
+use crate::keys::{Entry, Group, LaneKeys, State};
+use crate::record::{Damaged, JobRecord, JobState, TaskHistory};
+use crate::task::{self, IdleTask, Run};
 use crate::txn;
 
 /// How long a cancelled task may take to stop.
@@ -33,7 +33,7 @@ const SESSIONS_MAX: usize = 10_000;
 const REMOVED: usize = 1000;
 
 /// All jobs by name, as they were read.
-pub type Jobs = BTreeMap<String, Known>;
+pub type Jobs = BTreeMap<String, JobRecord>;
 
 /// Reads the definitions of all jobs.
 #[must_use]
@@ -46,8 +46,8 @@ pub fn list() -> RangeRequest {
 pub fn listed(kvs: &[KeyValue]) -> (Jobs, Vec<Damaged>) {
     let (mut jobs, mut damaged) = (Jobs::new(), Vec::new());
     for kv in kvs {
-        match Known::read(kv) {
-            Ok(known) => drop(jobs.insert(known.name.clone(), known)),
+        match JobRecord::read(kv) {
+            Ok(record) => drop(jobs.insert(record.name.clone(), record)),
             Err(error) => damaged.push(error),
         }
     }
@@ -56,10 +56,10 @@ pub fn listed(kvs: &[KeyValue]) -> (Jobs, Vec<Damaged>) {
 
 /// Whether the job may need housekeeping, and so is worth a [`scan`].
 #[must_use]
-pub fn may_need(known: &Known, now_ms: u64) -> bool {
-    match known.job.state {
-        JobState::Ended => known.job.since_ms + known.job.rules.keep_ms <= now_ms,
-        JobState::Loading => known.job.since_ms + LOADING_MS_MAX <= now_ms,
+pub fn may_need_work(record: &JobRecord, now_ms: u64) -> bool {
+    match record.job.state {
+        JobState::Ended => record.job.since_ms + record.job.rules.keep_ms <= now_ms,
+        JobState::Loading => record.job.since_ms + LOADING_MS_MAX <= now_ms,
         JobState::Waiting
         | JobState::Open
         | JobState::Paused
@@ -71,34 +71,34 @@ pub fn may_need(known: &Known, now_ms: u64) -> bool {
 
 /// Reads what the next steps depend on, lane by lane.
 #[must_use]
-pub fn look(known: &Known, prng: &mut Prng) -> Txn {
-    txn::always(known.lanes().iter().map(|(place, tasks)| Op::Txn(look_at(known, place, tasks, prng))).collect())
+pub fn scan(record: &JobRecord, prng: &mut Prng) -> Txn {
+    txn::always(record.lanes().iter().map(|(lane, tasks)| Op::Txn(scan_lane(record, lane, tasks, prng))).collect())
 }
 
-fn look_at(known: &Known, place: &Place, tasks: &Range<u32>, prng: &mut Prng) -> Txn {
-    let moved: &[Group] = match known.job.state {
+fn scan_lane(record: &JobRecord, lane: &LaneKeys, tasks: &Range<u32>, prng: &mut Prng) -> Txn {
+    let moved: &[Group] = match record.job.state {
         JobState::Cancelling => &[Group::Ready, Group::Blocked, Group::Delayed],
-        JobState::Retrying if known.job.retries_cancelled => &[Group::Failed, Group::Cancelled],
+        JobState::Retrying if record.job.retries_cancelled => &[Group::Failed, Group::Cancelled],
         JobState::Retrying => &[Group::Failed],
         _ => &[],
     };
     // Sometimes start at a random task: there may be more runs than one scan returns.
     let skipped = prng.below(2) * prng.below(u64::from(tasks.end.saturating_sub(tasks.start).max(1)));
     let from = tasks.start.saturating_add(u32::try_from(skipped).unwrap_or(0));
-    let mut reads: Vec<_> = count::ops(place).collect();
-    let running = place.state(&State::Running, from);
-    reads.push(Op::Range(txn::first(running, txn::end_of(&place.group(Group::Running)), RUNS)));
-    reads.push(Op::Range(RangeRequest { keys_only: true, ..txn::first_of(place.sessions(), SESSIONS_MAX) }));
-    reads.extend(moved.iter().map(|&group| Op::Range(txn::first_of(place.group(group), GROUPED_MAX))));
-    if known.job.state == JobState::Removing {
-        reads.push(Op::Range(RangeRequest { keys_only: true, ..txn::first_of(place.all(), REMOVED) }));
+    let mut reads: Vec<_> = count::ops(lane).collect();
+    let running = lane.state(&State::Running, from);
+    reads.push(Op::Range(txn::first(running, txn::end_of(&lane.group(Group::Running)), RUNS)));
+    reads.push(Op::Range(RangeRequest { keys_only: true, ..txn::first_of(lane.sessions(), SESSIONS_MAX) }));
+    reads.extend(moved.iter().map(|&group| Op::Range(txn::first_of(lane.group(group), GROUPED_MAX))));
+    if record.job.state == JobState::Removing {
+        reads.push(Op::Range(RangeRequest { keys_only: true, ..txn::first_of(lane.all(), REMOVED) }));
     }
     txn::always(reads)
 }
 
 /// What was read of one lane.
-struct Seen {
-    place: Place,
+struct LaneScan {
+    lane: LaneKeys,
     counts: Counts,
     /// Each with the revision at which its holder was written.
     runs: Vec<(Run, Revision)>,
@@ -107,7 +107,7 @@ struct Seen {
     rest: Vec<KeyValue>,
 }
 
-fn read(place: Place, result: TxnResult) -> Result<Seen, Damaged> {
+fn read(lane: LaneKeys, result: TxnResult) -> Result<LaneScan, Damaged> {
     let counts = count::read_lane(&result);
     let ranges = result.responses.into_iter().skip(count::READS).map(|response| match response.result {
         OpResult::Range(range) => range.kvs,
@@ -116,13 +116,13 @@ fn read(place: Place, result: TxnResult) -> Result<Seen, Damaged> {
     let mut ranges = ranges.into_iter();
     let mut runs = Vec::new();
     for kv in ranges.next().unwrap_or_default() {
-        if let Some(Entry::State(State::Running, index)) = place.read(&kv.key) {
+        if let Some(Entry::State(State::Running, index)) = lane.read(&kv.key) {
             runs.push((Run::read(index, &kv)?, kv.mod_revision));
         }
     }
     let sessions = ranges.next().unwrap_or_default();
-    let sessions = sessions.iter().filter_map(|kv| place.read_session(&kv.key)).collect();
-    Ok(Seen { place, counts, runs, sessions, rest: ranges.flatten().collect() })
+    let sessions = sessions.iter().filter_map(|kv| lane.read_session(&kv.key)).collect();
+    Ok(LaneScan { lane, counts, runs, sessions, rest: ranges.flatten().collect() })
 }
 
 /// The steps to take. If there are any, scan again at once. `jobs` holds all jobs, read earlier; it matters only for a
@@ -130,55 +130,63 @@ fn read(place: Place, result: TxnResult) -> Result<Seen, Damaged> {
 ///
 /// # Errors
 /// A value is damaged. The job cannot make progress until it is repaired.
-pub fn steps(known: &Known, jobs: &Jobs, result: TxnResult, now_ms: u64, prng: &mut Prng) -> Result<Vec<Txn>, Damaged> {
-    let lanes = known.places().into_iter().zip(batch::answers(result)).map(|(place, result)| read(place, result));
-    let lanes = lanes.collect::<Result<Vec<Seen>, _>>()?;
+pub fn steps(
+    record: &JobRecord,
+    jobs: &Jobs,
+    result: TxnResult,
+    now_ms: u64,
+    prng: &mut Prng,
+) -> Result<Vec<Txn>, Damaged> {
+    let lanes = record.lane_keys().into_iter().zip(batch::results(result)).map(|(lane, result)| read(lane, result));
+    let lanes = lanes.collect::<Result<Vec<LaneScan>, _>>()?;
     let mut counts = Counts::default();
-    lanes.iter().for_each(|seen| counts.add(&seen.counts));
-    let is_late = known.job.rules.deadline_ms.is_some_and(|deadline| deadline <= now_ms);
-    Ok(match known.job.state {
-        JobState::Loading if known.job.since_ms + LOADING_MS_MAX <= now_ms => vec![job::remove(known, now_ms)],
+    lanes.iter().for_each(|scanned| counts.add(&scanned.counts));
+    let is_late = record.job.rules.deadline_ms.is_some_and(|deadline| deadline <= now_ms);
+    Ok(match record.job.state {
+        JobState::Loading if record.job.since_ms + LOADING_MS_MAX <= now_ms => vec![job::remove(record, now_ms)],
         JobState::Loading => Vec::new(),
         JobState::Waiting | JobState::Open | JobState::Paused if is_late => {
-            vec![job::cancel(known, "its deadline has passed", false, now_ms)]
+            vec![job::cancel(record, "its deadline has passed", false, now_ms)]
         }
-        JobState::Waiting => begin(known, jobs, now_ms).into_iter().collect(),
+        JobState::Waiting => begin(record, jobs, now_ms).into_iter().collect(),
         JobState::Open | JobState::Paused | JobState::Cancelling if counts.left() == 0 => {
-            vec![job::end(known, counts, now_ms)]
+            vec![job::end(record, counts, now_ms)]
         }
         JobState::Open | JobState::Paused => {
-            lanes.iter().flat_map(|seen| lost_runs(known, seen, now_ms, prng)).collect()
+            lanes.iter().flat_map(|scanned| lost_runs(record, scanned, now_ms, prng)).collect()
         }
         JobState::Cancelling => {
-            let mut steps = moves(known, &lanes, &|_| State::Cancelled)?;
-            steps.extend(lanes.iter().flat_map(|seen| cancelled_runs(known, seen, now_ms, prng)));
+            let mut steps = moves(record, &lanes, &|_| State::Cancelled)?;
+            steps.extend(lanes.iter().flat_map(|scanned| cancelled_runs(record, scanned, now_ms, prng)));
             steps
         }
-        JobState::Retrying if lanes.iter().all(|seen| seen.rest.is_empty()) => vec![job::retried(known, now_ms)],
-        JobState::Retrying => moves(known, &lanes, &|past| State::Ready { priority: past.priority })?,
-        JobState::Ended if is_awaited(known, jobs) => Vec::new(),
-        JobState::Ended if known.job.since_ms + known.job.rules.keep_ms <= now_ms => vec![job::remove(known, now_ms)],
+        JobState::Retrying if lanes.iter().all(|scanned| scanned.rest.is_empty()) => vec![job::retried(record, now_ms)],
+        JobState::Retrying => moves(record, &lanes, &|past| State::Ready { priority: past.priority })?,
+        JobState::Ended if is_awaited(record, jobs) => Vec::new(),
+        JobState::Ended if record.job.since_ms + record.job.rules.keep_ms <= now_ms => {
+            vec![job::remove(record, now_ms)]
+        }
         JobState::Ended => Vec::new(),
         JobState::Removing => {
-            let ends = |seen: &Seen| Some((seen.rest.first()?.key.clone(), seen.rest.last()?.key.clone()));
+            let ends = |scanned: &LaneScan| Some((scanned.rest.first()?.key.clone(), scanned.rest.last()?.key.clone()));
             let found: Vec<_> = lanes.iter().filter_map(ends).collect();
             match found.is_empty() {
-                true => vec![job::removed(known)],
-                false => found.iter().map(|(first, last)| delete_between(known, first, last)).collect(),
+                true => vec![job::removed(record)],
+                false => found.iter().map(|(first, last)| delete_between(record, first, last)).collect(),
             }
         }
     })
 }
 
 /// Whether another job still has to learn how this one ended.
-fn is_awaited(known: &Known, jobs: &Jobs) -> bool {
+fn is_awaited(record: &JobRecord, jobs: &Jobs) -> bool {
     let mut waiting = jobs.values().filter(|other| !other.job.has_begun && other.job.state != JobState::Ended);
-    waiting.any(|other| other.job.rules.after.contains(&known.name))
+    waiting.any(|other| other.job.rules.after.contains(&record.name))
 }
 
 /// Opens a job whose dependencies have ended, or cancels it if they cannot be met.
-fn begin(known: &Known, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
-    let rules = &known.job.rules;
+fn begin(record: &JobRecord, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
+    let rules = &record.job.rules;
     let mut compares = Vec::new();
     for name in &rules.after {
         let Some(other) = jobs.get(name) else {
@@ -187,29 +195,29 @@ fn begin(known: &Known, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
                 continue;
             }
             let reason = format!("it was to begin after {name}, which is gone");
-            return Some(job::cancel(known, &reason, false, now_ms));
+            return Some(job::cancel(record, &reason, false, now_ms));
         };
         let report = other.job.report.filter(|_| other.job.state == JobState::Ended);
         match report {
             None => return None,
             Some(counts) if !rules.after_any && counts.committed < counts.total() => {
                 let reason = format!("it was to begin after {name}, of which not all tasks were committed");
-                return Some(job::cancel(known, &reason, false, now_ms));
+                return Some(job::cancel(record, &reason, false, now_ms));
             }
             Some(_) => compares.push(txn::is_changed_at(crate::keys::job(name), other.changed)),
         }
     }
-    let mut open = job::open(known, now_ms);
+    let mut open = job::open(record, now_ms);
     open.compares.extend(compares);
     Some(open)
 }
 
 /// Reclaims the runs that are lost or timed out.
-fn lost_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
-    let (place, rules) = (&seen.place, &known.job.rules);
+fn lost_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
+    let (lane, rules) = (&scanned.lane, &record.job.rules);
     let mut parts = Vec::new();
-    for (run, changed) in &seen.runs {
-        let is_lost = !seen.sessions.contains(&run.holder.session);
+    for (run, changed) in &scanned.runs {
+        let is_lost = !scanned.sessions.contains(&run.holder.session);
         let is_late = run.holder.since_ms + rules.timeout_ms + TIMEOUT_GRACE_MS <= now_ms;
         if !is_lost && !is_late {
             continue;
@@ -219,26 +227,26 @@ fn lost_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> Vec<Tx
         past.error = if is_lost { task::LOST } else { "no result in time" }.to_owned();
         let to = task::after_failure(&past, rules.tries, rules.pause_ms, now_ms, prng.next_u64());
         parts.push(match is_lost {
-            true => task::take_back(place, run, *changed, &to, &past),
-            false => task::put_back(place, run, &to, &past),
+            true => task::take_back(lane, run, *changed, &to, &past),
+            false => task::put_back(lane, run, &to, &past),
         });
     }
     batches(parts)
 }
 
 /// Reclaims the running tasks of a cancelled job from workers that are lost or do not stop.
-fn cancelled_runs(known: &Known, seen: &Seen, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
-    if known.job.lets_finish || known.job.since_ms + STOP_MS > now_ms {
+fn cancelled_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
+    if record.job.lets_finish || record.job.since_ms + STOP_MS > now_ms {
         // Lost ones become delayed, and are cancelled in the next round.
-        return lost_runs(known, seen, now_ms, prng);
+        return lost_runs(record, scanned, now_ms, prng);
     }
-    let place = &seen.place;
+    let lane = &scanned.lane;
     let part = |(run, _): &(Run, Revision)| {
-        let mut part = task::put_back(place, run, &State::Cancelled, &run.holder.past);
-        part.compares.push(txn::is_absent(place.open()));
+        let mut part = task::put_back(lane, run, &State::Cancelled, &run.holder.past);
+        part.compares.push(txn::is_absent(lane.open()));
         part
     };
-    batches(seen.runs.iter().map(part).collect())
+    batches(scanned.runs.iter().map(part).collect())
 }
 
 fn batches(parts: Vec<Txn>) -> Vec<Txn> {
@@ -257,32 +265,32 @@ fn batches(parts: Vec<Txn>) -> Vec<Txn> {
 }
 
 /// Moves idle tasks in bulk, provided that the job has not changed since it was read.
-fn moves(known: &Known, lanes: &[Seen], to: &dyn Fn(&Past) -> State) -> Result<Vec<Txn>, Damaged> {
-    let is_unchanged = txn::is_changed_at(crate::keys::job(&known.name), known.changed);
+fn moves(record: &JobRecord, lanes: &[LaneScan], to: &dyn Fn(&TaskHistory) -> State) -> Result<Vec<Txn>, Damaged> {
+    let is_unchanged = txn::is_changed_at(crate::keys::job(&record.name), record.changed);
     let request = |parts: &[Txn]| Txn { compares: vec![is_unchanged.clone()], ..grouped(parts.to_vec()) };
     let mut requests = Vec::new();
-    for Seen { place, rest, .. } in lanes {
+    for LaneScan { lane, rest, .. } in lanes {
         let mut parts = Vec::new();
         for kv in rest {
-            let Some(idle) = Idle::read(place, kv)? else { continue };
+            let Some(idle) = IdleTask::read(lane, kv)? else { continue };
             let to = to(&idle.past);
             // A retry resets the attempt counters.
             let past = match to {
-                State::Ready { .. } => Past { errors: 0, losses: 0, ..idle.past.clone() },
+                State::Ready { .. } => TaskHistory { errors: 0, losses: 0, ..idle.past.clone() },
                 _ => idle.past.clone(),
             };
-            parts.push(task::shift(place, &idle, &to, &past));
+            parts.push(task::shift(lane, &idle, &to, &past));
         }
         requests.extend(parts.chunks(GROUPED_MAX).map(request));
     }
     Ok(requests)
 }
 
-fn delete_between(known: &Known, first: &Bytes, last: &Bytes) -> Txn {
+fn delete_between(record: &JobRecord, first: &Bytes, last: &Bytes) -> Txn {
     let range_end = Bytes::from([&last[..], &[0]].concat());
-    let key = crate::keys::job(&known.name);
+    let key = crate::keys::job(&record.name);
     Txn {
-        compares: vec![txn::is_changed_at(key, known.changed)],
+        compares: vec![txn::is_changed_at(key, record.changed)],
         success: vec![Op::DeleteRange(DeleteRange { key: first.clone(), range_end, prev_kv: false })],
         failure: Vec::new(),
     }

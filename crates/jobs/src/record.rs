@@ -10,8 +10,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::count::Counts;
-use crate::job::List;
-use crate::lanes::Lane;
 
 /// A value that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +17,7 @@ pub struct Damaged {
     /// The key, for display.
     pub key: String,
     /// What is wrong.
-    pub why: String,
+    pub reason: String,
 }
 
 impl std::fmt::Display for Damaged {
@@ -27,7 +25,7 @@ impl std::fmt::Display for Damaged {
         write!(
             out,
             "the value of {} was not written by jobs ({}); do not change keys below sinew-jobs/",
-            self.key, self.why
+            self.key, self.reason
         )
     }
 }
@@ -140,6 +138,15 @@ impl Rules {
 /// Maximum dependencies of a job.
 const AFTER_MAX: usize = 16;
 
+/// One lane of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lane {
+    /// Its name, see [`crate::keys`].
+    pub name: String,
+    /// Its first task.
+    pub from: u32,
+}
+
 /// The definition and state of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
@@ -237,13 +244,6 @@ impl Job {
             None => (failed + cancelled > 0).then(|| format!("{failed} tasks failed, {cancelled} were cancelled")),
         }
     }
-
-    /// Fills in the fields that are derived from the task list.
-    #[must_use]
-    pub fn with(self, list: &List) -> Self {
-        let priorities = list.priorities.iter().copied().collect();
-        Self { tasks: list.tasks, list: list.fingerprint(), priorities, has_keys: list.has_keys, ..self }
-    }
 }
 
 /// A task as submitted.
@@ -276,7 +276,7 @@ impl Task {
     ///
     /// # Errors
     /// The value is malformed.
-    pub fn decode(kv: &KeyValue, past: &Past) -> Result<Self, Damaged> {
+    pub fn decode(kv: &KeyValue, past: &TaskHistory) -> Result<Self, Damaged> {
         let (head, payload) = split_body::<TaskHead>(kv)?;
         Ok(Self { payload, target: head.target, key: past.key.clone(), priority: past.priority })
     }
@@ -285,7 +285,7 @@ impl Task {
 /// The data that a task carries from state to state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Past {
+pub struct TaskHistory {
     /// Runs that ended with an error.
     #[serde(skip_serializing_if = "is_zero")]
     pub errors: u32,
@@ -303,7 +303,7 @@ pub struct Past {
     pub priority: u8,
 }
 
-impl Past {
+impl TaskHistory {
     /// The number of attempts so far.
     #[must_use]
     pub fn tries(&self) -> u32 {
@@ -335,7 +335,7 @@ pub struct Holder {
     pub slots: Slots,
     /// The task's earlier runs.
     #[serde(default, skip_serializing_if = "is_usual")]
-    pub past: Past,
+    pub past: TaskHistory,
 }
 
 /// What is stored with a result.
@@ -394,13 +394,13 @@ pub fn split_body<T: DeserializeOwned>(kv: &KeyValue) -> Result<(T, Bytes), Dama
     Ok((head, kv.value.slice(end + 1..)))
 }
 
-fn damaged(key: &Bytes, why: &dyn std::fmt::Display) -> Damaged {
-    Damaged { key: String::from_utf8_lossy(key).into_owned(), why: why.to_string() }
+fn damaged(key: &Bytes, reason: &dyn std::fmt::Display) -> Damaged {
+    Damaged { key: String::from_utf8_lossy(key).into_owned(), reason: reason.to_string() }
 }
 
 /// A job as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct JobRecord {
     /// Its name.
     pub name: String,
     /// Its definition.
@@ -411,7 +411,7 @@ pub struct Known {
     pub created: Revision,
 }
 
-impl Known {
+impl JobRecord {
     /// Reads the definition of a job.
     ///
     /// # Errors
@@ -434,14 +434,15 @@ mod tests {
     fn a_task_keeps_its_bytes() {
         let payload = Bytes::from_static(b"a\n\xff{\n");
         let task = Task { payload, target: Some("m/1".to_owned()), key: Some("rack".to_owned()), priority: 3 };
-        let past = Past { key: task.key.clone(), priority: 3, ..Past::default() };
+        let past = TaskHistory { key: task.key.clone(), priority: 3, ..TaskHistory::default() };
         assert_eq!(Task::decode(&stored(task.encode()), &past), Ok(task));
     }
 
     #[test]
     fn values_are_small_and_part_of_the_format() {
-        assert_eq!(encode(&Past::default()), "{}");
-        let holder = Holder { session: "7f".into(), since_ms: 5, slots: Slots::default(), past: Past::default() };
+        assert_eq!(encode(&TaskHistory::default()), "{}");
+        let holder =
+            Holder { session: "7f".into(), since_ms: 5, slots: Slots::default(), past: TaskHistory::default() };
         assert_eq!(encode(&holder), r#"{"session":"7f","since_ms":5}"#);
         assert_eq!(with_body(&Committed { token: 7, tries: 0 }, b"ok"), "{\"token\":7}\nok");
     }

@@ -11,9 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::cron::{Cron, stamp};
 use crate::job;
 use crate::keys;
-use crate::lanes::Lane;
-use crate::pool_set::CREWS_MAX;
-use crate::record::{Damaged, Job, JobState, Known, Rules, decode, encode, split_body, with_body};
+use crate::pool_set::POOLS_MAX;
+use crate::record::{Damaged, Job, JobRecord, JobState, Lane, Rules, decode, encode, split_body, with_body};
 use crate::txn;
 
 /// Maximum missed times that `--missed all` catches up on.
@@ -155,11 +154,11 @@ pub fn jobs_of(name: &str) -> RangeRequest {
 
 /// Those of them that need workers, the oldest first.
 #[must_use]
-pub fn unfinished(name: &str, kvs: &[KeyValue]) -> Vec<Known> {
+pub fn unfinished(name: &str, kvs: &[KeyValue]) -> Vec<JobRecord> {
     let needs_workers = |job: &Job| !matches!(job.state, JobState::Loading | JobState::Ended | JobState::Removing);
-    let jobs = kvs.iter().filter_map(|kv| Known::read(kv).ok());
-    jobs.filter(|known| known.job.schedule.as_deref() == Some(name) && needs_workers(&known.job))
-        .take(CREWS_MAX)
+    let jobs = kvs.iter().filter_map(|kv| JobRecord::read(kv).ok());
+    jobs.filter(|record| record.job.schedule.as_deref() == Some(name) && needs_workers(&record.job))
+        .take(POOLS_MAX)
         .collect()
 }
 
@@ -168,7 +167,7 @@ impl Planned {
     ///
     /// # Errors
     /// The cron expression cannot be parsed.
-    pub fn tick(&self, running: Option<&Known>, now_ms: u64) -> Result<Option<Txn>, String> {
+    pub fn tick(&self, running: Option<&JobRecord>, now_ms: u64) -> Result<Option<Txn>, String> {
         let cron = Cron::read(&self.schedule.cron, &self.schedule.zone)?;
         if self.last.time_ms == 0 {
             return Ok(Some(self.begin(now_ms)));
@@ -208,8 +207,8 @@ impl Planned {
         Txn { compares, success: vec![txn::put(key, encode(&last))], failure: Vec::new() }
     }
 
-    fn fire(&self, running: Option<&Known>, time_ms: u64, begins: bool, skipped: u64, now_ms: u64) -> Txn {
-        let running = running.filter(|known| Some(&known.name) == self.running.as_ref());
+    fn fire(&self, running: Option<&JobRecord>, time_ms: u64, begins: bool, skipped: u64, now_ms: u64) -> Txn {
+        let running = running.filter(|record| Some(&record.name) == self.running.as_ref());
         let mut rules = self.schedule.rules.clone();
         // A schedule's deadline is a duration, which its jobs get in full even if they are created late.
         rules.deadline_ms = rules.deadline_ms.map(|time| now_ms + time);
@@ -218,13 +217,13 @@ impl Planned {
             _ if !begins => true,
             (_, None) | (Overlap::Allow, _) => false,
             (Overlap::Skip, Some(_)) => true,
-            (Overlap::Wait | Overlap::Replace, Some(known)) if known.job.state == JobState::Waiting => true,
-            (overlap, Some(known)) => {
-                if overlap == Overlap::Replace && known.job.state != JobState::Cancelling {
-                    more = job::cancel(known, "its schedule has begun the next job", false, now_ms);
+            (Overlap::Wait | Overlap::Replace, Some(record)) if record.job.state == JobState::Waiting => true,
+            (overlap, Some(record)) => {
+                if overlap == Overlap::Replace && record.job.state != JobState::Cancelling {
+                    more = job::cancel(record, "its schedule has begun the next job", false, now_ms);
                 }
                 // Such a schedule cannot have `--after`, only `--after-any`.
-                rules.after.push(known.name.clone());
+                rules.after.push(record.name.clone());
                 rules.after_any = true;
                 false
             }
@@ -323,7 +322,7 @@ mod tests {
     #[test]
     fn all_missed_times_wait_for_their_turn() {
         let planned = planned(Missed::All, Overlap::Wait, Some("s-1"));
-        let running = Known {
+        let running = JobRecord {
             name: "s-1".into(),
             job: planned.job("s-1", Rules::default(), 0),
             changed: Revision(7),
@@ -347,10 +346,10 @@ mod tests {
 
     #[test]
     fn a_job_that_still_runs_is_dealt_with_as_asked() {
-        let known = |state| {
+        let record = |state| {
             let mut job = planned(Missed::Last, Overlap::Skip, None).job("s-1", Rules::default(), 0);
             job.state = state;
-            Known { name: "s-1".into(), job, changed: Revision(7), created: Revision(7) }
+            JobRecord { name: "s-1".into(), job, changed: Revision(7), created: Revision(7) }
         };
         for (overlap, state, makes, cancels) in [
             (Overlap::Skip, JobState::Open, false, false),
@@ -360,7 +359,7 @@ mod tests {
             (Overlap::Replace, JobState::Open, true, true),
         ] {
             let planned = planned(Missed::Last, overlap, Some("s-1"));
-            let step = planned.tick(Some(&known(state)), 11 * HOUR).unwrap().unwrap();
+            let step = planned.tick(Some(&record(state)), 11 * HOUR).unwrap().unwrap();
             let (time, skipped, made) = written(&step);
             assert_eq!((time, skipped, made.is_some()), (11, 2 + u64::from(!makes), makes), "{overlap:?}");
             let waits = matches!(overlap, Overlap::Wait | Overlap::Replace);

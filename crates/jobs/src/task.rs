@@ -9,8 +9,8 @@ use base::Revision;
 use bytes::Bytes;
 use mvcc::{Compare, KeyValue, Op, OpResult, Txn, TxnResult};
 
-use crate::keys::{Entry, Place, Repeated, State};
-use crate::record::{Committed, Damaged, Holder, Past, Slots, Task, decode, encode, split_body, with_body};
+use crate::keys::{Entry, LaneKeys, Repeated, State};
+use crate::record::{Committed, Damaged, Holder, Slots, Task, TaskHistory, decode, encode, split_body, with_body};
 use crate::txn;
 
 /// Maximum changes, and maximum conditions, that a task may commit with its result.
@@ -20,7 +20,7 @@ pub const RESULT_BYTES_MAX: usize = 1_000_000;
 
 /// A task that no worker holds, as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Idle {
+pub struct IdleTask {
     /// The task's index.
     pub index: u32,
     /// Its state.
@@ -28,24 +28,24 @@ pub struct Idle {
     /// When that was written.
     pub changed: Revision,
     /// Its earlier runs.
-    pub past: Past,
+    pub past: TaskHistory,
 }
 
-impl Idle {
+impl IdleTask {
     /// Parses a state key. Returns `None` for other keys, and for running and committed tasks.
     ///
     /// # Errors
     /// The value is malformed.
-    pub fn read(place: &Place, kv: &KeyValue) -> Result<Option<Self>, Damaged> {
-        let Some(Entry::State(state, index)) = place.read(&kv.key) else { return Ok(None) };
+    pub fn read(lane: &LaneKeys, kv: &KeyValue) -> Result<Option<Self>, Damaged> {
+        let Some(Entry::State(state, index)) = lane.read(&kv.key) else { return Ok(None) };
         if matches!(state, State::Running | State::Committed) {
             return Ok(None);
         }
         Ok(Some(Self { index, state, changed: kv.mod_revision, past: decode(kv)? }))
     }
 
-    fn is_unchanged(&self, place: &Place) -> Compare {
-        txn::is_changed_at(place.state(&self.state, self.index), self.changed)
+    fn is_unchanged(&self, lane: &LaneKeys) -> Compare {
+        txn::is_changed_at(lane.state(&self.state, self.index), self.changed)
     }
 }
 
@@ -73,61 +73,61 @@ impl Run {
 
     /// The key that exists as long as the task is held.
     #[must_use]
-    pub fn key(&self, place: &Place) -> Bytes {
-        place.state(&State::Running, self.index)
+    pub fn key(&self, lane: &LaneKeys) -> Bytes {
+        lane.state(&State::Running, self.index)
     }
 
-    fn is_held(&self, place: &Place) -> Compare {
-        txn::is_created_at(self.key(place), self.token)
+    fn is_held(&self, lane: &LaneKeys) -> Compare {
+        txn::is_created_at(self.key(lane), self.token)
     }
 
     /// Deletes the running state and releases its slots.
-    fn leave(&self, place: &Place) -> Vec<Op> {
+    fn leave(&self, lane: &LaneKeys) -> Vec<Op> {
         let Slots { job, key } = self.holder.slots;
-        let mut ops = vec![txn::delete(self.key(place))];
-        ops.extend(job.map(|number| txn::delete(place.job_slot(number))));
+        let mut ops = vec![txn::delete(self.key(lane))];
+        ops.extend(job.map(|number| txn::delete(lane.job_slot(number))));
         if let (Some(name), Some(number)) = (&self.holder.past.key, key) {
-            ops.push(txn::delete(place.key_slot(name, number)));
+            ops.push(txn::delete(lane.key_slot(name, number)));
         }
         ops
     }
 
     /// Reads the next task that waits for this one's key.
-    fn next_in_line(&self, place: &Place) -> Option<Op> {
+    fn next_in_line(&self, lane: &LaneKeys) -> Option<Op> {
         let key = self.holder.past.key.as_ref().filter(|_| self.holder.slots.key.is_some())?;
-        Some(Op::Range(txn::first_of(place.blocked_by(key), 1)))
+        Some(Op::Range(txn::first_of(lane.blocked_by(key), 1)))
     }
 }
 
 /// The guard shared by all claims of a session: the job is open, and the session is alive.
 #[must_use]
-pub fn may_claim(place: &Place, session: &str) -> [Compare; 2] {
-    [txn::exists(place.open()), txn::exists(place.session(session))]
+pub fn may_claim(lane: &LaneKeys, session: &str) -> [Compare; 2] {
+    [txn::exists(lane.open()), txn::exists(lane.session(session))]
 }
 
 /// Retries a claim that may already have been applied. On failure, the response shows who holds the task.
 #[must_use]
-pub fn claim_again(place: &Place, idle: &Idle, holder: &Holder) -> Txn {
-    let mut txn = claim(place, idle, holder);
-    txn.compares.extend(may_claim(place, &holder.session));
-    txn.failure = vec![txn::get(place.state(&State::Running, idle.index)), txn::get(place.task(idle.index))];
+pub fn claim_again(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
+    let mut txn = claim(lane, idle, holder);
+    txn.compares.extend(may_claim(lane, &holder.session));
+    txn.failure = vec![txn::get(lane.state(&State::Running, idle.index)), txn::get(lane.task(idle.index))];
     txn
 }
 
 /// Takes a task, if [`may_claim`] holds: `q`, `b` or `w` becomes `r`.
 #[must_use]
-pub fn claim(place: &Place, idle: &Idle, holder: &Holder) -> Txn {
-    let running = place.state(&State::Running, idle.index);
-    let mut compares = vec![idle.is_unchanged(place)];
-    let mut success = vec![txn::delete(place.state(&idle.state, idle.index)), txn::put(running, encode(holder))];
-    let name = format!("{}/{:08x}", place.job(), idle.index);
-    let job_slot = holder.slots.job.map(|number| place.job_slot(number));
-    let key_slot = holder.slots.key.zip(idle.past.key.as_ref()).map(|(number, key)| place.key_slot(key, number));
+pub fn claim(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
+    let running = lane.state(&State::Running, idle.index);
+    let mut compares = vec![idle.is_unchanged(lane)];
+    let mut success = vec![txn::delete(lane.state(&idle.state, idle.index)), txn::put(running, encode(holder))];
+    let name = format!("{}/{:08x}", lane.job(), idle.index);
+    let job_slot = holder.slots.job.map(|number| lane.job_slot(number));
+    let key_slot = holder.slots.key.zip(idle.past.key.as_ref()).map(|(number, key)| lane.key_slot(key, number));
     for slot in job_slot.into_iter().chain(key_slot) {
         compares.push(txn::is_absent(slot.clone()));
         success.push(txn::put(slot, Bytes::from(name.clone())));
     }
-    success.push(txn::get(place.task(idle.index)));
+    success.push(txn::get(lane.task(idle.index)));
     Txn { compares, success, failure: Vec::new() }
 }
 
@@ -135,7 +135,12 @@ pub fn claim(place: &Place, idle: &Idle, holder: &Holder) -> Txn {
 ///
 /// # Errors
 /// Damaged values.
-pub fn claimed(idle: &Idle, holder: &Holder, revision: Revision, result: &TxnResult) -> Result<Option<Run>, Damaged> {
+pub fn claimed(
+    idle: &IdleTask,
+    holder: &Holder,
+    revision: Revision,
+    result: &TxnResult,
+) -> Result<Option<Run>, Damaged> {
     let mut found = ranges(result);
     if result.succeeded {
         let Some(stored) = found.next().flatten() else { return Err(missing(idle.index)) };
@@ -154,7 +159,7 @@ pub fn claimed(idle: &Idle, holder: &Holder, revision: Revision, result: &TxnRes
 }
 
 fn missing(index: u32) -> Damaged {
-    Damaged { key: format!("task {index:08x}"), why: "it is missing".to_owned() }
+    Damaged { key: format!("task {index:08x}"), reason: "it is missing".to_owned() }
 }
 
 /// The first key-value pair of each read in a response.
@@ -211,26 +216,26 @@ impl Changes {
 
 /// Writes the result of a run, and its changes: `r` becomes `c`.
 #[must_use]
-pub fn commit(place: &Place, run: &Run, result: &[u8], changes: &Changes) -> Txn {
-    let committed = place.state(&State::Committed, run.index);
+pub fn commit(lane: &LaneKeys, run: &Run, result: &[u8], changes: &Changes) -> Txn {
+    let committed = lane.state(&State::Committed, run.index);
     let head = Committed { token: run.token.0, tries: run.holder.past.tries() };
-    let mut ops = run.leave(place);
+    let mut ops = run.leave(lane);
     ops.push(txn::put(committed.clone(), with_body(&head, result)));
     ops.extend(changes.ops.iter().cloned());
-    ops.extend(run.next_in_line(place));
+    ops.extend(run.next_in_line(lane));
     let success = if changes.conditions.is_empty() {
         ops
     } else {
         vec![Op::Txn(Txn { compares: changes.conditions.clone(), success: ops, failure: Vec::new() })]
     };
-    Txn { compares: vec![run.is_held(place)], success, failure: vec![txn::get(committed)] }
+    Txn { compares: vec![run.is_held(lane)], success, failure: vec![txn::get(committed)] }
 }
 
 /// The outcome of a report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// It counts. The next task in line for the key, if there is one.
-    Done(Option<Idle>),
+    Done(Option<IdleTask>),
     /// The task is no longer this worker's; nothing was written.
     Lost,
     /// A condition did not hold, or a change is not allowed; nothing was written, and the task is still held.
@@ -241,7 +246,7 @@ pub enum Outcome {
 ///
 /// # Errors
 /// Damaged values.
-pub fn committed(place: &Place, run: &Run, result: &TxnResult) -> Result<Outcome, Damaged> {
+pub fn committed(lane: &LaneKeys, run: &Run, result: &TxnResult) -> Result<Outcome, Damaged> {
     if !result.succeeded {
         // If the stored result has this token, an earlier attempt wrote it and its response was lost.
         let Some(Some(stored)) = ranges(result).next() else { return Ok(Outcome::Lost) };
@@ -250,66 +255,66 @@ pub fn committed(place: &Place, run: &Run, result: &TxnResult) -> Result<Outcome
     }
     match result.responses.first().map(|response| &response.result) {
         Some(OpResult::Txn(inner)) if !inner.succeeded => Ok(Outcome::Refused),
-        Some(OpResult::Txn(inner)) => next_in_line(place, inner).map(Outcome::Done),
-        _ => next_in_line(place, result).map(Outcome::Done),
+        Some(OpResult::Txn(inner)) => next_in_line(lane, inner).map(Outcome::Done),
+        _ => next_in_line(lane, result).map(Outcome::Done),
     }
 }
 
-fn next_in_line(place: &Place, result: &TxnResult) -> Result<Option<Idle>, Damaged> {
+fn next_in_line(lane: &LaneKeys, result: &TxnResult) -> Result<Option<IdleTask>, Damaged> {
     match ranges(result).last().flatten() {
-        Some(kv) => Idle::read(place, kv),
+        Some(kv) => IdleTask::read(lane, kv),
         None => Ok(None),
     }
 }
 
 /// Ends a run without a result: `r` becomes `w` or `f`, or `q` if the task is only released.
 #[must_use]
-pub fn put_back(place: &Place, run: &Run, to: &State, past: &Past) -> Txn {
-    let mut success = run.leave(place);
-    success.push(txn::put(place.state(to, run.index), encode(past)));
+pub fn put_back(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> Txn {
+    let mut success = run.leave(lane);
+    success.push(txn::put(lane.state(to, run.index), encode(past)));
     if matches!(to, State::Delayed { .. }) {
-        let why = if past.losses > run.holder.past.losses { Repeated::AfterLoss } else { Repeated::AfterError };
-        success.push(txn::put(place.repeated(why, run.index, run.token), Bytes::new()));
+        let reason = if past.losses > run.holder.past.losses { Repeated::AfterLoss } else { Repeated::AfterError };
+        success.push(txn::put(lane.repeated(reason, run.index, run.token), Bytes::new()));
     }
-    success.extend(run.next_in_line(place));
-    Txn { compares: vec![run.is_held(place)], success, failure: Vec::new() }
+    success.extend(run.next_in_line(lane));
+    Txn { compares: vec![run.is_held(lane)], success, failure: Vec::new() }
 }
 
 /// Parses the response to [`put_back`].
 ///
 /// # Errors
 /// Damaged values.
-pub fn was_put_back(place: &Place, result: &TxnResult) -> Result<Outcome, Damaged> {
+pub fn was_put_back(lane: &LaneKeys, result: &TxnResult) -> Result<Outcome, Damaged> {
     // If an earlier attempt succeeded, the task may have moved on. Either way, this worker does not hold it.
-    if result.succeeded { next_in_line(place, result).map(Outcome::Done) } else { Ok(Outcome::Lost) }
+    if result.succeeded { next_in_line(lane, result).map(Outcome::Done) } else { Ok(Outcome::Lost) }
 }
 
 /// Reclaims a run whose session has expired, unless `r/I` was modified after revision `changed`.
 #[must_use]
-pub fn take_back(place: &Place, run: &Run, changed: Revision, to: &State, past: &Past) -> Txn {
-    let mut txn = put_back(place, run, to, past);
-    txn.compares.push(txn::is_changed_at(run.key(place), changed));
-    txn.compares.push(txn::is_absent(place.session(&run.holder.session)));
+pub fn take_back(lane: &LaneKeys, run: &Run, changed: Revision, to: &State, past: &TaskHistory) -> Txn {
+    let mut txn = put_back(lane, run, to, past);
+    txn.compares.push(txn::is_changed_at(run.key(lane), changed));
+    txn.compares.push(txn::is_absent(lane.session(&run.holder.session)));
     txn
 }
 
 /// Puts back a run whose worker has left its pool, unless another pool has adopted it. Adoption keeps the token, so
 /// this compares the holder.
 #[must_use]
-pub fn abandon(place: &Place, run: &Run, to: &State, past: &Past) -> Txn {
-    let mut txn = put_back(place, run, to, past);
-    txn.compares.push(txn::has_value(run.key(place), encode(&run.holder)));
+pub fn abandon(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> Txn {
+    let mut txn = put_back(lane, run, to, past);
+    txn.compares.push(txn::has_value(run.key(lane), encode(&run.holder)));
     txn
 }
 
 /// Moves a run to another session, keeping its token.
 #[must_use]
-pub fn adopt(place: &Place, run: &Run, session: &str) -> Txn {
+pub fn adopt(lane: &LaneKeys, run: &Run, session: &str) -> Txn {
     let holder = Holder { session: session.to_owned(), ..run.holder.clone() };
     Txn {
-        compares: vec![run.is_held(place), txn::exists(place.session(session))],
-        success: vec![txn::put(run.key(place), encode(&holder))],
-        failure: vec![txn::get(run.key(place))],
+        compares: vec![run.is_held(lane), txn::exists(lane.session(session))],
+        success: vec![txn::put(run.key(lane), encode(&holder))],
+        failure: vec![txn::get(run.key(lane))],
     }
 }
 
@@ -326,16 +331,16 @@ pub fn adopted(run: &Run, result: &TxnResult) -> Option<bool> {
 
 /// Changes the state of an idle task.
 #[must_use]
-pub fn shift(place: &Place, idle: &Idle, to: &State, past: &Past) -> Txn {
+pub fn shift(lane: &LaneKeys, idle: &IdleTask, to: &State, past: &TaskHistory) -> Txn {
     let ops =
-        vec![txn::delete(place.state(&idle.state, idle.index)), txn::put(place.state(to, idle.index), encode(past))];
-    Txn { compares: vec![idle.is_unchanged(place)], success: ops, failure: Vec::new() }
+        vec![txn::delete(lane.state(&idle.state, idle.index)), txn::put(lane.state(to, idle.index), encode(past))];
+    Txn { compares: vec![idle.is_unchanged(lane)], success: ops, failure: Vec::new() }
 }
 
 /// Sets a task aside until its key has a free slot.
 #[must_use]
-pub fn set_aside(place: &Place, idle: &Idle, key: &str) -> Txn {
-    shift(place, idle, &State::Blocked { key: key.to_owned(), priority: idle.past.priority }, &idle.past)
+pub fn set_aside(lane: &LaneKeys, idle: &IdleTask, key: &str) -> Txn {
+    shift(lane, idle, &State::Blocked { key: key.to_owned(), priority: idle.past.priority }, &idle.past)
 }
 
 /// The error of a run whose worker is gone.
@@ -343,7 +348,7 @@ pub const LOST: &str = "its worker was lost; it may have run";
 
 /// The state after a failed or lost run: delayed for a retry, or failed.
 #[must_use]
-pub fn after_failure(past: &Past, tries: u32, pause_ms: u64, now_ms: u64, random: u64) -> State {
+pub fn after_failure(past: &TaskHistory, tries: u32, pause_ms: u64, now_ms: u64, random: u64) -> State {
     if past.tries() >= tries {
         return State::Failed;
     }
@@ -362,7 +367,7 @@ mod tests {
 
     #[test]
     fn pauses_double_and_end() {
-        let past = |errors| Past { errors, ..Past::default() };
+        let past = |errors| TaskHistory { errors, ..TaskHistory::default() };
         let until = |errors, random| match after_failure(&past(errors), 100, 1000, 0, random) {
             State::Delayed { until_ms } => until_ms,
             other => panic!("{other:?}"),
@@ -371,7 +376,7 @@ mod tests {
         assert_eq!((until(2, 0), until(3, 0)), (1000, 2000));
         assert_eq!((until(40, 0), until(99, PAUSE_MS_MAX / 2)), (PAUSE_MS_MAX / 2, PAUSE_MS_MAX));
         assert_eq!(after_failure(&past(5), 5, 1000, 0, 0), State::Failed);
-        assert_eq!(after_failure(&Past { losses: 1, ..past(0) }, 1, 1000, 0, 0), State::Failed);
+        assert_eq!(after_failure(&TaskHistory { losses: 1, ..past(0) }, 1, 1000, 0, 0), State::Failed);
     }
 
     #[test]

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use mvcc::{KeyValue, RangeRequest};
 
 use crate::count::Counts;
-use crate::keys::{Entry, Place, State};
-use crate::record::{Damaged, Holder, JobState, Known, decode};
+use crate::keys::{Entry, LaneKeys, State};
+use crate::record::{Damaged, Holder, JobRecord, JobState, decode};
 use crate::txn;
 
 /// Problems that are listed; more are only counted.
@@ -21,8 +21,8 @@ pub const PAGE: usize = 10_000;
 /// A check in progress.
 #[derive(Debug)]
 pub struct Check {
-    known: Known,
-    places: Vec<Place>,
+    record: JobRecord,
+    lanes: Vec<LaneKeys>,
     /// States of each task that were found, by index.
     states: Vec<u8>,
     /// Whether the task itself was found.
@@ -57,11 +57,11 @@ pub struct Verdict {
 impl Check {
     /// A check of this job, as it was read.
     #[must_use]
-    pub fn new(known: Known) -> Self {
-        let count = known.job.tasks as usize;
+    pub fn new(record: JobRecord) -> Self {
+        let count = record.job.tasks as usize;
         Self {
-            places: known.places(),
-            known,
+            lanes: record.lane_keys(),
+            record,
             states: vec![0; count],
             tasks: vec![false; count],
             counts: Counts::default(),
@@ -79,84 +79,86 @@ impl Check {
     /// matter only where `true`.
     #[must_use]
     pub fn ranges(&self) -> Vec<(RangeRequest, bool)> {
-        let of = |place: &Place| {
-            let running = place.group(crate::keys::Group::Running);
-            let all = place.all();
+        let of = |lane: &LaneKeys| {
+            let running = lane.group(crate::keys::Group::Running);
+            let all = lane.all();
             let (before, after) = (running.clone(), txn::end_of(&running));
             [
                 (txn::first(all.clone(), before, PAGE), false),
                 (txn::first_of(running, PAGE), true),
                 (txn::first(after, txn::end_of(&all), PAGE), false),
-                (txn::first_of(place.key_slots(), PAGE), true),
-                (txn::first_of(place.sessions(), PAGE), false),
+                (txn::first_of(lane.key_slots(), PAGE), true),
+                (txn::first_of(lane.sessions(), PAGE), false),
             ]
         };
-        self.places.iter().flat_map(of).collect()
+        self.lanes.iter().flat_map(of).collect()
     }
 
-    fn complain(&mut self, problem: String) {
+    fn report_problem(&mut self, problem: String) {
         if self.problems.len() < SHOWN_MAX { self.problems.push(problem) } else { self.more += 1 }
     }
 
     /// Takes one key into account.
     pub fn see(&mut self, kv: &KeyValue) {
-        if self.places.iter().any(|place| place.read_session(&kv.key).is_some()) {
+        if self.lanes.iter().any(|lane| lane.read_session(&kv.key).is_some()) {
             self.alive.insert(kv.key.clone());
-        } else if let Some(place) = self.places.iter().find(|place| place.read_key_slot(&kv.key).is_some()) {
-            let name = format!("{}/", place.job());
+        } else if let Some(lane) = self.lanes.iter().find(|lane| lane.read_key_slot(&kv.key).is_some()) {
+            let name = format!("{}/", lane.job());
             if kv.value.starts_with(name.as_bytes()) {
                 self.slots.insert(kv.key.clone(), kv.value.clone());
             }
         } else {
-            let found = self.places.iter().find_map(|place| Some((place.clone(), place.read(&kv.key)?)));
+            let found = self.lanes.iter().find_map(|lane| Some((lane.clone(), lane.read(&kv.key)?)));
             match found {
-                Some((place, entry)) => self.see_entry(&place, entry, kv),
-                None => self.complain(format!("{} is not a valid job key", kv.key.escape_ascii())),
+                Some((lane, entry)) => self.visit_entry(&lane, entry, kv),
+                None => self.report_problem(format!("{} is not a valid job key", kv.key.escape_ascii())),
             }
         }
     }
 
-    fn see_entry(&mut self, place: &Place, entry: Entry, kv: &KeyValue) {
+    fn visit_entry(&mut self, lane: &LaneKeys, entry: Entry, kv: &KeyValue) {
         match entry {
             Entry::Load | Entry::Open => {}
             Entry::Slot(_) => drop(self.slots.insert(kv.key.clone(), Bytes::new())),
-            Entry::Repeated(why, ..) => *self.counts.of_repeated(why) += 1,
+            Entry::Repeated(reason, ..) => *self.counts.of_repeated(reason) += 1,
             Entry::Task(index) => match self.tasks.get_mut(index as usize) {
                 Some(found) => *found = true,
-                None => self.complain(format!("task {index:08x} is beyond the job's task count")),
+                None => self.report_problem(format!("task {index:08x} is beyond the job's task count")),
             },
             Entry::State(state, index) => {
                 *self.counts.of(state.group()) += 1;
                 match self.states.get_mut(index as usize) {
                     Some(found) => *found = found.saturating_add(1),
-                    None => self.complain(format!("task {index:08x} has a state and is beyond the job's task count")),
+                    None => {
+                        self.report_problem(format!("task {index:08x} has a state and is beyond the job's task count"))
+                    }
                 }
-                if self.places.len() > 1 && self.known.place_of(index) != *place {
-                    self.complain(format!("task {index:08x} is in the wrong lane"));
+                if self.lanes.len() > 1 && self.record.lane_of(index) != *lane {
+                    self.report_problem(format!("task {index:08x} is in the wrong lane"));
                 }
                 if state == State::Running {
-                    self.see_run(place, index, kv);
+                    self.visit_run(lane, index, kv);
                 }
             }
         }
     }
 
-    fn see_run(&mut self, place: &Place, index: u32, kv: &KeyValue) {
+    fn visit_run(&mut self, lane: &LaneKeys, index: u32, kv: &KeyValue) {
         let holder: Result<Holder, Damaged> = decode(kv);
         let holder = match holder {
             Ok(holder) => holder,
-            Err(damaged) => return self.complain(damaged.to_string()),
+            Err(damaged) => return self.report_problem(damaged.to_string()),
         };
-        let job_slot = holder.slots.job.map(|number| place.job_slot(number));
+        let job_slot = holder.slots.job.map(|number| lane.job_slot(number));
         let key_slot = holder.past.key.as_ref().zip(holder.slots.key);
-        let key_slot = key_slot.map(|(key, number)| place.key_slot(key, number));
+        let key_slot = key_slot.map(|(key, number)| lane.key_slot(key, number));
         for slot in job_slot.into_iter().chain(key_slot) {
             if let Some(other) = self.held.insert(slot.clone(), index) {
                 let slot = slot.escape_ascii();
-                self.complain(format!("tasks {other:08x} and {index:08x} both hold the slot {slot}"));
+                self.report_problem(format!("tasks {other:08x} and {index:08x} both hold the slot {slot}"));
             }
         }
-        self.sessions.entry(place.session(&holder.session)).or_default().push(kv.clone());
+        self.sessions.entry(lane.session(&holder.session)).or_default().push(kv.clone());
         if let Some(key) = holder.past.key {
             *self.keys.entry(key).or_default() += 1;
         }
@@ -167,32 +169,32 @@ impl Check {
     pub fn finish(mut self) -> Verdict {
         let states = std::mem::take(&mut self.states);
         for (index, found) in states.iter().enumerate().filter(|(_, found)| **found != 1) {
-            self.complain(format!("task {index:08x} is in {found} states, not in one"));
+            self.report_problem(format!("task {index:08x} is in {found} states, not in one"));
         }
         let tasks = std::mem::take(&mut self.tasks);
         for (index, _) in tasks.iter().enumerate().filter(|(_, found)| !**found) {
-            self.complain(format!("task {index:08x} is missing"));
+            self.report_problem(format!("task {index:08x} is missing"));
         }
         let (held, slots) = (std::mem::take(&mut self.held), std::mem::take(&mut self.slots));
         for (slot, index) in held.iter().filter(|(slot, _)| !slots.contains_key(*slot)) {
-            self.complain(format!("task {index:08x} runs without its slot {}", slot.escape_ascii()));
+            self.report_problem(format!("task {index:08x} runs without its slot {}", slot.escape_ascii()));
         }
         for slot in slots.keys().filter(|slot| !held.contains_key(*slot)) {
-            self.complain(format!("the slot {} is held by no running task", slot.escape_ascii()));
+            self.report_problem(format!("the slot {} is held by no running task", slot.escape_ascii()));
         }
-        if self.known.job.rules.limit.is_some_and(|limit| self.counts.running > u64::from(limit)) {
-            self.complain(format!("{} tasks run, which is above the limit", self.counts.running));
+        if self.record.job.rules.limit.is_some_and(|limit| self.counts.running > u64::from(limit)) {
+            self.report_problem(format!("{} tasks run, which is above the limit", self.counts.running));
         }
-        let key_limit = self.known.job.rules.key_limit;
+        let key_limit = self.record.job.rules.key_limit;
         for (key, count) in std::mem::take(&mut self.keys).into_iter().filter(|(_, count)| *count > key_limit) {
-            self.complain(format!("{count} tasks with the key {key:?} run, which is above its limit"));
+            self.report_problem(format!("{count} tasks with the key {key:?} run, which is above its limit"));
         }
-        if self.known.job.state == JobState::Ended {
+        if self.record.job.state == JobState::Ended {
             if self.counts.left() > 0 {
-                self.complain(format!("the job has ended, and {} tasks are not final", self.counts.left()));
+                self.report_problem(format!("the job has ended, and {} tasks are not final", self.counts.left()));
             }
-            if self.known.job.report != Some(self.counts) {
-                self.complain("the job's report does not match the states of its tasks".to_owned());
+            if self.record.job.report != Some(self.counts) {
+                self.report_problem("the job's report does not match the states of its tasks".to_owned());
             }
         }
         let lost = self.sessions.iter().filter(|(session, _)| !self.alive.contains(*session));

@@ -9,137 +9,48 @@
 //! add_workers, finished, wake, on_scan, on_response, session_* ──► WorkerPool ── poll(now) ──► Effect
 //! ```
 
+mod effect;
 mod responses;
+mod scan;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use base::{Prng, Revision};
 use bytes::Bytes;
-use mvcc::{Txn, TxnResult};
 
-use crate::batch::{Batch, PARTS_MAX};
-use crate::keys::{Place, State};
-use crate::queue::{Free, Look, Seen, Taken, WINDOW};
-use crate::record::{Holder, JobState, Known, Past};
-use crate::task::{self, Changes, Idle, Outcome, Run};
+pub use self::effect::{Effect, End, StopReason, StoreResponse};
+use crate::keys::LaneKeys;
+use crate::queue::{QueueScan, SlotUsage, WINDOW};
+use crate::record::{Holder, JobRecord};
+use crate::task::{IdleTask, Run};
 
 /// Maximum requests in flight. Steps that arrive meanwhile are batched into the next request.
 const BATCHES_MAX: usize = 2;
 /// The pause between queue scans. It grows with each consecutive empty scan.
-const LOOK_PAUSE_MS: std::ops::RangeInclusive<u64> = 10..=160;
+const SCAN_PAUSE_MS: std::ops::RangeInclusive<u64> = 10..=160;
 /// How often a pool that holds tasks checks whether they are still wanted.
 const CHECK_MS: u64 = 1000;
 /// An unused session is closed after this time.
 const SESSION_IDLE_MS: u64 = 10_000;
 /// The backoff after a request without a response.
 const RETRY_MS: std::ops::RangeInclusive<u64> = 50..=2000;
-/// How long a worker that times out a run itself has to report it.
-const LATE_GRACE_MS: u64 = 2000;
-/// One in this many claims goes to the lowest priority that has tasks.
-const LOWEST_EVERY: usize = 16;
-/// Error texts are truncated to this size.
-pub const ERROR_BYTES_MAX: usize = 4096;
-
-/// An action for the host.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
-    /// Run this read, and pass the response to [`WorkerPool::on_scan`](super::WorkerPool::on_scan).
-    Look(Txn),
-    /// Run this write, and pass the number and response to [`WorkerPool::on_response`](super::WorkerPool::on_response).
-    Write(u64, Txn),
-    /// Create a lease with a session key, and call `session_opened` or `session_lost` on the pool.
-    OpenSession,
-    /// Revoke the lease of this session.
-    CloseSession(String),
-    /// Assign this run to a worker, and call `finished` on the pool when it ends.
-    Start(Box<Run>),
-    /// Stop the worker, and call `finished` with [`End::Released`], or with [`End::interrupted`] for
-    /// [`StopReason::Closing`].
-    Stop(u32, Revision, Why),
-    /// The outcome of a report.
-    Told(u32, Revision, Outcome),
-    /// A warning for the operator.
-    Complain(String),
-    /// No work remains, for this reason.
-    Ended(String),
-    /// The job has not ended, but this pool cannot work on it, for this reason.
-    GiveUp(String),
-}
-
-/// Why a worker must stop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
-    /// Another worker holds the task, or may hold it.
-    Lost,
-    /// The run exceeded the job's timeout.
-    Late,
-    /// The job was cancelled.
-    Cancelled,
-    /// The crew is closing.
-    Closing,
-}
-
-/// How a run ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
-    /// With a result.
-    Done(Bytes, Changes),
-    /// With an error, and `true` if a retry would not help.
-    Failed(String, bool),
-    /// Without running: the task is released for another worker.
-    Released,
-    /// With an unknown outcome: the worker was lost.
-    Lost,
-}
-
-impl End {
-    /// The target could not be read. Another worker may succeed, unless the target cannot be a key: earlier releases
-    /// accepted such tasks.
-    #[must_use]
-    pub fn unread(task: &crate::Task) -> Self {
-        crate::input::check_target(task).map_or_else(|reason| Self::Failed(reason, true), |()| Self::Released)
-    }
-
-    /// The end of a run whose worker is shutting down. It counts as an attempt, since the task may have had its effect.
-    #[must_use]
-    pub fn interrupted() -> Self {
-        Self::Failed("its worker was stopped; it may have run".to_owned(), false)
-    }
-
-    /// The end of a run that exceeded `timeout`.
-    #[must_use]
-    pub fn late(timeout: Duration) -> Self {
-        Self::Failed(format!("no result within {timeout:?}"), false)
-    }
-}
-
-/// The store's response to a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
-    /// Applied at this revision.
-    Done(Revision, TxnResult),
-    /// The outcome is unknown, or the failure is transient.
-    Unknown,
-    /// Rejected permanently.
-    Refused(String),
-}
 
 #[derive(Debug, Clone)]
-enum CrewStep {
-    Claim(Idle, Holder),
-    SetAside(Idle),
+enum Step {
+    Claim(IdleTask, Holder),
+    SetAside(IdleTask),
     Report(u32),
     Adopt(u32, String),
 }
 
 #[derive(Debug, Clone)]
-struct Sending {
-    step: CrewStep,
+struct PendingStep {
+    step: Step,
     /// Sent alone, because it may be the reason why its batch was rejected.
     alone: bool,
     /// A claim under the batch's shared guard; see [`Batch::add_shared`](crate::batch::Batch::add_shared).
-    alike: bool,
+    shared: bool,
 }
 
 #[derive(Debug)]
@@ -166,37 +77,37 @@ enum Session {
 
 /// The workers of one job behind one session.
 #[derive(Debug)]
-pub struct Crew {
-    known: Known,
-    place: Place,
+pub struct WorkerPool {
+    record: JobRecord,
+    lane: LaneKeys,
     prng: Prng,
     /// How long an idle pool waits for a wake-up before it scans anyway.
-    patience_ms: u64,
+    poll_interval_ms: u64,
     /// Workers without a task.
-    room: usize,
+    idle_workers: usize,
     /// Scans even without workers, because a [`crate::PoolSet`] assigns them on demand.
-    is_scout: bool,
+    always_scans: bool,
     session: Session,
     idle_since_ms: u64,
-    queue: VecDeque<Idle>,
+    queue: VecDeque<IdleTask>,
     /// Tasks of the lowest priority; they may be in the queue as well.
-    lowest: Vec<Idle>,
-    /// Claims so far. Turns are counted here because each look replaces the queue.
+    lowest: Vec<IdleTask>,
+    /// Claims so far. Turns are counted here because each scan replaces the queue.
     claims: usize,
     has_more: bool,
     /// A task could not be tried because all slots are taken.
     is_full: bool,
-    taken: Taken,
+    taken: SlotUsage,
     claiming: BTreeSet<u32>,
     /// Tasks claimed since the current scan started, which may still list them.
     fresh: BTreeSet<u32>,
     held: BTreeMap<u32, Held>,
-    steps: VecDeque<Sending>,
-    sent: BTreeMap<u64, Vec<Sending>>,
+    steps: VecDeque<PendingStep>,
+    sent: BTreeMap<u64, Vec<PendingStep>>,
     next_batch: u64,
-    look: Option<Look>,
-    looked_ms: Option<u64>,
-    look_pause_ms: u64,
+    scan: Option<QueueScan>,
+    scanned_ms: Option<u64>,
+    scan_pause_ms: u64,
     next_due_ms: Option<u64>,
     blocked_from: Bytes,
     is_woken: bool,
@@ -208,17 +119,17 @@ pub struct Crew {
     effects: Vec<Effect>,
 }
 
-impl Crew {
-    /// A crew for the tasks of a job in one of its lanes, without workers yet.
+impl WorkerPool {
+    /// A pool for the tasks of a job in one of its lanes, without workers yet.
     #[must_use]
-    pub fn new(known: Known, place: Place, seed: u64, patience_ms: u64) -> Self {
+    pub fn new(record: JobRecord, lane: LaneKeys, seed: u64, poll_interval_ms: u64) -> Self {
         Self {
-            place,
-            known,
+            lane,
+            record,
             prng: Prng::new(seed),
-            patience_ms,
-            room: 0,
-            is_scout: false,
+            poll_interval_ms,
+            idle_workers: 0,
+            always_scans: false,
             session: Session::Closed,
             idle_since_ms: 0,
             queue: VecDeque::new(),
@@ -226,16 +137,16 @@ impl Crew {
             claims: 0,
             has_more: false,
             is_full: false,
-            taken: Taken::default(),
+            taken: SlotUsage::default(),
             claiming: BTreeSet::new(),
             fresh: BTreeSet::new(),
             held: BTreeMap::new(),
             steps: VecDeque::new(),
             sent: BTreeMap::new(),
             next_batch: 0,
-            look: None,
-            looked_ms: None,
-            look_pause_ms: *LOOK_PAUSE_MS.start(),
+            scan: None,
+            scanned_ms: None,
+            scan_pause_ms: *SCAN_PAUSE_MS.start(),
             next_due_ms: None,
             blocked_from: Bytes::new(),
             is_woken: false,
@@ -249,41 +160,41 @@ impl Crew {
 
     /// The keys of its lane.
     #[must_use]
-    pub fn place(&self) -> &Place {
-        &self.place
+    pub fn lane(&self) -> &LaneKeys {
+        &self.lane
     }
 
     /// The job as last read.
     #[must_use]
-    pub fn job(&self) -> &Known {
-        &self.known
+    pub fn job(&self) -> &JobRecord {
+        &self.record
     }
 
     /// Workers without a task.
     #[must_use]
-    pub fn room(&self) -> usize {
-        self.room
+    pub fn idle_workers(&self) -> usize {
+        self.idle_workers
     }
 
     /// Adds idle workers.
-    pub fn ready(&mut self, more: usize) {
-        self.room += more;
+    pub fn add_workers(&mut self, more: usize) {
+        self.idle_workers += more;
     }
 
     /// Removes idle workers.
-    pub fn left(&mut self, fewer: usize) {
-        self.room = self.room.saturating_sub(fewer);
+    pub fn remove_workers(&mut self, fewer: usize) {
+        self.idle_workers = self.idle_workers.saturating_sub(fewer);
     }
 
     /// Makes the pool scan for tasks even when it has no workers.
-    pub fn scout(&mut self) {
-        self.is_scout = true;
+    pub fn scan_without_workers(&mut self) {
+        self.always_scans = true;
     }
 
     /// Removes the workers for which it has no tasks, and returns their number.
     pub fn withdraw(&mut self) -> usize {
         let surplus = self.free().saturating_sub(self.waiting());
-        self.room -= surplus;
+        self.idle_workers -= surplus;
         surplus
     }
 
@@ -300,7 +211,7 @@ impl Crew {
     }
 
     /// Notifies the pool that the job has changed.
-    pub fn woken(&mut self) {
+    pub fn wake(&mut self) {
         self.is_woken = true;
     }
 
@@ -311,7 +222,7 @@ impl Crew {
     }
 
     /// Takes over the stored run of a reconnecting worker. Returns false if the run is already lost or being stopped.
-    pub fn bring(&mut self, run: Run) -> bool {
+    pub fn adopt(&mut self, run: Run) -> bool {
         let (index, session) = (run.index, run.holder.session.clone());
         match self.held.get_mut(&index) {
             Some(held) if held.run.token != run.token || held.is_stopping || held.end == Some(End::Lost) => {
@@ -327,7 +238,7 @@ impl Crew {
         if let Session::Open(id) = &self.session
             && *id != session
         {
-            self.push(CrewStep::Adopt(index, id.clone()));
+            self.push(Step::Adopt(index, id.clone()));
         }
         true
     }
@@ -337,16 +248,16 @@ impl Crew {
         let Some(held) = self.held.get_mut(&index).filter(|held| held.run.token == token) else { return };
         if held.end.is_none() {
             held.end = Some(end);
-            self.push(CrewStep::Report(index));
+            self.push(Step::Report(index));
         }
     }
 
     /// Notifies the pool that its session is open.
     pub fn session_opened(&mut self, id: &str) {
         self.session = Session::Open(id.to_owned());
-        let strange = self.held.values().filter(|held| held.end.is_none() && held.run.holder.session != id);
-        let strange: Vec<_> = strange.map(|held| held.run.index).collect();
-        strange.into_iter().for_each(|index| self.push(CrewStep::Adopt(index, id.to_owned())));
+        let foreign = self.held.values().filter(|held| held.end.is_none() && held.run.holder.session != id);
+        let foreign: Vec<_> = foreign.map(|held| held.run.index).collect();
+        foreign.into_iter().for_each(|index| self.push(Step::Adopt(index, id.to_owned())));
     }
 
     /// Whether this is its session.
@@ -364,9 +275,9 @@ impl Crew {
     /// Releases all tasks. Closing is complete when [`WorkerPool::is_done`] returns true.
     pub fn close(&mut self) {
         self.is_closing = true;
-        self.room = 0;
+        self.idle_workers = 0;
         self.queue.clear();
-        self.stop_all(Why::Closing);
+        self.stop_all(StopReason::Closing);
     }
 
     /// Whether no task is held and no write is pending.
@@ -377,13 +288,13 @@ impl Crew {
 
     /// Whether it wants tasks and the last scan found none.
     #[must_use]
-    pub fn is_hungry(&self) -> bool {
-        self.looked_ms.is_some() && self.wants_tasks() && !self.has_more && !self.is_closing
+    pub fn is_starved(&self) -> bool {
+        self.scanned_ms.is_some() && self.wants_tasks() && !self.has_more && !self.is_closing
     }
 
     /// Returns the actions that are due.
     pub fn poll(&mut self, now_ms: u64) -> Vec<Effect> {
-        self.maybe_look(now_ms);
+        self.maybe_scan(now_ms);
         self.maybe_change_session(now_ms);
         while self.sent.len() < BATCHES_MAX && now_ms >= self.resume_ms && self.send(now_ms) {}
         if self.held.is_empty()
@@ -395,19 +306,21 @@ impl Crew {
         std::mem::take(&mut self.effects)
     }
 
-    /// When to call [`Crew::poll`] again if nothing happens before.
+    /// When to call [`WorkerPool::poll`] again if nothing happens before.
     #[must_use]
     pub fn wake_ms(&self) -> u64 {
-        let looked = self.looked_ms.unwrap_or(0);
+        let last_scan_ms = self.scanned_ms.unwrap_or(0);
         let mut next = u64::MAX;
-        if self.look.is_none() {
+        if self.scan.is_none() {
             if self.needs_checks() {
-                next = looked + CHECK_MS;
+                next = last_scan_ms + CHECK_MS;
             }
             if self.wants_tasks() {
                 let is_urgent = self.is_woken || self.has_more && !self.is_full;
-                let due = self.next_due_ms.unwrap_or(u64::MAX).max(looked + self.look_pause_ms);
-                next = next.min(due).min(looked + if is_urgent { self.look_pause_ms } else { self.patience_ms });
+                let due = self.next_due_ms.unwrap_or(u64::MAX).max(last_scan_ms + self.scan_pause_ms);
+                next = next
+                    .min(due)
+                    .min(last_scan_ms + if is_urgent { self.scan_pause_ms } else { self.poll_interval_ms });
             }
             next = next.max(self.resume_ms);
         }
@@ -421,8 +334,8 @@ impl Crew {
         next
     }
 
-    fn push(&mut self, step: CrewStep) {
-        self.steps.push_back(Sending { step, alone: false, alike: false });
+    fn push(&mut self, step: Step) {
+        self.steps.push_back(PendingStep { step, alone: false, shared: false });
     }
 
     fn wait(&mut self, now_ms: u64) {
@@ -432,130 +345,24 @@ impl Crew {
 
     /// Idle workers for which no claim is pending.
     pub(crate) fn free(&self) -> usize {
-        if self.is_closing { 0 } else { self.room.saturating_sub(self.claiming.len()) }
+        if self.is_closing { 0 } else { self.idle_workers.saturating_sub(self.claiming.len()) }
     }
 
     fn wants_tasks(&self) -> bool {
         let enough = if self.has_more { WINDOW / 4 } else { 1 };
-        (self.free() > 0 || self.is_scout) && (self.is_full || self.queue.len() < enough)
+        (self.free() > 0 || self.always_scans) && (self.is_full || self.queue.len() < enough)
     }
 
     /// Whether it must scan periodically even without idle workers: the job may have ended, or another pool may have
     /// claimed the queued tasks.
     fn needs_checks(&self) -> bool {
-        !self.held.is_empty() || self.is_woken && !self.is_closing || self.is_scout && !self.queue.is_empty()
+        !self.held.is_empty() || self.is_woken && !self.is_closing || self.always_scans && !self.queue.is_empty()
     }
 
-    fn maybe_look(&mut self, now_ms: u64) {
-        if self.look.is_some() || now_ms < self.resume_ms || self.is_closing && self.held.is_empty() {
-            return;
-        }
-        let since = self.looked_ms.map_or(u64::MAX, |looked| now_ms.saturating_sub(looked));
-        let is_due = self.next_due_ms.is_some_and(|due| due <= now_ms);
-        let finds = (self.has_more && !self.is_full) || self.is_woken || is_due || since >= self.patience_ms;
-        let checks = self.needs_checks() && since >= CHECK_MS;
-        if since >= self.look_pause_ms && (checks || self.wants_tasks() && finds) {
-            let look = Look::new(&self.known, &self.place, now_ms, std::mem::take(&mut self.blocked_from));
-            self.effects.push(Effect::Look(look.request()));
-            self.look = Some(look);
-            self.looked_ms = Some(now_ms);
-            self.is_woken = false;
-            self.fresh.clone_from(&self.claiming);
-        }
-    }
-
-    /// Handles the response to a scan.
-    pub fn looked(&mut self, answer: Answer, now_ms: u64) {
-        let Some(look) = self.look.take() else { return };
-        self.stop_late_runs(now_ms);
-        let seen = match answer {
-            // A lagging member may not have seen the job yet, or its latest state.
-            Answer::Done(revision, result) if revision >= self.known.changed => look.read(result, &mut self.prng),
-            Answer::Done(..) | Answer::Unknown => {
-                self.is_woken = true;
-                return self.wait(now_ms);
-            }
-            Answer::Refused(reason) => return self.effects.push(Effect::GiveUp(reason)),
-        };
-        match seen {
-            Ok(seen) => self.see(seen),
-            Err(damaged) => self.effects.push(Effect::GiveUp(damaged.to_string())),
-        }
-    }
-
-    /// Fails the timed-out runs of unresponsive workers: while a task is held, no other worker of this pool gets it.
-    fn stop_late_runs(&mut self, now_ms: u64) {
-        let timeout_ms = self.known.job.rules.timeout_ms;
-        let mut late = Vec::new();
-        for held in self.held.values_mut().filter(|held| held.end.is_none()) {
-            if now_ms.saturating_sub(*held.noticed_ms.get_or_insert(now_ms) + LATE_GRACE_MS) >= timeout_ms {
-                held.is_stopping = true;
-                late.push((held.run.index, held.run.token));
-            }
-        }
-        for (index, token) in late {
-            self.effects.push(Effect::Stop(index, token, Why::Late));
-            self.finished(index, token, End::late(Duration::from_millis(timeout_ms)));
-        }
-    }
-
-    /// Stops the runs whose tasks are back in the queue, because they were reclaimed.
-    fn stop_lost_runs(&mut self, queued: &[Idle]) {
-        for idle in queued {
-            let Some(held) = self.held.get_mut(&idle.index) else { continue };
-            if idle.changed > held.run.token && held.end.is_none() && !held.is_stopping {
-                held.is_stopping = true;
-                self.effects.push(Effect::Stop(idle.index, held.run.token, Why::Lost));
-            }
-        }
-    }
-
-    fn see(&mut self, mut seen: Seen) {
-        self.effects.extend(seen.damaged.drain(..).map(|damaged| Effect::Complain(damaged.to_string())));
-        // A new job of the same name may have other lanes: it needs a crew of its own.
-        let Some(job) = seen.job.take().filter(|job| job.created == self.known.created) else {
-            self.over = Some("the job was removed".to_owned());
-            (self.has_more, self.next_due_ms) = (false, None);
-            self.queue.clear();
-            return self.stop_all(Why::Lost);
-        };
-        self.known = job;
-        match self.known.job.state {
-            JobState::Ended | JobState::Removing => {
-                self.over = Some(self.known.job.shortfall().unwrap_or_else(|| "all tasks are done".to_owned()));
-                self.stop_all(Why::Lost);
-            }
-            JobState::Cancelling if !self.known.job.lets_finish => self.stop_all(Why::Cancelled),
-            _ => self.over = None,
-        }
-        self.stop_lost_runs(&seen.tasks);
-        self.taken.see(&seen, self.known.limit_in(&self.place));
-        for held in self.held.values() {
-            self.taken.add(held.run.holder.past.key.as_ref(), held.run.holder.slots);
-        }
-        for sending in self.steps.iter().chain(self.sent.values().flatten()) {
-            if let CrewStep::Claim(idle, holder) = &sending.step {
-                self.taken.add(idle.past.key.as_ref(), holder.slots);
-            }
-        }
-        self.is_full = false;
-        self.has_more = seen.has_more && seen.is_open;
-        self.next_due_ms = seen.next_due_ms.filter(|_| seen.is_open);
-        self.blocked_from = seen.blocked_from;
-        self.lowest = seen.lowest;
-        self.queue.clear();
-        if seen.is_open && !self.is_closing {
-            let is_new = |idle: &Idle| !self.fresh.contains(&idle.index) && !self.held.contains_key(&idle.index);
-            self.queue.extend(seen.tasks.into_iter().filter(is_new));
-        }
-        let longer = (self.look_pause_ms * 2).min(*LOOK_PAUSE_MS.end());
-        self.look_pause_ms = if self.queue.is_empty() { longer } else { *LOOK_PAUSE_MS.start() };
-    }
-
-    fn stop_all(&mut self, why: Why) {
+    fn stop_all(&mut self, reason: StopReason) {
         for held in self.held.values_mut().filter(|held| held.end.is_none() && !held.is_stopping) {
             held.is_stopping = true;
-            self.effects.push(Effect::Stop(held.run.index, held.run.token, why));
+            self.effects.push(Effect::Stop(held.run.index, held.run.token, reason));
         }
     }
 
@@ -580,136 +387,4 @@ impl Crew {
             Session::Closed | Session::Opening | Session::Open(_) => {}
         }
     }
-
-    /// Sends the pending steps, and as many claims as fit. Returns whether anything was sent.
-    fn send(&mut self, now_ms: u64) -> bool {
-        let (mut batch, mut going) = (Batch::default(), Vec::new());
-        for _ in 0..self.steps.len().min(2 * PARTS_MAX) {
-            if going.len() == PARTS_MAX {
-                break;
-            }
-            let Some(sending) = self.steps.pop_front() else { break };
-            let Some(part) = self.part(&sending, now_ms) else { continue };
-            if sending.alone && !batch.is_empty() || batch.add(part).is_err() {
-                self.steps.push_back(sending);
-                continue;
-            }
-            let is_alone = sending.alone;
-            going.push(sending);
-            if is_alone {
-                return self.write(batch, going);
-            }
-        }
-        while going.len() < PARTS_MAX
-            && let Some(step) = self.next_claim(now_ms)
-        {
-            let CrewStep::Claim(idle, holder) = &step else {
-                self.push(step);
-                continue;
-            };
-            let common = task::may_claim(&self.place, &holder.session);
-            let is_full = batch.add_alike(&common, task::claim(&self.place, idle, holder)).is_err();
-            if is_full {
-                self.push(step);
-                break;
-            }
-            going.push(Sending { step, alone: false, alike: true });
-        }
-        !batch.is_empty() && self.write(batch, going)
-    }
-
-    fn write(&mut self, batch: Batch, going: Vec<Sending>) -> bool {
-        self.next_batch += 1;
-        self.effects.push(Effect::Write(self.next_batch, batch.into_txn()));
-        self.sent.insert(self.next_batch, going);
-        true
-    }
-
-    fn is_turn_of_lowest(&self) -> bool {
-        self.claims % LOWEST_EVERY == LOWEST_EVERY - 1
-    }
-
-    /// Takes the task whose turn it is out of the queue.
-    fn next_task(&mut self) -> Option<Idle> {
-        if self.is_turn_of_lowest() && !self.queue.is_empty() {
-            self.lowest.retain(|idle| !self.fresh.contains(&idle.index));
-            if let Some(idle) = self.lowest.pop() {
-                self.queue.retain(|other| other.index != idle.index);
-                return Some(idle);
-            }
-        }
-        self.queue.pop_front()
-    }
-
-    /// The next task to try, with its slots.
-    fn next_claim(&mut self, now_ms: u64) -> Option<CrewStep> {
-        let Session::Open(session) = self.session.clone() else { return None };
-        while self.free() > 0 {
-            let idle = self.next_task()?;
-            if self.held.contains_key(&idle.index) || self.claiming.contains(&idle.index) {
-                continue;
-            }
-            match self.taken.take(&self.known, &idle, &mut self.prng) {
-                Free::Slots(slots) => {
-                    self.claims += 1;
-                    self.claiming.insert(idle.index);
-                    self.fresh.insert(idle.index);
-                    let holder = Holder { session, since_ms: now_ms, slots, past: idle.past.clone() };
-                    return Some(CrewStep::Claim(idle, holder));
-                }
-                Free::JobIsFull => {
-                    if self.is_turn_of_lowest() {
-                        self.lowest.push(idle.clone());
-                    }
-                    self.queue.push_front(idle);
-                    self.is_full = true;
-                    return None;
-                }
-                Free::KeyIsFull if matches!(idle.state, State::Blocked { .. }) => {}
-                Free::KeyIsFull => return Some(CrewStep::SetAside(idle)),
-            }
-        }
-        None
-    }
-
-    /// The transaction for a step, or `None` if the step is obsolete.
-    fn part(&mut self, sending: &Sending, now_ms: u64) -> Option<Txn> {
-        match &sending.step {
-            CrewStep::Claim(idle, holder) => Some(task::claim_again(&self.place, idle, holder)),
-            CrewStep::SetAside(idle) => Some(task::set_aside(&self.place, idle, idle.past.key.as_ref()?)),
-            CrewStep::Adopt(index, session) => {
-                let held = self.held.get(index).filter(|held| held.end.is_none())?;
-                Some(task::adopt(&self.place, &held.run, session))
-            }
-            CrewStep::Report(index) => {
-                let held = self.held.get(index)?;
-                let (run, past) = (&held.run, &held.run.holder.past);
-                Some(match held.end.as_ref()? {
-                    End::Done(result, changes) => task::commit(&self.place, run, result, changes),
-                    End::Released => task::put_back(&self.place, run, &State::Ready { priority: past.priority }, past),
-                    End::Failed(error, is_final) => {
-                        let past = Past { errors: past.errors + 1, error: shortened(error), ..past.clone() };
-                        let to =
-                            if *is_final { State::Failed } else { after(&self.known, &past, now_ms, &mut self.prng) };
-                        task::put_back(&self.place, run, &to, &past)
-                    }
-                    End::Lost => {
-                        let past = Past { losses: past.losses + 1, error: task::LOST.to_owned(), ..past.clone() };
-                        let to = after(&self.known, &past, now_ms, &mut self.prng);
-                        task::abandon(&self.place, run, &to, &past)
-                    }
-                })
-            }
-        }
-    }
-}
-
-fn after(known: &Known, past: &Past, now_ms: u64, prng: &mut Prng) -> State {
-    let rules = &known.job.rules;
-    task::after_failure(past, rules.tries, rules.pause_ms, now_ms, prng.next_u64())
-}
-
-/// Truncates an error text at a character boundary.
-fn shortened(error: &str) -> String {
-    error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()
 }

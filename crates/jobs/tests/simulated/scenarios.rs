@@ -2,7 +2,10 @@
 
 use base::Prng;
 use jobs::keys::State;
-use jobs::{Answer, Changes, Control, Counts, Crew, Effect, End, Job, JobState, Known, Rules, Run, Task, Why};
+use jobs::{
+    Changes, Control, Counts, Effect, End, Job, JobRecord, JobState, Rules, Run, StopReason, StoreResponse, Task,
+    WorkerPool,
+};
 use jobs::{count, job, keys, lanes, reaper, txn};
 
 use crate::store::{Planted, Store};
@@ -14,15 +17,15 @@ struct Stage {
 
 impl Stage {
     fn new() -> Self {
-        Self { store: Store::new(vec![jobs::Place::new("none", "0000")], Planted::Nothing), now_ms: 1000 }
+        Self { store: Store::new(vec![jobs::LaneKeys::new("none", "0000")], Planted::Nothing), now_ms: 1000 }
     }
 
-    fn known(&self, name: &str) -> Known {
-        Known::read(&self.store.get(keys::job(name)).expect("the job is there")).expect("readable")
+    fn record(&self, name: &str) -> JobRecord {
+        JobRecord::read(&self.store.get(keys::job(name)).expect("the job is there")).expect("readable")
     }
 
     fn counts(&mut self, name: &str) -> Counts {
-        count::read(&self.store.apply(count::request(&self.known(name))).1)
+        count::read(&self.store.apply(count::request(&self.record(name).lane_keys())).1)
     }
 
     /// A job with a task for each of these priorities.
@@ -35,28 +38,28 @@ impl Stage {
         let tasks: Vec<_> = priorities.iter().map(task).collect();
         let job = Job::new(lanes::spread(name, 1, 1), rules, self.now_ms).with(&job::List::of(&tasks));
         self.store.apply(job::create(name, &job));
-        let (known, nothing) = (self.known(name), job::Loaded::read(None, 0).expect("nothing is there"));
-        self.store.apply(job::load(&known.place_of(0), &nothing, &tasks, None));
-        self.store.apply(job::loaded(&known, self.now_ms));
+        let (record, nothing) = (self.record(name), job::Loaded::read(None, 0).expect("nothing is there"));
+        self.store.apply(job::load(&record.lane_of(0), &nothing, &tasks, None));
+        self.store.apply(job::loaded(&record, self.now_ms));
     }
 
-    fn crew(&self, name: &str) -> Crew {
-        Crew::new(self.known(name), self.known(name).place_of(0), 1, 1000)
+    fn pool(&self, name: &str) -> WorkerPool {
+        WorkerPool::new(self.record(name), self.record(name).lane_of(0), 1, 1000)
     }
 
     /// Advances time by a second, and returns the pool's effects for its workers.
-    fn turn(&mut self, crew: &mut Crew) -> Vec<Effect> {
+    fn turn(&mut self, pool: &mut WorkerPool) -> Vec<Effect> {
         self.now_ms += 1000;
         let mut rest = Vec::new();
         for _ in 0..6 {
-            for effect in crew.poll(self.now_ms) {
+            for effect in pool.poll(self.now_ms) {
                 match effect {
-                    Effect::Look(look) => crew.looked(self.answer(look), self.now_ms),
-                    Effect::Write(number, write) => crew.answered(number, self.answer(write), self.now_ms),
+                    Effect::Scan(scan) => pool.on_scan(self.response(scan), self.now_ms),
+                    Effect::Write(number, write) => pool.on_response(number, self.response(write), self.now_ms),
                     Effect::OpenSession => {
                         let id = self.now_ms.to_string();
-                        self.store.apply(txn::always(vec![txn::put(crew.place().session(&id), "".into())]));
-                        crew.session_opened(&id);
+                        self.store.apply(txn::always(vec![txn::put(pool.lane().session(&id), "".into())]));
+                        pool.session_opened(&id);
                     }
                     other => rest.push(other),
                 }
@@ -65,24 +68,24 @@ impl Stage {
         rest
     }
 
-    fn answer(&mut self, request: mvcc::Txn) -> Answer {
+    fn response(&mut self, request: mvcc::Txn) -> StoreResponse {
         let (revision, result) = self.store.apply(request);
-        Answer::Done(revision, result)
+        StoreResponse::Done(revision, result)
     }
 
-    fn start(&mut self, crew: &mut Crew) -> Run {
-        crew.ready(1);
-        match self.turn(crew).pop() {
+    fn start(&mut self, pool: &mut WorkerPool) -> Run {
+        pool.add_workers(1);
+        match self.turn(pool).pop() {
             Some(Effect::Start(run)) => *run,
             other => panic!("no task was started: {other:?}"),
         }
     }
 
     /// Does one task, and returns its priority.
-    fn work(&mut self, crew: &mut Crew) -> u8 {
-        let run = self.start(crew);
-        crew.finished(run.index, run.token, End::Done("".into(), Changes::default()));
-        self.turn(crew);
+    fn work(&mut self, pool: &mut WorkerPool) -> u8 {
+        let run = self.start(pool);
+        pool.finished(run.index, run.token, End::Done("".into(), Changes::default()));
+        self.turn(pool);
         run.task.priority
     }
 
@@ -91,9 +94,9 @@ impl Stage {
         let mut prng = Prng::new(1);
         for _ in 0..8 {
             let (jobs, _) = reaper::listed(&self.store.range(&reaper::list()));
-            for known in jobs.values() {
-                let (_, seen) = self.store.apply(reaper::look(known, &mut prng));
-                for step in reaper::steps(known, &jobs, seen, self.now_ms, &mut prng).expect("readable") {
+            for record in jobs.values() {
+                let (_, scanned) = self.store.apply(reaper::scan(record, &mut prng));
+                for step in reaper::steps(record, &jobs, scanned, self.now_ms, &mut prng).expect("readable") {
                     self.store.apply(step);
                 }
             }
@@ -101,9 +104,9 @@ impl Stage {
     }
 
     fn control(&mut self, name: &str, control: &Control) -> JobState {
-        self.store.apply(control.step(&self.known(name), self.now_ms).expect("allowed"));
+        self.store.apply(control.step(&self.record(name), self.now_ms).expect("allowed"));
         self.keep();
-        self.known(name).job.state
+        self.record(name).job.state
     }
 }
 
@@ -112,24 +115,24 @@ fn after(names: &[&str]) -> Rules {
 }
 
 #[test]
-fn only_the_crew_that_a_worker_came_to_last_can_call_it_lost() {
+fn only_the_pool_that_a_worker_came_to_last_can_call_it_lost() {
     for comes_back in [false, true] {
         let mut stage = Stage::new();
         stage.submit("a", Rules::default(), &[0]);
-        let (mut left, mut last) = (stage.crew("a"), stage.crew("a"));
+        let (mut left, mut last) = (stage.pool("a"), stage.pool("a"));
         let run = stage.start(&mut left);
-        assert!(last.bring(run.clone()));
+        assert!(last.adopt(run.clone()));
         stage.turn(&mut last);
         if comes_back {
             std::mem::swap(&mut left, &mut last);
-            let stored = stage.store.get(last.place().state(&State::Running, 0)).unwrap();
-            assert!(last.bring(Run::read(0, &stored).unwrap()));
+            let stored = stage.store.get(last.lane().state(&State::Running, 0)).unwrap();
+            assert!(last.adopt(Run::read(0, &stored).unwrap()));
             stage.turn(&mut last);
         }
-        for (mut crew, running) in [(left, 1), (last, 0)] {
-            crew.finished(0, run.token, End::Lost);
-            stage.turn(&mut crew);
-            assert_eq!((stage.counts("a").running, crew.is_done()), (running, true));
+        for (mut pool, running) in [(left, 1), (last, 0)] {
+            pool.finished(0, run.token, End::Lost);
+            stage.turn(&mut pool);
+            assert_eq!((stage.counts("a").running, pool.is_done()), (running, true));
         }
     }
 }
@@ -138,20 +141,20 @@ fn only_the_crew_that_a_worker_came_to_last_can_call_it_lost() {
 fn a_silent_worker_is_stopped_and_another_gets_its_task() {
     let mut stage = Stage::new();
     stage.submit("a", Rules { timeout_ms: 1000, ..Rules::default() }, &[0]);
-    let mut crew = stage.crew("a");
-    let run = stage.start(&mut crew);
-    let told: Vec<_> = (0..5).flat_map(|_| stage.turn(&mut crew)).collect();
-    assert!(told.contains(&Effect::Stop(0, run.token, Why::Late)), "{told:?}");
-    assert_eq!(stage.start(&mut crew).holder.past.error, "no result within 1s");
+    let mut pool = stage.pool("a");
+    let run = stage.start(&mut pool);
+    let told: Vec<_> = (0..5).flat_map(|_| stage.turn(&mut pool)).collect();
+    assert!(told.contains(&Effect::Stop(0, run.token, StopReason::Late)), "{told:?}");
+    assert_eq!(stage.start(&mut pool).holder.past.error, "no result within 1s");
 }
 
 #[test]
 fn the_lowest_priority_gets_every_sixteenth_turn_however_slow_tasks_are() {
     let mut stage = Stage::new();
     stage.submit("a", Rules::default(), &[0, 5, 9].repeat(40));
-    let mut crew = stage.crew("a");
+    let mut pool = stage.pool("a");
     for turn in 1..=33 {
-        assert_eq!(stage.work(&mut crew), if turn % 16 == 0 { 9 } else { 0 }, "turn {turn}");
+        assert_eq!(stage.work(&mut pool), if turn % 16 == 0 { 9 } else { 0 }, "turn {turn}");
     }
 }
 
@@ -176,10 +179,10 @@ fn a_job_is_kept_as_long_as_another_waits_for_it() {
     stage.submit("slow", Rules::default(), &[0]);
     stage.submit("next", after(&["slow", "brief"]), &[0]);
     for name in ["brief", "slow"] {
-        stage.work(&mut stage.crew(name));
+        stage.work(&mut stage.pool(name));
         stage.keep();
     }
-    assert_eq!(stage.known("next").job.state, JobState::Open);
+    assert_eq!(stage.record("next").job.state, JobState::Open);
     assert_eq!(stage.store.get(keys::job("brief")), None);
 }
 
@@ -187,33 +190,33 @@ fn a_job_is_kept_as_long_as_another_waits_for_it() {
 fn tasks_that_wait_for_their_key_keep_their_priorities() {
     let mut stage = Stage::new();
     stage.submit_with_key("a", Rules::default(), &[9, 9, 9, 0, 0, 0], Some("rack"));
-    let mut crew = stage.crew("a");
+    let mut pool = stage.pool("a");
     // With spare workers, all tasks but one are set aside.
-    crew.ready(1);
-    let mut run = stage.start(&mut crew);
+    pool.add_workers(1);
+    let mut run = stage.start(&mut pool);
     assert_eq!(stage.counts("a").blocked, 5);
     for priority in [0, 0, 9, 9, 9] {
-        crew.finished(run.index, run.token, End::Done("".into(), Changes::default()));
-        run = stage.start(&mut crew);
+        pool.finished(run.index, run.token, End::Done("".into(), Changes::default()));
+        run = stage.start(&mut pool);
         assert_eq!(run.task.priority, priority);
     }
 }
 
 #[test]
-fn a_crew_without_room_learns_of_the_end_and_takes_no_new_job_for_its_own() {
+fn a_pool_without_room_learns_of_the_end_and_takes_no_new_job_for_its_own() {
     let mut stage = Stage::new();
     stage.submit("a", Rules::default(), &[0]);
-    let (mut crew, mut frozen) = (stage.crew("a"), stage.crew("a"));
-    stage.work(&mut crew);
+    let (mut pool, mut frozen) = (stage.pool("a"), stage.pool("a"));
+    stage.work(&mut pool);
     stage.keep();
-    crew.woken();
-    assert_eq!(stage.turn(&mut crew), [Effect::Ended("all tasks are done".to_owned())]);
-    let nothing = Control::Retry { cancelled: true }.step(&stage.known("a"), stage.now_ms);
+    pool.wake();
+    assert_eq!(stage.turn(&mut pool), [Effect::Ended("all tasks are done".to_owned())]);
+    let nothing = Control::Retry { cancelled: true }.step(&stage.record("a"), stage.now_ms);
     assert!(nothing.is_err_and(|reason| reason.contains("nothing to retry")));
 
-    stage.store.apply(Control::Remove.step(&stage.known("a"), stage.now_ms).expect("it has ended"));
+    stage.store.apply(Control::Remove.step(&stage.record("a"), stage.now_ms).expect("it has ended"));
     stage.keep();
     stage.submit("a", Rules::default(), &[0]);
-    frozen.ready(1);
+    frozen.add_workers(1);
     assert_eq!(stage.turn(&mut frozen), [Effect::Ended("the job was removed".to_owned())]);
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use base::{Instant, Prng, Revision};
 use jobs::schedule::{self, Missed, Overlap, Schedule};
-use jobs::{Clock, Place, Rules, cron, keys, reaper, txn};
+use jobs::{Clock, LaneKeys, Rules, cron, keys, reaper, txn};
 use mvcc::Txn;
 
 use crate::store::{Planted, Store};
@@ -41,7 +41,7 @@ pub(crate) struct Planner {
 
 impl Planner {
     pub(crate) fn new(seed: u64, fault: Fault) -> Self {
-        let mut store = Store::new(vec![Place::new("none", "0000")], Planted::Nothing);
+        let mut store = Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing);
         let schedule = Schedule {
             cron: "@hourly".to_owned(),
             zone: "UTC".to_owned(),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use base::Revision;
 use bytes::Bytes;
-use jobs::keys::{Entry, Place, State};
-use jobs::record::{Holder, Past, decode};
+use jobs::keys::{Entry, LaneKeys, State};
+use jobs::record::{Holder, TaskHistory, decode};
 use jobs::txn;
 use mvcc::{
     Command, CompareTarget, Engine, Event, EventKind, KeyValue, Machine, MemEngine, Op, OpResult, OutcomeResult,
@@ -31,17 +31,17 @@ pub(crate) struct Store {
     machine: Machine,
     applied: u64,
     planted: Planted,
-    places: Vec<Place>,
+    lanes: Vec<LaneKeys>,
     holders: BTreeMap<u32, Holder>,
     /// The invariant violations observed so far.
     pub(crate) violations: Vec<String>,
 }
 
 impl Store {
-    pub(crate) fn new(places: Vec<Place>, planted: Planted) -> Self {
+    pub(crate) fn new(lanes: Vec<LaneKeys>, planted: Planted) -> Self {
         let engine = MemEngine::new();
         let machine = Machine::open(&engine).expect("an empty engine");
-        Self { engine, machine, applied: 0, planted, places, holders: BTreeMap::new(), violations: Vec::new() }
+        Self { engine, machine, applied: 0, planted, lanes, holders: BTreeMap::new(), violations: Vec::new() }
     }
 
     /// Applies a request. A request that etcd would reject is a bug.
@@ -93,18 +93,18 @@ impl Store {
 
     fn hides(&self, key: &Bytes) -> bool {
         let is_planted = matches!(self.planted, Planted::SessionsUnseen | Planted::TakeBackWithoutSession);
-        is_planted && self.places.iter().any(|place| key.starts_with(&place.sessions()))
+        is_planted && self.lanes.iter().any(|lane| key.starts_with(&lane.sessions()))
     }
 
     fn spoil(&self, txn: &mut Txn) {
         // Faults are planted in jobs with one lane.
-        let place = &self.places[0];
-        let (session, running) = (place.sessions(), place.group(jobs::keys::Group::Running));
+        let lane = &self.lanes[0];
+        let (session, running) = (lane.sessions(), lane.group(jobs::keys::Group::Running));
         let writes =
             |ops: &[Op], prefix: &Bytes| ops.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(prefix)));
         match self.planted {
             Planted::Nothing | Planted::SessionsUnseen => {}
-            Planted::CommitWithoutToken if writes(&txn.success, &place.group(jobs::keys::Group::Committed)) => {
+            Planted::CommitWithoutToken if writes(&txn.success, &lane.group(jobs::keys::Group::Committed)) => {
                 txn.compares.retain(|compare| !compare.key.starts_with(&running));
             }
             Planted::TakeBackWithoutSession => txn.compares.retain(|compare| {
@@ -114,7 +114,7 @@ impl Store {
             }),
             Planted::SlotsStay if !writes(&txn.success, &running) => txn.success.retain(|op| {
                 let Op::DeleteRange(delete) = op else { return true };
-                !delete.key.starts_with(&place.key_slots()) || delete.key.last() != Some(&b'1')
+                !delete.key.starts_with(&lane.key_slots()) || delete.key.last() != Some(&b'1')
             }),
             Planted::CommitWithoutToken | Planted::SlotsStay => {}
         }
@@ -128,17 +128,17 @@ impl Store {
     /// Tracks who holds each task, and checks that no run with a live session is declared lost.
     fn watch(&mut self, events: &[Event]) {
         for event in events.iter().filter(|event| event.kind == EventKind::Put) {
-            let found = self.places.iter().find_map(|place| Some((place.clone(), place.read(&event.kv.key)?)));
-            let Some((place, entry)) = found else { continue };
+            let found = self.lanes.iter().find_map(|lane| Some((lane.clone(), lane.read(&event.kv.key)?)));
+            let Some((lane, entry)) = found else { continue };
             match entry {
                 Entry::State(State::Running, index) => {
                     self.holders.insert(index, decode(&event.kv).expect("a value of jobs"));
                 }
                 Entry::State(State::Delayed { .. } | State::Failed, index) => {
-                    let (past, holder): (Past, _) =
+                    let (past, holder): (TaskHistory, _) =
                         (decode(&event.kv).expect("a value of jobs"), self.holders.get(&index).expect("it was held"));
                     let is_lost = past.losses > holder.past.losses && past.error.contains("was lost");
-                    if is_lost && self.get(place.session(&holder.session)).is_some() {
+                    if is_lost && self.get(lane.session(&holder.session)).is_some() {
                         self.violations.push(format!("task {index} was taken from a worker that is there"));
                     }
                 }
@@ -148,10 +148,10 @@ impl Store {
     }
 }
 
-/// Empties the answer to one read.
+/// Empties the response to one read.
 fn hide(result: &mut TxnResult, path: &[usize]) {
-    let answer = path.first().and_then(|&at| result.responses.get_mut(at));
-    match answer.map(|one| &mut one.result) {
+    let response = path.first().and_then(|&at| result.responses.get_mut(at));
+    match response.map(|one| &mut one.result) {
         Some(OpResult::Range(range)) => range.kvs.clear(),
         Some(OpResult::Txn(inner)) => hide(inner, &path[1..]),
         _ => {}

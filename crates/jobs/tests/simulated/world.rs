@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use base::{Prng, Revision};
 use bytes::Bytes;
 use jobs::keys;
-use jobs::lanes::{Lane, spread};
+use jobs::lanes::spread;
 use jobs::record::{Rules, Task};
-use jobs::worker_pool::Answer;
-use jobs::{Changes, Crews, Effect, End, Job, JobState, Known, Place, job, reaper, txn, verify};
+use jobs::worker_pool::StoreResponse;
+use jobs::{Changes, Effect, End, Job, JobRecord, JobState, Lane, LaneKeys, PoolSet, job, reaper, txn, verify};
 use mvcc::{Txn, TxnResult};
 
 use crate::store::{Planted, Store, effect, effects};
@@ -30,10 +30,10 @@ type Asking = (u64, usize, Option<u64>);
 
 #[derive(Debug)]
 enum Event {
-    /// A request arrives at the store; the answer may get lost.
+    /// A request arrives at the store; the response may get lost.
     Arrive(Asking, Txn, bool),
-    /// An answer arrives at a process.
-    Answer(Asking, Answer),
+    /// A response arrives at a process.
+    Response(Asking, StoreResponse),
     /// A process polls its pools.
     Poll(u64),
     /// A worker has done its task.
@@ -42,14 +42,14 @@ enum Event {
     Expire(u64, usize, String),
     /// A fault hits a process.
     Hurt,
-    /// A keeper takes a round.
+    /// A reaper takes a round.
     Keep,
     /// The operator cancels or retries the job.
     Operate,
 }
 
 struct Process {
-    crews: Crews,
+    pools: PoolSet,
     paused_until: u64,
 }
 
@@ -75,7 +75,7 @@ pub(crate) struct Summary {
 impl World {
     pub(crate) fn new(seed: u64, tasks: u32, lanes: usize, planted: Planted, interferes: bool) -> Self {
         let lanes = spread(NAME, tasks, lanes);
-        let store = Store::new(lanes.iter().map(|lane| Place::new(NAME, &lane.name)).collect(), planted);
+        let store = Store::new(lanes.iter().map(|lane| LaneKeys::new(NAME, &lane.name)).collect(), planted);
         let prng = Prng::new(seed);
         let mut world = Self {
             store,
@@ -114,17 +114,17 @@ impl World {
         let rules = Rules { tries: 50, limit: Some(20), key_limit: 2, ..Rules::default() };
         let job = Job::new(lanes, rules, self.now).with(&job::List::of(&tasks));
         assert!(self.store.apply(job::create(NAME, &job)).1.succeeded);
-        for (place, range) in self.known().lanes() {
+        for (lane, range) in self.record().lanes() {
             let tasks = &tasks[range.start as usize..range.end as usize];
             let loaded = job::Loaded::read(None, range.start).expect("nothing is there");
-            assert!(self.store.apply(job::load(&place, &loaded, tasks, None)).1.succeeded);
+            assert!(self.store.apply(job::load(&lane, &loaded, tasks, None)).1.succeeded);
         }
-        let known = self.known();
-        assert!(self.store.apply(job::loaded(&known, self.now)).1.succeeded);
+        let record = self.record();
+        assert!(self.store.apply(job::loaded(&record, self.now)).1.succeeded);
     }
 
-    fn known(&self) -> Known {
-        Known::read(&self.store.get(keys::job(NAME)).expect("the job stays")).expect("readable")
+    fn record(&self) -> JobRecord {
+        JobRecord::read(&self.store.get(keys::job(NAME)).expect("the job stays")).expect("readable")
     }
 
     fn at(&mut self, delay: u64, event: Event) {
@@ -134,9 +134,9 @@ impl World {
 
     fn start(&mut self) {
         let id = self.next + 1;
-        let mut crews = Crews::new(&[self.known()], self.prng.next_u64(), 1000);
-        crews.ready(WORKERS);
-        self.processes.insert(id, Process { crews, paused_until: 0 });
+        let mut pools = PoolSet::new(&[self.record()], self.prng.next_u64(), 1000);
+        pools.add_workers(WORKERS);
+        self.processes.insert(id, Process { pools, paused_until: 0 });
         self.at(0, Event::Poll(id));
     }
 
@@ -144,15 +144,15 @@ impl World {
     fn send(&mut self, asking: Asking, txn: Txn) {
         let delay = 1 + self.prng.below(5);
         match self.prng.below(60) {
-            0 => self.at(200, Event::Answer(asking, Answer::Unknown)),
+            0 => self.at(200, Event::Response(asking, StoreResponse::Unknown)),
             1 => {
                 self.at(delay, Event::Arrive(asking, txn, true));
-                self.at(200, Event::Answer(asking, Answer::Unknown));
+                self.at(200, Event::Response(asking, StoreResponse::Unknown));
             }
             2 => {
                 let late = 200 + self.prng.below(20_000);
                 self.at(late, Event::Arrive(asking, txn, true));
-                self.at(200, Event::Answer(asking, Answer::Unknown));
+                self.at(200, Event::Response(asking, StoreResponse::Unknown));
             }
             _ => self.at(delay, Event::Arrive(asking, txn, false)),
         }
@@ -172,8 +172,8 @@ impl World {
             if !self.store.violations.is_empty() {
                 return Err(self.store.violations.join("; "));
             }
-            if self.known().job.state == JobState::Ended
-                && self.processes.values().all(|process| process.crews.is_done())
+            if self.record().job.state == JobState::Ended
+                && self.processes.values().all(|process| process.pools.is_done())
             {
                 break;
             }
@@ -188,28 +188,28 @@ impl World {
                 let (revision, result) = self.store.apply(txn);
                 if !is_mute {
                     let delay = 1 + self.prng.below(5);
-                    self.at(delay, Event::Answer(asking, Answer::Done(revision, result)));
+                    self.at(delay, Event::Response(asking, StoreResponse::Done(revision, result)));
                 }
             }
             Event::Poll(id) => self.poll(id),
             Event::Hurt => self.hurt(),
             Event::Keep => self.keep(),
             Event::Operate => self.operate(),
-            Event::Expire(id, crew, session) => self.expire(id, crew, session),
-            Event::Answer((id, ..), _) | Event::Work(id, ..) => {
+            Event::Expire(id, pool, session) => self.expire(id, pool, session),
+            Event::Response((id, ..), _) | Event::Work(id, ..) => {
                 let Some(process) = self.processes.get_mut(&id) else { return };
                 if process.paused_until > self.now {
                     let delay = process.paused_until - self.now;
                     return self.at(delay, event);
                 }
                 match event {
-                    Event::Answer((_, crew, Some(number)), answer) => {
-                        process.crews.at(crew).answered(number, answer, self.now);
+                    Event::Response((_, pool, Some(number)), response) => {
+                        process.pools.at(pool).on_response(number, response, self.now);
                     }
-                    Event::Answer((_, crew, None), answer) => process.crews.at(crew).looked(answer, self.now),
+                    Event::Response((_, pool, None), response) => process.pools.at(pool).on_scan(response, self.now),
                     Event::Work(_, index, token, end) => {
-                        process.crews.finished(index, token, end);
-                        process.crews.ready(1);
+                        process.pools.finished(index, token, end);
+                        process.pools.add_workers(1);
                     }
                     _ => unreachable!("matched above"),
                 }
@@ -224,38 +224,38 @@ impl World {
             let delay = process.paused_until - self.now;
             return self.at(delay, Event::Poll(id));
         }
-        let effects = process.crews.poll(self.now);
-        let wake = process.crews.wake_ms();
-        for (crew, effect) in effects {
-            self.carry_out(id, crew, effect);
+        let effects = process.pools.poll(self.now);
+        let wake = process.pools.wake_ms();
+        for (pool, effect) in effects {
+            self.carry_out(id, pool, effect);
         }
         if wake < u64::MAX {
             self.at(wake.saturating_sub(self.now).max(1), Event::Poll(id));
         }
     }
 
-    fn carry_out(&mut self, id: u64, crew: usize, effect: Effect) {
+    fn carry_out(&mut self, id: u64, pool: usize, effect: Effect) {
         match effect {
-            Effect::Look(txn) => self.send((id, crew, None), txn),
-            Effect::Write(number, txn) => self.send((id, crew, Some(number)), txn),
+            Effect::Scan(txn) => self.send((id, pool, None), txn),
+            Effect::Write(number, txn) => self.send((id, pool, Some(number)), txn),
             Effect::OpenSession => {
                 let session = format!("{:x}", self.next);
-                let crews = &mut self.processes.get_mut(&id).expect("polled just now").crews;
-                let key = crews.at(crew).place().session(&session);
-                crews.at(crew).session_opened(&session);
+                let pools = &mut self.processes.get_mut(&id).expect("polled just now").pools;
+                let key = pools.at(pool).lane().session(&session);
+                pools.at(pool).session_opened(&session);
                 self.store.apply(txn::always(vec![txn::put(key, "".into())]));
-                self.at(SESSION_MS, Event::Expire(id, crew, session));
+                self.at(SESSION_MS, Event::Expire(id, pool, session));
                 self.at(0, Event::Poll(id));
             }
-            Effect::CloseSession(session) => self.end_session(crew, &session),
+            Effect::CloseSession(session) => self.end_session(pool, &session),
             Effect::Start(run) => {
                 let end = self.work(run.index, run.token);
                 let takes = if self.prng.below(50) == 0 { 8_000 } else { 1 + self.prng.below(60) };
                 self.at(takes, Event::Work(id, run.index, run.token, end));
             }
             Effect::Stop(index, token, _) => self.at(1, Event::Work(id, index, token, End::Released)),
-            Effect::Told(..) | Effect::Ended(_) => {}
-            Effect::Complain(text) | Effect::GiveUp(text) => panic!("{text}"),
+            Effect::Reported(..) | Effect::Ended(_) => {}
+            Effect::Warn(text) | Effect::Abort(text) => panic!("{text}"),
         }
     }
 
@@ -270,29 +270,29 @@ impl World {
         }
     }
 
-    fn session(&self, crew: usize, session: &str) -> Bytes {
-        self.known().places()[crew].session(session)
+    fn session(&self, pool: usize, session: &str) -> Bytes {
+        self.record().lane_keys()[pool].session(session)
     }
 
-    fn end_session(&mut self, crew: usize, session: &str) {
-        let key = self.session(crew, session);
+    fn end_session(&mut self, pool: usize, session: &str) {
+        let key = self.session(pool, session);
         self.store.apply(txn::always(vec![txn::delete(key)]));
     }
 
     /// A session lives as long as its process renews it.
-    fn expire(&mut self, id: u64, crew: usize, session: String) {
-        if self.store.get(self.session(crew, &session)).is_none() {
+    fn expire(&mut self, id: u64, pool: usize, session: String) {
+        if self.store.get(self.session(pool, &session)).is_none() {
             return;
         }
         match self.processes.get_mut(&id) {
-            Some(process) if process.paused_until <= self.now => self.at(SESSION_MS, Event::Expire(id, crew, session)),
+            Some(process) if process.paused_until <= self.now => self.at(SESSION_MS, Event::Expire(id, pool, session)),
             Some(process) => {
-                // It learns of it when it wakes, and may have reports on their way before.
-                process.crews.at(crew).session_lost(process.paused_until);
-                self.end_session(crew, &session);
+                // It learns of it when it wakes, and may have reports in flight before.
+                process.pools.at(pool).session_lost(process.paused_until);
+                self.end_session(pool, &session);
                 self.at(1, Event::Poll(id));
             }
-            None => self.end_session(crew, &session),
+            None => self.end_session(pool, &session),
         }
     }
 
@@ -311,11 +311,11 @@ impl World {
     }
 
     fn keep(&mut self) {
-        let known = self.known();
-        if reaper::may_need(&known, self.now) {
-            let (_, result): (_, TxnResult) = self.store.apply(reaper::look(&known, &mut self.prng));
+        let record = self.record();
+        if reaper::may_need_work(&record, self.now) {
+            let (_, result): (_, TxnResult) = self.store.apply(reaper::scan(&record, &mut self.prng));
             let jobs = reaper::Jobs::new();
-            let steps = reaper::steps(&known, &jobs, result, self.now, &mut self.prng).expect("readable");
+            let steps = reaper::steps(&record, &jobs, result, self.now, &mut self.prng).expect("readable");
             for step in steps {
                 // It may be late, or get lost.
                 self.send((0, 0, Some(0)), step);
@@ -326,15 +326,15 @@ impl World {
     }
 
     fn operate(&mut self) {
-        let known = self.known();
-        let step = match known.job.state {
+        let record = self.record();
+        let step = match record.job.state {
             JobState::Open => match self.prng.below(4) {
-                0 => Some(job::pause(&known, self.now)),
-                1 => Some(job::cancel(&known, "a test", self.prng.below(2) == 0, self.now)),
-                2 => Some(job::retry(&known, true, self.now)),
+                0 => Some(job::pause(&record, self.now)),
+                1 => Some(job::cancel(&record, "a test", self.prng.below(2) == 0, self.now)),
+                2 => Some(job::retry(&record, true, self.now)),
                 _ => None,
             },
-            JobState::Paused => Some(job::open(&known, self.now)),
+            JobState::Paused => Some(job::open(&record, self.now)),
             _ => None,
         };
         if let Some(step) = step {
@@ -345,7 +345,7 @@ impl World {
     }
 
     fn verdict(&self) -> verify::Verdict {
-        let mut check = verify::Check::new(self.known());
+        let mut check = verify::Check::new(self.record());
         for (request, _) in check.ranges() {
             let all = mvcc::RangeRequest { limit: 0, ..request };
             self.store.range(&all).iter().for_each(|kv| check.see(kv));
@@ -362,10 +362,10 @@ impl World {
     /// What must hold in the end: each task that is committed had its effect once, and no other had one.
     fn judge(&self) -> Result<Summary, String> {
         let mut summary = Summary::default();
-        let (known, found) = (self.known(), effects(&self.store));
+        let (record, found) = (self.record(), effects(&self.store));
         for index in 0..self.tasks {
             let written = found.get(&effect(index)).copied().unwrap_or(0);
-            let result = self.store.get(known.place_of(index).state(&keys::State::Committed, index));
+            let result = self.store.get(record.lane_of(index).state(&keys::State::Committed, index));
             let expected = i64::from(result.is_some());
             if written != expected {
                 return Err(format!("the effect of task {index} came {written} times, not {expected}"));

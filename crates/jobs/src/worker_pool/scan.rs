@@ -1,0 +1,123 @@
+//! When a worker pool scans its queue, and what it does with the result.
+//!
+//! Invariant: at most one scan is in flight, and a result older than the pool's copy of the job is ignored.
+
+use std::time::Duration;
+
+use super::{CHECK_MS, Effect, End, SCAN_PAUSE_MS, Step, StopReason, StoreResponse, WorkerPool};
+use crate::queue::{QueueScan, ScanResult};
+use crate::record::JobState;
+use crate::task::IdleTask;
+
+/// How long a worker that times out a run itself has to report it.
+const LATE_GRACE_MS: u64 = 2000;
+
+impl WorkerPool {
+    pub(super) fn maybe_scan(&mut self, now_ms: u64) {
+        if self.scan.is_some() || now_ms < self.resume_ms || self.is_closing && self.held.is_empty() {
+            return;
+        }
+        let since = self.scanned_ms.map_or(u64::MAX, |last_scan_ms| now_ms.saturating_sub(last_scan_ms));
+        let is_due = self.next_due_ms.is_some_and(|due| due <= now_ms);
+        let finds = (self.has_more && !self.is_full) || self.is_woken || is_due || since >= self.poll_interval_ms;
+        let checks = self.needs_checks() && since >= CHECK_MS;
+        if since >= self.scan_pause_ms && (checks || self.wants_tasks() && finds) {
+            let scan = QueueScan::new(&self.record, &self.lane, now_ms, std::mem::take(&mut self.blocked_from));
+            self.effects.push(Effect::Scan(scan.request()));
+            self.scan = Some(scan);
+            self.scanned_ms = Some(now_ms);
+            self.is_woken = false;
+            self.fresh.clone_from(&self.claiming);
+        }
+    }
+
+    /// Handles the response to a scan.
+    pub fn on_scan(&mut self, response: StoreResponse, now_ms: u64) {
+        let Some(scan) = self.scan.take() else { return };
+        self.stop_late_runs(now_ms);
+        let scanned = match response {
+            // A lagging member may not have seen the job yet, or its latest state.
+            StoreResponse::Done(revision, result) if revision >= self.record.changed => {
+                scan.read(result, &mut self.prng)
+            }
+            StoreResponse::Done(..) | StoreResponse::Unknown => {
+                self.is_woken = true;
+                return self.wait(now_ms);
+            }
+            StoreResponse::Refused(reason) => return self.effects.push(Effect::Abort(reason)),
+        };
+        match scanned {
+            Ok(scanned) => self.apply_scan(scanned),
+            Err(damaged) => self.effects.push(Effect::Abort(damaged.to_string())),
+        }
+    }
+
+    /// Fails the timed-out runs of unresponsive workers: while a task is held, no other worker of this pool gets it.
+    fn stop_late_runs(&mut self, now_ms: u64) {
+        let timeout_ms = self.record.job.rules.timeout_ms;
+        let mut late = Vec::new();
+        for held in self.held.values_mut().filter(|held| held.end.is_none()) {
+            if now_ms.saturating_sub(*held.noticed_ms.get_or_insert(now_ms) + LATE_GRACE_MS) >= timeout_ms {
+                held.is_stopping = true;
+                late.push((held.run.index, held.run.token));
+            }
+        }
+        for (index, token) in late {
+            self.effects.push(Effect::Stop(index, token, StopReason::Late));
+            self.finished(index, token, End::late(Duration::from_millis(timeout_ms)));
+        }
+    }
+
+    /// Stops the runs whose tasks are back in the queue, because they were reclaimed.
+    fn stop_lost_runs(&mut self, queued: &[IdleTask]) {
+        for idle in queued {
+            let Some(held) = self.held.get_mut(&idle.index) else { continue };
+            if idle.changed > held.run.token && held.end.is_none() && !held.is_stopping {
+                held.is_stopping = true;
+                self.effects.push(Effect::Stop(idle.index, held.run.token, StopReason::Lost));
+            }
+        }
+    }
+
+    fn apply_scan(&mut self, mut scanned: ScanResult) {
+        self.effects.extend(scanned.damaged.drain(..).map(|damaged| Effect::Warn(damaged.to_string())));
+        // A new job of the same name may have other lanes: it needs a pool of its own.
+        let Some(job) = scanned.job.take().filter(|job| job.created == self.record.created) else {
+            self.over = Some("the job was removed".to_owned());
+            (self.has_more, self.next_due_ms) = (false, None);
+            self.queue.clear();
+            return self.stop_all(StopReason::Lost);
+        };
+        self.record = job;
+        match self.record.job.state {
+            JobState::Ended | JobState::Removing => {
+                self.over = Some(self.record.job.shortfall().unwrap_or_else(|| "all tasks are done".to_owned()));
+                self.stop_all(StopReason::Lost);
+            }
+            JobState::Cancelling if !self.record.job.lets_finish => self.stop_all(StopReason::Cancelled),
+            _ => self.over = None,
+        }
+        self.stop_lost_runs(&scanned.tasks);
+        self.taken.reset(&scanned, self.record.limit_in(&self.lane));
+        for held in self.held.values() {
+            self.taken.add(held.run.holder.past.key.as_ref(), held.run.holder.slots);
+        }
+        for pending in self.steps.iter().chain(self.sent.values().flatten()) {
+            if let Step::Claim(idle, holder) = &pending.step {
+                self.taken.add(idle.past.key.as_ref(), holder.slots);
+            }
+        }
+        self.is_full = false;
+        self.has_more = scanned.has_more && scanned.is_open;
+        self.next_due_ms = scanned.next_due_ms.filter(|_| scanned.is_open);
+        self.blocked_from = scanned.blocked_from;
+        self.lowest = scanned.lowest;
+        self.queue.clear();
+        if scanned.is_open && !self.is_closing {
+            let is_new = |idle: &IdleTask| !self.fresh.contains(&idle.index) && !self.held.contains_key(&idle.index);
+            self.queue.extend(scanned.tasks.into_iter().filter(is_new));
+        }
+        let longer = (self.scan_pause_ms * 2).min(*SCAN_PAUSE_MS.end());
+        self.scan_pause_ms = if self.queue.is_empty() { longer } else { *SCAN_PAUSE_MS.start() };
+    }
+}

@@ -1,0 +1,153 @@
+//! Batches a worker pool's pending steps and new claims into write requests.
+//!
+//! Invariant: pending steps come before new claims, and a new claim is made only for an idle worker.
+
+use base::Prng;
+use mvcc::Txn;
+
+use super::{Effect, End, PendingStep, Session, Step, WorkerPool};
+use crate::batch::{Batch, PARTS_MAX};
+use crate::keys::State;
+use crate::queue::Allocation;
+use crate::record::{Holder, JobRecord, TaskHistory};
+use crate::task::{self, IdleTask};
+
+/// One in this many claims goes to the lowest priority that has tasks.
+const LOWEST_EVERY: usize = 16;
+/// Error texts are truncated to this size.
+const ERROR_BYTES_MAX: usize = 4096;
+
+impl WorkerPool {
+    /// Sends the pending steps, and as many claims as fit. Returns whether anything was sent.
+    pub(super) fn send(&mut self, now_ms: u64) -> bool {
+        let (mut batch, mut included) = (Batch::default(), Vec::new());
+        for _ in 0..self.steps.len().min(2 * PARTS_MAX) {
+            if included.len() == PARTS_MAX {
+                break;
+            }
+            let Some(pending) = self.steps.pop_front() else { break };
+            let Some(part) = self.part(&pending, now_ms) else { continue };
+            if pending.alone && !batch.is_empty() || batch.add(part).is_err() {
+                self.steps.push_back(pending);
+                continue;
+            }
+            let is_alone = pending.alone;
+            included.push(pending);
+            if is_alone {
+                return self.write(batch, included);
+            }
+        }
+        while included.len() < PARTS_MAX
+            && let Some(step) = self.next_claim(now_ms)
+        {
+            let Step::Claim(idle, holder) = &step else {
+                self.push(step);
+                continue;
+            };
+            let common = task::may_claim(&self.lane, &holder.session);
+            let is_full = batch.add_shared(&common, task::claim(&self.lane, idle, holder)).is_err();
+            if is_full {
+                self.push(step);
+                break;
+            }
+            included.push(PendingStep { step, alone: false, shared: true });
+        }
+        !batch.is_empty() && self.write(batch, included)
+    }
+
+    fn write(&mut self, batch: Batch, included: Vec<PendingStep>) -> bool {
+        self.next_batch += 1;
+        self.effects.push(Effect::Write(self.next_batch, batch.into_txn()));
+        self.sent.insert(self.next_batch, included);
+        true
+    }
+
+    fn is_turn_of_lowest(&self) -> bool {
+        self.claims % LOWEST_EVERY == LOWEST_EVERY - 1
+    }
+
+    /// Takes the task whose turn it is out of the queue.
+    fn next_task(&mut self) -> Option<IdleTask> {
+        if self.is_turn_of_lowest() && !self.queue.is_empty() {
+            self.lowest.retain(|idle| !self.fresh.contains(&idle.index));
+            if let Some(idle) = self.lowest.pop() {
+                self.queue.retain(|other| other.index != idle.index);
+                return Some(idle);
+            }
+        }
+        self.queue.pop_front()
+    }
+
+    /// The next task to try, with its slots.
+    fn next_claim(&mut self, now_ms: u64) -> Option<Step> {
+        let Session::Open(session) = self.session.clone() else { return None };
+        while self.free() > 0 {
+            let idle = self.next_task()?;
+            if self.held.contains_key(&idle.index) || self.claiming.contains(&idle.index) {
+                continue;
+            }
+            match self.taken.take(&self.record, &idle, &mut self.prng) {
+                Allocation::Slots(slots) => {
+                    self.claims += 1;
+                    self.claiming.insert(idle.index);
+                    self.fresh.insert(idle.index);
+                    let holder = Holder { session, since_ms: now_ms, slots, past: idle.past.clone() };
+                    return Some(Step::Claim(idle, holder));
+                }
+                Allocation::JobIsFull => {
+                    if self.is_turn_of_lowest() {
+                        self.lowest.push(idle.clone());
+                    }
+                    self.queue.push_front(idle);
+                    self.is_full = true;
+                    return None;
+                }
+                Allocation::KeyIsFull if matches!(idle.state, State::Blocked { .. }) => {}
+                Allocation::KeyIsFull => return Some(Step::SetAside(idle)),
+            }
+        }
+        None
+    }
+
+    /// The transaction for a step, or `None` if the step is obsolete.
+    fn part(&mut self, pending: &PendingStep, now_ms: u64) -> Option<Txn> {
+        match &pending.step {
+            Step::Claim(idle, holder) => Some(task::claim_again(&self.lane, idle, holder)),
+            Step::SetAside(idle) => Some(task::set_aside(&self.lane, idle, idle.past.key.as_ref()?)),
+            Step::Adopt(index, session) => {
+                let held = self.held.get(index).filter(|held| held.end.is_none())?;
+                Some(task::adopt(&self.lane, &held.run, session))
+            }
+            Step::Report(index) => {
+                let held = self.held.get(index)?;
+                let (run, past) = (&held.run, &held.run.holder.past);
+                Some(match held.end.as_ref()? {
+                    End::Done(result, changes) => task::commit(&self.lane, run, result, changes),
+                    End::Released => task::put_back(&self.lane, run, &State::Ready { priority: past.priority }, past),
+                    End::Failed(error, is_final) => {
+                        let past = TaskHistory { errors: past.errors + 1, error: shortened(error), ..past.clone() };
+                        let to =
+                            if *is_final { State::Failed } else { after(&self.record, &past, now_ms, &mut self.prng) };
+                        task::put_back(&self.lane, run, &to, &past)
+                    }
+                    End::Lost => {
+                        let past =
+                            TaskHistory { losses: past.losses + 1, error: task::LOST.to_owned(), ..past.clone() };
+                        let to = after(&self.record, &past, now_ms, &mut self.prng);
+                        task::abandon(&self.lane, run, &to, &past)
+                    }
+                })
+            }
+        }
+    }
+}
+
+fn after(record: &JobRecord, past: &TaskHistory, now_ms: u64, prng: &mut Prng) -> State {
+    let rules = &record.job.rules;
+    task::after_failure(past, rules.tries, rules.pause_ms, now_ms, prng.next_u64())
+}
+
+/// Truncates an error text at a character boundary.
+fn shortened(error: &str) -> String {
+    error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()
+}
