@@ -1,7 +1,7 @@
-//! What the entries of a log do to the state of their group.
+//! Applies transaction log entries to the state of their group.
 //!
-//! Invariant: each entry may come again at any time, also after the transaction is over and forgotten, and then changes
-//! nothing that was told before.
+//! Invariant: any entry may be repeated at any time, even after its transaction has ended and been forgotten, without
+//! changing anything that was already reported.
 
 use base::planted::{Defect, planted};
 use base::{Fault, Revision};
@@ -10,7 +10,7 @@ use crate::entry::{Answer, Entry, Prepare};
 use crate::record::{Attempt, Decision, Outcome, Progress, Record, Store, Vote};
 use crate::transaction::{Txn, TxnId};
 
-/// Applies one entry. `revision` is that of a [`Entry::Prepare`]; the others have none.
+/// Applies one entry. `revision` is used only by [`Entry::Prepare`].
 ///
 /// # Errors
 /// The state cannot be read, or contradicts the entry.
@@ -25,8 +25,8 @@ pub fn apply(store: &mut dyn Store, entry: &Entry, revision: Revision) -> Result
     }
 }
 
-/// What the state says already about a transaction that is to prepare. A group that has forgotten others of its age
-/// says no: it may have forgotten this one, too.
+/// The vote that the state already implies, if any. A group that has forgotten transactions of this age refuses,
+/// because it may have forgotten this one too.
 pub(crate) fn known_vote(store: &dyn Store, txn: &Txn) -> Result<Option<Answer>, Fault> {
     if let Some(record) = store.record(txn.id)? {
         return Ok(Some(record.vote.map_or(Answer::Refused { is_late: false }, Answer::Prepared)));
@@ -34,7 +34,7 @@ pub(crate) fn known_vote(store: &dyn Store, txn: &Txn) -> Result<Option<Answer>,
     Ok(is_late(store, txn)?.then_some(Answer::Refused { is_late: true }))
 }
 
-/// What the state says already about a transaction that is to end, if it is over.
+/// The outcome that the state already implies, if the transaction has ended.
 pub(crate) fn known_end(store: &dyn Store, txn: &Txn) -> Result<Option<Answer>, Fault> {
     Ok(match store.record(txn.id)? {
         Some(Record { progress: Progress::Closed(outcome), .. }) => Some(Answer::Closed(Some(outcome))),
@@ -73,7 +73,7 @@ fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Answer,
                 record.progress = Progress::Closed(outcome.clone());
                 store.set_record(txn.id, Some(record));
             }
-            // Whoever asked after decision records were forgotten may be wrong, and too late.
+            // An outcome that was decided after the decision records were forgotten may be wrong, and is ignored.
             Progress::Closed(ended) => return Ok(Answer::Closed(Some(ended.clone()))),
         },
         (None, _) if is_late(store, txn)? => return Ok(Answer::Closed(None)),
@@ -86,7 +86,7 @@ fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Answer,
     Ok(Answer::Closed(Some(outcome.clone())))
 }
 
-/// Leaves a mark that a late [`Entry::Prepare`] finds.
+/// Writes an aborted record, so that a late [`Entry::Prepare`] is refused.
 fn keep_out(store: &mut dyn Store, txn: &Txn) {
     let record = Record { txn: txn.clone(), vote: None, progress: Progress::Closed(Outcome::Aborted) };
     store.set_record(txn.id, Some(record));
@@ -102,8 +102,8 @@ fn veto(store: &mut dyn Store, txn: &Txn) -> Result<Answer, Fault> {
     Ok(Answer::Refused { is_late: false })
 }
 
-/// The decision record, made if there is none. Where one may be forgotten, the transaction's own coordinator cannot use
-/// the new one, and everybody else is told.
+/// The decision record, or a new one. If an earlier one may have been forgotten, the new one is marked as late and
+/// rejects the attempt of the original coordinator.
 fn decision(store: &dyn Store, txn: &Txn) -> Result<Decision, Fault> {
     if let Some(decision) = store.decision(txn.id)? {
         return Ok(decision);
@@ -145,7 +145,7 @@ fn accept(
 fn forget(store: &mut dyn Store, ids: &[TxnId]) -> Result<(), Fault> {
     for id in ids {
         let record = store.record(*id)?;
-        // An open one has locks, and nobody may ask for that.
+        // An open transaction holds locks, and must not be forgotten.
         if matches!(record, Some(Record { progress: Progress::Open { .. }, .. })) {
             continue;
         }

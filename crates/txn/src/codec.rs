@@ -1,7 +1,7 @@
-//! The bytes of log entries, messages, and rows of the state.
+//! Encoding of log entries, messages and state rows.
 //!
-//! Invariant: what is decoded is what [`Txn::new`] and the protocol can have made, or it is refused. The formats are
-//! described in `docs/formats/txn.md`.
+//! Invariant: decoding rejects every value that [`Txn::new`] and the protocol cannot produce. The formats are described
+//! in `docs/formats/txn.md`.
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{DecodeError, GroupId, NodeId, Reader, Revision};
@@ -12,20 +12,20 @@ use crate::footprint::{Footprint, Span};
 use crate::record::{Attempt, Decision, Outcome, Progress, Record, Vote};
 use crate::transaction::{Age, Txn, TxnId};
 
-/// In front of everything that is stored or sent by itself.
+/// The first byte of every top-level value.
 const VERSION: u8 = 1;
 
-/// Something with bytes of its own.
+/// A type with a binary encoding.
 trait Code: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn read(from: &mut Reader) -> Result<Self, DecodeError>;
 }
 
-/// What is stored or sent by itself.
+/// Implements `encode` and `decode` for top-level values.
 macro_rules! whole {
     ($($name:ident, $what:literal;)+) => {
         $(impl $name {
-            /// Its bytes.
+            /// Encodes the value.
             #[must_use]
             pub fn encode(&self) -> Vec<u8> {
                 let mut out = vec![VERSION];
@@ -33,10 +33,10 @@ macro_rules! whole {
                 out
             }
 
-            /// Reads all of `bytes`.
+            /// Decodes a value that fills `bytes`.
             ///
             /// # Errors
-            /// They are something else.
+            /// The input is malformed.
             pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
                 let mut reader = Reader::new(bytes);
                 if reader.u8("version of a transaction's bytes")? != VERSION {
@@ -57,7 +57,7 @@ whole! {
     Decision, "end of a decision record";
 }
 
-/// Structures whose bytes are those of their fields.
+/// Encodes a struct as the sequence of its fields.
 macro_rules! fields {
     ($($name:ident { $($field:ident),+ })+) => {
         $(impl Code for $name {
@@ -84,7 +84,7 @@ fields! {
     Decision { txn, promised, accepted, is_late }
 }
 
-/// Enumerations: a byte for the variant, then its fields.
+/// Encodes an enum as a tag byte followed by the variant's fields.
 macro_rules! variants {
     ($($name:ident, $what:literal {
         $($number:literal = $variant:ident $(($($part:ident),+))? $({$($field:ident),+})?,)+
@@ -185,7 +185,7 @@ impl Code for Revision {
         put_varint_signed(out, self.0);
     }
 
-    /// A revision of a transaction is one that a clock has given out.
+    /// Accepts only revisions that the revision oracle can have issued.
     fn read(from: &mut Reader) -> Result<Self, DecodeError> {
         let what = "revision in a transaction";
         from.varint_signed(what)
@@ -238,7 +238,7 @@ impl<T: Code> Code for Vec<T> {
         put_list(self, out);
     }
 
-    /// Makes no room for what is claimed: it grows with what is there.
+    /// Does not preallocate for the claimed length, which may be corrupt.
     fn read(from: &mut Reader) -> Result<Self, DecodeError> {
         let count = u64::read(from)?;
         (0..count).map(|_| T::read(from)).collect()
@@ -386,7 +386,7 @@ mod tests {
         }
     }
 
-    /// What a decoder takes it can write again.
+    /// Whatever decodes can be encoded again.
     #[test]
     fn damaged_bytes_are_refused_or_mean_something() {
         let seeded = |name, inputs: Vec<Vec<u8>>| {

@@ -1,8 +1,8 @@
-//! Brings one transaction to its end: as its coordinator, or in place of one that is gone.
+//! Drives one transaction to completion, as its coordinator or as recovery for a failed one.
 //!
-//! Invariant: nobody decides alone. An outcome is what follows from the votes of all participants, or what a quorum of
-//! the decision records has accepted in one attempt. So anybody may end any transaction at any time, several at once
-//! and beside its coordinator, and all find the same end. Time-outs decide when somebody looks, never what is true.
+//! Invariant: no node decides alone. An outcome either follows from the votes of all participants, or was accepted by a
+//! quorum of the decision records in one attempt. So any node may end any transaction at any time, concurrently with
+//! its coordinator and with other nodes, and all reach the same outcome. Timeouts decide only when recovery runs.
 //!
 //! ```text
 //!  coordinator   prepare everywhere ─ all votes ─────────────────────────────► decided ─► finish everywhere ─► over
@@ -11,7 +11,7 @@
 //!                else: promise at a quorum ─ accept there what was accepted, or an abort
 //! ```
 //!
-//! All of this is in memory only: what must last is in the logs of the groups.
+//! The coordinator's state is volatile. Everything durable is in the logs of the groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,25 +23,25 @@ use crate::entry::{Answer, Entry, Message, Prepare, To};
 use crate::record::{Attempt, Outcome, Vote};
 use crate::transaction::{Txn, TxnId};
 
-/// Which branch follows from what all participants found, for [`Store::write`](crate::Store::write). Nothing: the
-/// transaction cannot run, and is aborted. It must depend on nothing else, since others may ask the same question.
-pub type Judge = fn(&BTreeMap<GroupId, Vote>) -> Option<Bytes>;
+/// Chooses the branch for [`Store::write`](crate::Store::write) from the votes of all participants, or `None` to abort.
+/// It must depend only on the votes, since recovery may evaluate it again.
+pub type BranchRule = fn(&BTreeMap<GroupId, Vote>) -> Option<Bytes>;
 
-/// What the client hears.
+/// The result for the client.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Verdict {
-    /// Done, or surely not done.
+    /// Committed, or certainly not applied.
     Decided(Outcome),
-    /// It may have been over, and be forgotten.
+    /// The transaction may have ended and been forgotten.
     Unknown,
 }
 
-/// What the coordinator asks of its host.
+/// An action for the host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Send this.
+    /// Send this message.
     Send(To, Message),
-    /// Tell the client.
+    /// Respond to the client.
     Decided(Verdict),
     /// All participants have finished: the transaction may be forgotten.
     Over,
@@ -51,23 +51,23 @@ pub enum Effect {
 enum Phase {
     /// Collects votes.
     Preparing(BTreeMap<GroupId, Prepare>),
-    /// Collects votes, and keeps out who has none.
+    /// Collects votes, and prevents participants that have not voted from preparing.
     Vetoing,
-    /// Asks what was accepted.
+    /// Paxos phase 1: learns what was accepted.
     Promising { attempt: Attempt, accepted: BTreeMap<GroupId, Option<(Attempt, Outcome)>>, is_late: bool },
-    /// Has an outcome accepted.
+    /// Paxos phase 2: gets an outcome accepted.
     Accepting { attempt: Attempt, outcome: Outcome, accepted: BTreeSet<GroupId>, is_late: bool },
-    /// Somebody else tries, with this attempt.
+    /// Preempted by this higher attempt.
     Outbid(Attempt),
-    /// Tells the participants that are not known to be finished; asks them, as long as it does not know the outcome.
+    /// Sends the outcome to the participants that have not finished, or queries them if the outcome is unknown.
     Finishing { outcome: Option<Outcome>, open: BTreeSet<GroupId> },
 }
 
-/// What a node does for one transaction.
+/// The state machine that drives one transaction on one node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Coordinator {
     txn: Txn,
-    /// Names the attempts to decide.
+    /// Identifies this node's attempts to decide.
     by: TxnId,
     votes: BTreeMap<GroupId, Vote>,
     phase: Phase,
@@ -84,7 +84,7 @@ impl Coordinator {
         Self::with(txn, by, Phase::Preparing(parts), effects)
     }
 
-    /// Ends somebody else's transaction. `by` is a name that was never used before.
+    /// Starts recovery of another coordinator's transaction. `by` must never have been used before.
     pub fn recover(txn: Txn, by: TxnId, effects: &mut Vec<Effect>) -> Self {
         let phase = Phase::Outbid(Attempt::FIRST);
         let mut coordinator = Self { txn, by, votes: BTreeMap::new(), phase };
@@ -92,8 +92,8 @@ impl Coordinator {
         coordinator
     }
 
-    /// Sees to it that all participants finish a transaction that somebody has decided, so that it can be forgotten.
-    /// The outcome may be unknown here, where only a decision record was kept.
+    /// Ensures that all participants finish a decided transaction, so that it can be forgotten. The outcome may be
+    /// unknown if this group kept only a decision record.
     pub fn finish(txn: Txn, by: TxnId, outcome: Option<Outcome>, effects: &mut Vec<Effect>) -> Self {
         let open = txn.participants().iter().copied().collect();
         Self::with(txn, by, Phase::Finishing { outcome, open }, effects)
@@ -111,13 +111,13 @@ impl Coordinator {
         &self.txn
     }
 
-    /// What the participants found: with the outcome, the answer to the client.
+    /// The votes so far. Together with the outcome, they make up the response to the client.
     #[must_use]
     pub const fn votes(&self) -> &BTreeMap<GroupId, Vote> {
         &self.votes
     }
 
-    /// Ends the transaction now, if it is not decided: its client waits no longer.
+    /// Forces a decision if there is none yet, because the client has stopped waiting.
     pub fn end(&mut self, effects: &mut Vec<Effect>) {
         let above = match &self.phase {
             Phase::Preparing(_) => Attempt::FIRST,
@@ -128,7 +128,7 @@ impl Coordinator {
             | Phase::Accepting { .. }
             | Phase::Finishing { outcome: Some(_), .. } => return,
         };
-        // The second round belongs to nobody.
+        // Round 1 is reserved for `Attempt::SECOND`.
         let attempt = Attempt { round: above.round.max(Attempt::SECOND.round).saturating_add(1), by: self.by };
         self.phase = if planted(Defect::LoneAbort) {
             let open = self.txn.participants().iter().copied().collect();
@@ -143,8 +143,8 @@ impl Coordinator {
         self.send(effects);
     }
 
-    /// Says again what has no answer. Who was outbid tries once more: pauses of different lengths let one of several
-    /// get through. Who has asked in vain for the outcome decides it.
+    /// Resends the requests that have no response. A preempted coordinator starts a new attempt; differing backoffs let
+    /// one of several succeed. A coordinator that could not learn the outcome decides it.
     pub fn repeat(&mut self, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Outbid(_) | Phase::Finishing { outcome: None, .. } => self.end(effects),
@@ -181,18 +181,18 @@ impl Coordinator {
         effects.extend(messages.into_iter().map(|(group, message)| Effect::Send(To::Leader(group), message)));
     }
 
-    /// A group has answered.
-    pub fn receive(&mut self, group: GroupId, answer: Answer, judge: Judge, effects: &mut Vec<Effect>) {
+    /// Handles a response from a group.
+    pub fn receive(&mut self, group: GroupId, answer: Answer, choose_branch: BranchRule, effects: &mut Vec<Effect>) {
         let txn = &self.txn;
         match (&mut self.phase, answer) {
             (Phase::Preparing(_) | Phase::Vetoing, Answer::Prepared(vote)) => {
                 self.votes.insert(group, vote);
                 if self.votes.len() == txn.participants().len() {
-                    self.judged(outcome(&self.votes, judge), false, effects);
+                    self.on_votes(outcome(&self.votes, choose_branch), false, effects);
                 }
             }
             (Phase::Preparing(_) | Phase::Vetoing, Answer::Refused { is_late }) => {
-                self.judged(Outcome::Aborted, is_late, effects);
+                self.on_votes(Outcome::Aborted, is_late, effects);
             }
             (
                 Phase::Promising { attempt, accepted, is_late },
@@ -229,13 +229,13 @@ impl Coordinator {
                     self.send(effects);
                 }
             }
-            // Late, or about a phase that is over.
+            // A stale response, or one for an earlier phase.
             _ => {}
         }
     }
 
-    /// The votes say how it ends. Without decision records that is the decision.
-    fn judged(&mut self, outcome: Outcome, is_late: bool, effects: &mut Vec<Effect>) {
+    /// Handles the outcome that the votes imply. Without decision records, it is the decision.
+    fn on_votes(&mut self, outcome: Outcome, is_late: bool, effects: &mut Vec<Effect>) {
         if self.txn.acceptors().is_empty() {
             return self.decided(outcome, is_late, effects);
         }
@@ -243,8 +243,8 @@ impl Coordinator {
         self.send(effects);
     }
 
-    /// `is_late`: something about the transaction may have been forgotten. Then it was over, and this changes nothing
-    /// and proves nothing.
+    /// `is_late` means that state of the transaction may have been forgotten. In that case it has already ended, and
+    /// this decision changes and proves nothing.
     fn decided(&mut self, outcome: Outcome, is_late: bool, effects: &mut Vec<Effect>) {
         effects.push(Effect::Decided(if is_late { Verdict::Unknown } else { Verdict::Decided(outcome.clone()) }));
         let open = self.txn.participants().iter().copied().collect();
@@ -253,8 +253,8 @@ impl Coordinator {
     }
 }
 
-/// What follows from the votes of all participants.
-fn outcome(votes: &BTreeMap<GroupId, Vote>, judge: Judge) -> Outcome {
+/// The outcome that the votes of all participants imply.
+fn outcome(votes: &BTreeMap<GroupId, Vote>, choose_branch: BranchRule) -> Outcome {
     let revision = votes.values().map(|vote| vote.revision).max().unwrap_or_default();
-    judge(votes).map_or(Outcome::Aborted, |branch| Outcome::Committed { revision, branch })
+    choose_branch(votes).map_or(Outcome::Aborted, |branch| Outcome::Committed { revision, branch })
 }

@@ -1,6 +1,6 @@
-//! What groups write into their logs about transactions, and what nodes say to each other.
+//! The log entries and messages of the commit protocols.
 //!
-//! Invariant: an answer is a fact of a decided log. It may be lost, repeated or late, and is never wrong.
+//! Invariant: a response states a fact of a committed log. It may be lost, duplicated or delayed, but is never wrong.
 
 use base::{GroupId, NodeId};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use crate::transaction::{Txn, TxnId};
 /// A participant's part of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Prepare {
-    /// Which transaction.
+    /// The transaction.
     pub txn: Txn,
     /// What it locks here.
     pub footprint: Footprint,
@@ -29,12 +29,12 @@ pub enum Entry {
     Finish(Txn, Outcome),
     /// If it has not prepared here, it never will. Under parallel commit recovery learns the outcome that way.
     Veto(Txn),
-    /// Refuses lower attempts to decide, and tells what was accepted.
+    /// Rejects lower attempts to decide, and returns what was accepted.
     Promise(Txn, Attempt),
-    /// Accepts an outcome. The flag: something about the transaction was forgotten before, so this proves nothing, and
-    /// neither does what others find out from it.
+    /// Accepts an outcome. The flag marks it as late: state of the transaction was forgotten earlier, so neither this
+    /// entry nor anything derived from it proves the outcome.
     Accept(Txn, Attempt, Outcome, bool),
-    /// Drops what is over in every participant.
+    /// Removes transactions that have finished in every participant.
     Forget(Vec<TxnId>),
 }
 
@@ -50,14 +50,14 @@ impl Entry {
     }
 }
 
-/// What a group says about a transaction.
+/// A group's response about a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Answer {
     /// It has prepared.
     Prepared(Vote),
-    /// It never will, or it was over and is forgotten.
+    /// It will never prepare, or the transaction has ended and been forgotten.
     Refused {
-        /// It may have been over.
+        /// The transaction may have ended and been forgotten.
         is_late: bool,
     },
     /// Nothing lower than this attempt is accepted any more.
@@ -66,30 +66,30 @@ pub enum Answer {
         attempt: Attempt,
         /// What was accepted before.
         accepted: Option<(Attempt, Outcome)>,
-        /// See [`Decision::is_late`](crate::Decision::is_late).
+        /// Whether an earlier decision record may have been forgotten.
         is_late: bool,
     },
     /// The outcome of this attempt is accepted.
     Accepted(Attempt),
-    /// An attempt came too late.
+    /// An attempt was preempted by a higher one.
     Outbid {
-        /// That one.
+        /// The rejected attempt.
         attempt: Attempt,
-        /// It must be higher than this.
+        /// A new attempt must be higher than this.
         promised: Attempt,
     },
-    /// It is over here. How it ended, unless that is forgotten.
+    /// It has finished here, with this outcome unless that was forgotten.
     Closed(Option<Outcome>),
 }
 
 /// A message between nodes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Message {
-    /// To the leader of a group: write this into the log, and tell what comes of it.
+    /// Asks a group's leader to append this entry and return the result.
     Propose(GroupId, Entry),
-    /// To the leader of a group: if this is over there, how did it end?
+    /// Asks a group's leader for the outcome, if the transaction has finished there.
     Inquire(GroupId, Txn),
-    /// What a group has to say.
+    /// A group's response.
     Answer(GroupId, TxnId, Answer),
 }
 
@@ -98,6 +98,6 @@ pub enum Message {
 pub enum To {
     /// To this node.
     Node(NodeId),
-    /// To whoever leads this group. If nobody is known to, it is lost.
+    /// To the leader of this group. The message is dropped if the leader is unknown.
     Leader(GroupId),
 }

@@ -1,7 +1,6 @@
-//! What a request may read and write: all of it is known before the request starts.
+//! The keys that a request may read and write, all of which are known before it starts.
 //!
-//! Invariant: a range covers every key between its ends, those too that do not exist. So nothing can appear in what a
-//! transaction has read.
+//! Invariant: a range covers every key between its ends, including keys that do not exist. This prevents phantoms.
 
 use std::ops::Bound;
 

@@ -7,19 +7,19 @@
 //!  client ─► Coordinator ──prepare──► Participant of each partition: locks, then a revision, then the log
 //!                        ◄───votes─── apply: the state of each partition
 //!                        ──accept───► decision records, where the commit protocol has them
-//!  client ◄─ outcome     ──finish───► apply: writes at one revision; the locks go
+//!  client ◄─ outcome     ──finish───► apply: writes at one revision; releases locks
 //! ```
 //!
-//! - `transaction`: names, ages, participants, and the three commit protocols.
+//! - `transaction`: identifiers, ages, participants, and the three commit protocols.
 //! - `coordinator`: drives its own transaction to commit or abort, or recovers another coordinator's.
 //! - `participant`: locks and waiting requests of a partition, and what its leader appends.
 //! - `apply` and `record`: what a group keeps, as a function of its log; `memory`: that state without an engine.
-//! - `entry`, `codec`: log entries and messages, and their bytes.
+//! - `entry`, `codec`: log entries and messages, and their encoding.
 //! - `footprint`, `locks`: sets of keys, and who holds them.
 //!
-//! A transaction's operations are opaque bytes to this crate: a [`Store`] interprets them. Revisions come from a clock
-//! that the host asks. The crate is in layer 1 of ARCHITECTURE.md. Not handled here: deadlines, which are the host's,
-//! and requests to a single partition, except that they queue for the same locks.
+//! A transaction's operations are opaque bytes to this crate: a [`Store`] interprets them. Revisions come from the
+//! revision oracle, through the host. The crate is in layer 1 of ARCHITECTURE.md. Not handled here: deadlines, which
+//! are the host's, and requests to a single partition, except that they queue for the same locks.
 
 mod apply;
 mod codec;
@@ -34,7 +34,7 @@ mod transaction;
 mod visibility;
 
 pub use apply::apply;
-pub use coordinator::{Coordinator, Judge, Verdict};
+pub use coordinator::{BranchRule, Coordinator, Verdict};
 pub use entry::{Answer, Entry, Message, Prepare, To};
 pub use footprint::{Footprint, Span};
 pub use memory::{Data, Memory};

@@ -1,7 +1,7 @@
-//! Who holds which keys, or is in line for them.
+//! A lock table, used both for held locks and for the wait queue.
 //!
-//! Invariant: a conflict is found among those who have a key of the request, or a range; nobody else is looked at. Of
-//! many who wait for the same key, only those at the head of the line are.
+//! Invariant: a conflict check examines only the holders of the request's keys and the holders of ranges. Among many
+//! waiters for one key, only those at the head of the queue are examined.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -11,9 +11,9 @@ use bytes::Bytes;
 
 use crate::footprint::{Footprint, Span};
 
-/// Who has a single key.
+/// The holders of a single key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Line<K> {
+struct KeyHolders<K> {
     shared: BTreeSet<K>,
     exclusive: BTreeSet<K>,
 }
@@ -22,8 +22,8 @@ struct Line<K> {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Locks<K> {
     holders: BTreeMap<K, Footprint>,
-    keys: BTreeMap<Bytes, Line<K>>,
-    /// Those who have a range.
+    keys: BTreeMap<Bytes, KeyHolders<K>>,
+    /// The holders of at least one range.
     with_range: BTreeSet<K>,
 }
 
@@ -32,7 +32,7 @@ impl<K: Copy + Ord> Locks<K> {
         Self { holders: BTreeMap::new(), keys: BTreeMap::new(), with_range: BTreeSet::new() }
     }
 
-    /// Gives the keys to `holder`, who may have some and loses them.
+    /// Assigns the keys to `holder`, replacing any that it had.
     pub(crate) fn hold(&mut self, holder: K, mut footprint: Footprint) {
         self.release(holder);
         if planted(Defect::RangeLocksFirstKey) {
@@ -43,7 +43,7 @@ impl<K: Copy + Ord> Locks<K> {
                 self.with_range.insert(holder);
                 continue;
             };
-            let nobody = || Line { shared: BTreeSet::new(), exclusive: BTreeSet::new() };
+            let nobody = || KeyHolders { shared: BTreeSet::new(), exclusive: BTreeSet::new() };
             let line = self.keys.entry(key.clone()).or_insert_with(nobody);
             let holders = if is_exclusive { &mut line.exclusive } else { &mut line.shared };
             holders.insert(holder);
@@ -51,7 +51,7 @@ impl<K: Copy + Ord> Locks<K> {
         self.holders.insert(holder, footprint);
     }
 
-    /// Takes everything from `holder`: what it was.
+    /// Releases the keys of `holder`, and returns them.
     pub(crate) fn release(&mut self, holder: K) -> Footprint {
         let Some(footprint) = self.holders.remove(&holder) else { return Footprint::default() };
         self.with_range.remove(&holder);
@@ -74,7 +74,7 @@ impl<K: Copy + Ord> Locks<K> {
         self.holders.get(&holder)
     }
 
-    /// Everybody up to a bound who is in the way of this request, some more than once.
+    /// The holders up to a bound that conflict with this request. May contain duplicates.
     pub(crate) fn conflicts<'a>(&'a self, footprint: &'a Footprint, up_to: Bound<K>) -> impl Iterator<Item = K> + 'a {
         let range: (Bound<K>, Bound<K>) = (Bound::Unbounded, up_to);
         let writers = footprint.spans().flat_map(|(span, _)| self.lines(span));
@@ -85,8 +85,8 @@ impl<K: Copy + Ord> Locks<K> {
         writers.chain(readers).chain(ranges).copied()
     }
 
-    /// Those who may be next when somebody with these keys has gone: everybody else who waits for one of them is behind
-    /// somebody who still waits.
+    /// The waiters that may be admitted after these keys are released. All other waiters for them are still behind
+    /// another waiter.
     pub(crate) fn next(&self, gone: &Footprint) -> Vec<K> {
         let mut next = Vec::new();
         for (span, was_exclusive) in gone.spans() {
@@ -106,8 +106,8 @@ impl<K: Copy + Ord> Locks<K> {
         next
     }
 
-    /// Of each single key in a span that somebody has.
-    fn lines(&self, span: &Span) -> impl Iterator<Item = &Line<K>> {
+    /// The holders of each single key in a span.
+    fn lines(&self, span: &Span) -> impl Iterator<Item = &KeyHolders<K>> {
         let bounds = (Bound::Included(span.start()), span.end());
         let keys = (!span.is_empty()).then(|| self.keys.range::<Bytes, _>(bounds));
         keys.into_iter().flatten().map(|(_, line)| line)
@@ -153,10 +153,10 @@ mod tests {
     }
 
     #[test]
-    fn who_is_behind_somebody_else_is_not_next() {
+    fn only_the_head_of_a_queue_is_next() {
         let key = |key: &'static str| Span::Key(key.into());
         let mut line = Locks::new();
-        for (place, footprint) in [
+        for (position, footprint) in [
             (1, reads(&[key("a")])),
             (2, reads(&[key("a")])),
             (3, writes(&[key("a"), key("b")])),
@@ -164,10 +164,10 @@ mod tests {
             (5, writes(&[key("b")])),
             (6, writes(&[Span::Range("b".into(), None)])),
         ] {
-            line.hold(place, footprint);
+            line.hold(position, footprint);
         }
         assert_eq!(line.next(&writes(&[key("a")])), [1, 2, 3]);
-        assert_eq!(line.next(&reads(&[key("a")])), [0; 0], "a reader was in the way of no other");
+        assert_eq!(line.next(&reads(&[key("a")])), [0; 0], "a reader blocks no other reader");
         assert_eq!(line.next(&reads(&[key("b")])), [3, 6]);
         assert_eq!(line.next(&writes(&[key("c")])), [6]);
     }

@@ -1,4 +1,4 @@
-//! What a group keeps about transactions, in memory: for whoever has no engine, or follows one that has.
+//! An in-memory [`Store`], for hosts that have no engine or that mirror one.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +10,29 @@ use crate::transaction::TxnId;
 
 /// What transactions read and write: the part of a [`Store`] that differs.
 pub trait Data {
-    /// See [`Store::evaluate`].
+    /// Evaluates operations as [`Store::evaluate`] does.
     ///
     /// # Errors
-    /// The same.
+    /// The data cannot be read, or the operations are malformed.
     fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault>;
 
-    /// See [`Store::write`].
+    /// Applies operations as [`Store::write`] does.
     ///
     /// # Errors
-    /// The same.
+    /// The data cannot be read, or the operations are malformed.
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault>;
 }
 
-/// See the module.
+/// A group's transaction state, held in memory.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Memory<D> {
     /// The records of transactions.
     pub records: BTreeMap<TxnId, Record>,
     /// Their decision records.
     pub decisions: BTreeMap<TxnId, Decision>,
-    /// See [`Store::floor`].
+    /// The highest begin revision of any forgotten transaction.
     pub floor: Revision,
-    /// What they are about.
+    /// The data that the transactions read and write.
     pub data: D,
 }
 

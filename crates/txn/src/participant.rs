@@ -1,17 +1,18 @@
-//! A partition on one node: who holds locks, who waits for them, and what its leader writes into the log.
+//! One partition on one node: its locks, its wait queue, and what its leader appends to the log.
 //!
-//! Invariant: what conflicts is in the log in the order of its revisions. So the leader
-//! - gives a request its locks first, all at once, and asks for its revision then;
-//! - keeps the locks, those for reading too, until the end of the transaction is *applied*: an entry that is only
-//!   appended can be lost, and the next one survive;
-//! - appends no end while it has asked for revisions: those that come would be below the transaction's.
+//! Invariant: conflicting requests appear in the log in revision order. To ensure this, the leader
+//! - grants a request all its locks at once, and only then requests its revision;
+//! - holds the locks, including read locks, until the end of the transaction is *applied*, because an entry that is
+//!   only appended can be lost while a later one survives;
+//! - appends no transaction's end while a revision request is in flight, because the revisions that it returns could be
+//!   below the transaction's.
 //!
-//! Nobody is refused because of a conflict: requests wait, the oldest first. Who waits for a younger transaction has it
-//! ended (wound-wait, Rosenkrantz et al. 1978), so no circle of waiting stays. That holds for requests of this
-//! partition alone, too: they hold nothing, but others wait behind them.
+//! A conflict never causes a rejection: requests wait, oldest first. A request that waits for a younger transaction
+//! forces it to end (wound-wait, Rosenkrantz et al. 1978), so deadlocks cannot persist. This includes single-partition
+//! requests: they hold no locks, but others queue behind them.
 //!
-//! Only the leader's part is lost with its node. The locks of prepared transactions follow from the state, and every
-//! replica knows them: whoever reads waits for them, see [`crate::is_readable`].
+//! Only the leader's volatile state is lost with its node. The locks of prepared transactions are derived from the
+//! replicated state, so every replica knows them and reads wait for them; see [`crate::is_readable`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -27,17 +28,17 @@ use crate::locks::Locks;
 use crate::record::{Attempt, Progress, Record, Store};
 use crate::transaction::{Age, Txn, TxnId};
 
-/// Transactions that hold locks in one partition; with more, new ones wait.
+/// Maximum transactions that hold locks in one partition. Further ones wait.
 pub const OPEN_MAX: usize = 10_000;
-/// Requests that wait for locks in one partition. Above it transactions are not even noted: they ask again.
+/// Maximum requests that wait for locks in one partition. Further prepares are dropped, and their coordinators retry.
 const WAITING_MAX: usize = REQUESTS_IN_FLIGHT_MAX;
 
-/// What this node is in the partition's group.
+/// This node's role in the partition's group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Role {
-    /// No leader.
+    /// Not the leader.
     Follower,
-    /// It leads in this ballot, and its epoch start is not applied: it does not know all locks.
+    /// Leader of this ballot, but its epoch start is not applied, so it does not know all locks yet.
     Elected(Ballot),
     /// It leads.
     Leader(Ballot),
@@ -55,7 +56,7 @@ impl Role {
 /// What needs locks and a revision.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Work<W> {
-    /// A request that is about this partition alone.
+    /// A single-partition request.
     Write(Footprint, W),
     /// This partition's part of a transaction.
     Prepare(Prepare),
@@ -70,20 +71,20 @@ impl<W> Work<W> {
     }
 }
 
-/// What the participant asks of its host, in this order.
+/// An action for the host. Actions must be performed in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect<W> {
-    /// Ask the clock for a revision, and give both to [`Participant::stamped`].
+    /// Request a revision from the revision oracle, and pass it with the work to [`Participant::stamped`].
     Stamp(Work<W>),
     /// Append this to the log, at this revision.
     Write(Revision, Work<W>),
-    /// Append this to the log, before another revision is asked for.
+    /// Append this to the log before requesting another revision.
     Append(Entry),
     /// Send this.
     Send(To, Message),
 }
 
-/// What somebody wants to hear about a transaction.
+/// The kind of response that a node is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Question {
     Vote,
@@ -92,21 +93,21 @@ enum Question {
     End,
 }
 
-/// Somebody who has locks.
+/// A transaction that holds locks.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Holder {
     txn: Txn,
-    /// Of a transaction that has prepared.
+    /// Set once it has prepared.
     revision: Option<Revision>,
 }
 
-/// Somebody who waits for them.
+/// A request that waits for locks.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Waiting<W> {
     work: Work<W>,
-    /// Nobody who waits has a revision, but with a defect.
+    /// The revision that `Defect::RevisionBeforeLocks` obtains too early. Zero-sized in production.
     revision: Option<Revision>,
-    /// It could not have its locks when it came.
+    /// It could not be granted its locks on arrival.
     has_waited: bool,
 }
 
@@ -123,25 +124,25 @@ impl<W> Waiting<W> {
     }
 }
 
-/// The place of a request in the queue.
-type Place = (Age, TxnId);
+/// The position of a request in the queue.
+type QueuePosition = (Age, TxnId);
 
-/// A partition's transactions on one node. `W` is a request that is about this partition alone.
+/// A partition's transactions on one node. `W` is a single-partition request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Participant<W> {
     group: GroupId,
     role: Role,
     locks: Locks<TxnId>,
     holders: BTreeMap<TxnId, Holder>,
-    /// The same, of those that have prepared.
+    /// The holders that have prepared, by revision.
     prepared: BTreeSet<(Revision, TxnId)>,
     /// The oldest comes first.
-    waiting: BTreeMap<Place, Waiting<W>>,
+    waiting: BTreeMap<QueuePosition, Waiting<W>>,
     /// What they will lock.
-    queue: Locks<Place>,
-    /// Who has just come, or is next in line behind somebody who has just gone. Nobody else can be admitted.
-    due: BTreeSet<Place>,
-    /// Ends of transactions that wait for revisions under way.
+    queue: Locks<QueuePosition>,
+    /// Requests that have just arrived, or whose predecessor has just left. No others can be admitted.
+    due: BTreeSet<QueuePosition>,
+    /// Ends of transactions, held back while a revision request is in flight.
     ends: Vec<Entry>,
     asked: BTreeSet<(TxnId, Question, NodeId)>,
 }
@@ -166,11 +167,11 @@ impl<W> Participant<W> {
         participant
     }
 
-    /// What this node is now. Returns the requests that it cannot append any more: they are surely not in the log.
+    /// Sets the role. Returns the requests that can no longer be appended, which are certainly not in the log.
     pub fn lead(&mut self, role: Role) -> Vec<W> {
-        let goes_on = role.ballot().is_some() && role.ballot() == self.role.ballot();
+        let is_same_ballot = role.ballot().is_some() && role.ballot() == self.role.ballot();
         self.role = role;
-        if goes_on {
+        if is_same_ballot {
             return Vec::new();
         }
         let admitted = self.holders.iter().filter(|(_, holder)| holder.revision.is_none());
@@ -189,13 +190,12 @@ impl<W> Participant<W> {
         writes.collect()
     }
 
-    /// Takes a request that is about this partition alone. If the node does not lead, the next [`Participant::lead`]
-    /// gives it back.
+    /// Queues a single-partition request. If this node is not the leader, the next [`Participant::lead`] returns it.
     pub fn write(&mut self, age: Age, footprint: Footprint, write: W) {
         self.wait((age, age.id), Waiting::new(Work::Write(footprint, write)));
     }
 
-    /// Takes a message to the partition's leader.
+    /// Handles a message to the partition's leader.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -247,7 +247,7 @@ impl<W> Participant<W> {
         }
     }
 
-    /// The revision of something that was admitted has come.
+    /// Handles the revision of an admitted request.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -277,16 +277,16 @@ impl<W> Participant<W> {
         Ok(())
     }
 
-    /// A transaction that was admitted cannot prepare, because the log takes no more: its locks go. Whoever wants it to
-    /// prepare asks again.
+    /// Releases the locks of an admitted transaction that cannot prepare because the log is full. Its coordinator
+    /// retries.
     pub fn withdraw(&mut self, part: &Prepare) {
         if self.holders.get(&part.txn.id).is_some_and(|holder| holder.revision.is_none()) {
             self.release(part.txn.id);
         }
     }
 
-    /// The state machine has applied an entry, with this answer; `store` is the state behind it. Every replica hears
-    /// that, whoever leads.
+    /// Handles an applied entry and its result. `store` is the state after it. Called on every replica, not only on the
+    /// leader.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -313,7 +313,7 @@ impl<W> Participant<W> {
         Ok(())
     }
 
-    /// Sends an answer to everybody who has asked for it.
+    /// Sends a response to every node that is waiting for it.
     fn answer(&mut self, id: TxnId, question: Question, answer: &Answer, effects: &mut Vec<Effect<W>>) {
         let all = (id, question, NodeId(0))..=(id, question, NodeId(u64::MAX));
         let askers: Vec<_> = self.asked.range(all).copied().collect();
@@ -323,7 +323,7 @@ impl<W> Participant<W> {
         }
     }
 
-    /// Holds the locks of a record, or no more.
+    /// Acquires or releases locks to match a record.
     fn follow(&mut self, record: &Record) {
         let id = record.txn.id;
         let revision = record.vote.as_ref().map(|vote| vote.revision);
@@ -363,21 +363,21 @@ impl<W> Participant<W> {
     }
 
     /// Puts a request into the queue.
-    fn wait(&mut self, place: Place, waiting: Waiting<W>) {
-        self.queue.hold(place, waiting.work.footprint().clone());
-        self.due.insert(place);
-        self.waiting.insert(place, waiting);
+    fn wait(&mut self, position: QueuePosition, waiting: Waiting<W>) {
+        self.queue.hold(position, waiting.work.footprint().clone());
+        self.due.insert(position);
+        self.waiting.insert(position, waiting);
     }
 
-    /// Takes it out.
-    fn leave(&mut self, place: Place) -> Option<Waiting<W>> {
-        let footprint = self.queue.release(place);
+    /// Removes a request from the queue.
+    fn leave(&mut self, position: QueuePosition) -> Option<Waiting<W>> {
+        let footprint = self.queue.release(position);
         self.due.extend(self.queue.next(&footprint));
-        self.waiting.remove(&place)
+        self.waiting.remove(&position)
     }
 
-    /// Appends what can be appended now, and admits who can have his locks. `is_asking`: revisions are asked for, for
-    /// this partition, and have not come. Returns how many have begun to wait.
+    /// Appends pending ends, and admits the requests whose locks are free. `is_asking` means that a revision request
+    /// for this partition is in flight. Returns the number of requests that started waiting.
     pub fn advance(&mut self, is_asking: bool, effects: &mut Vec<Effect<W>>) -> usize {
         if !matches!(self.role, Role::Leader(_)) {
             return 0;
@@ -394,10 +394,10 @@ impl<W> Participant<W> {
             }
         }
         let mut begun = 0;
-        while let Some(place) = self.due.pop_first() {
-            self.maybe_admit(place, effects);
+        while let Some(position) = self.due.pop_first() {
+            self.maybe_admit(position, effects);
             let is_new = |waiting: &mut Waiting<W>| !std::mem::replace(&mut waiting.has_waited, true);
-            begun += usize::from(self.waiting.get_mut(&place).is_some_and(is_new));
+            begun += usize::from(self.waiting.get_mut(&position).is_some_and(is_new));
         }
         begun
     }
@@ -406,18 +406,18 @@ impl<W> Participant<W> {
         self.locks.conflicts(footprint, Bound::Unbounded).next().is_some()
     }
 
-    /// Gives a request its locks if it can have them. It does not overtake an older one that it would be in the way of.
-    fn maybe_admit(&mut self, place: Place, effects: &mut Vec<Effect<W>>) {
-        let Some(Waiting { work, revision, .. }) = self.waiting.get(&place) else { return };
+    /// Grants a request its locks if possible.
+    fn maybe_admit(&mut self, position: QueuePosition, effects: &mut Vec<Effect<W>>) {
+        let Some(Waiting { work, revision, .. }) = self.waiting.get(&position) else { return };
         let footprint = work.footprint();
         let is_free = !self.is_locked(footprint);
-        let is_next = self.queue.conflicts(footprint, Bound::Excluded(place)).next().is_none();
-        let has_room = matches!(work, Work::Write(..)) || self.holders.len() < OPEN_MAX;
+        let is_next = self.queue.conflicts(footprint, Bound::Excluded(position)).next().is_none();
+        let has_capacity = matches!(work, Work::Write(..)) || self.holders.len() < OPEN_MAX;
         let asks_first = planted(Defect::RevisionBeforeLocks) && revision.is_none();
-        if !(is_free && is_next && has_room || asks_first) {
+        if !(is_free && is_next && has_capacity || asks_first) {
             return;
         }
-        let Waiting { work, revision, .. } = self.leave(place).expect("it was just there");
+        let Waiting { work, revision, .. } = self.leave(position).expect("the request is in the queue");
         if let Work::Prepare(part) = &work
             && !asks_first
         {
@@ -434,8 +434,8 @@ impl<W> Participant<W> {
         self.holders.insert(part.txn.id, Holder { txn: part.txn.clone(), revision: None });
     }
 
-    /// The transactions that older requests wait for. They are to be ended by recovery, when the host has had patience:
-    /// most conflicts pass by themselves.
+    /// The transactions that block older requests. The host ends them by recovery after a timeout, since most conflicts
+    /// resolve by themselves.
     #[must_use]
     pub fn wounded(&self) -> Vec<Txn> {
         if planted(Defect::NoWound) {
@@ -449,7 +449,7 @@ impl<W> Participant<W> {
             let in_the_way = self.locks.conflicts(waiting.work.footprint(), Bound::Unbounded);
             wounded.extend(in_the_way.map(|id| &self.holders[&id].txn).filter(|txn| txn.age > *age));
         }
-        // Those who wait for room wait for everybody.
+        // A request that waits because of `OPEN_MAX` is blocked by every holder.
         let youngest = self.holders.values().map(|holder| &holder.txn).max_by_key(|txn| txn.age);
         if let (Some(youngest), Some(((oldest, _), _))) = (youngest, self.waiting.first_key_value())
             && self.holders.len() >= OPEN_MAX
@@ -466,7 +466,7 @@ impl<W> Participant<W> {
         self.waiting.len()
     }
 
-    /// The requests that wait for the locks of a transaction: nothing stands for one of this partition alone.
+    /// The requests that wait for the locks of a transaction. `None` represents a single-partition request.
     pub fn waiting_for(&self, id: TxnId) -> impl Iterator<Item = Option<&Txn>> {
         let held = self.locks.held_by(id);
         let needs = move |waiting: &&Waiting<W>| held.is_some_and(|held| waiting.work.footprint().conflicts(held));
@@ -488,45 +488,44 @@ impl<W> Participant<W> {
         })
     }
 
-    /// Whether nobody has locks or waits for them: then a request that is about this partition alone needs none.
+    /// Whether no lock is held or awaited, in which case a single-partition request needs none.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.holders.is_empty() && self.waiting.is_empty()
     }
 
-    /// Whether there is nothing to do here, and nobody to tell.
+    /// Whether there is no pending work or response.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
         self.is_idle() && self.ends.is_empty() && self.asked.is_empty()
     }
 
-    /// The lowest revision at which a transaction has prepared that is not over.
+    /// The lowest prepare revision of any open transaction.
     #[must_use]
     pub fn first_prepared(&self) -> Option<Revision> {
         self.prepared.first().map(|(revision, _)| *revision)
     }
 
-    /// Removes and returns the requests about this partition alone that match, and wait for locks. They are surely not
-    /// in the log.
+    /// Removes and returns the waiting single-partition requests that match. They are certainly not in the log.
     pub fn take_writes(&mut self, matches: impl Fn(&W) -> bool) -> Vec<W> {
         let is_meant = |waiting: &Waiting<W>| matches!(&waiting.work, Work::Write(_, write) if matches(write));
-        let places = self.waiting.iter().filter(|(_, waiting)| is_meant(waiting)).map(|(place, _)| *place);
-        let places: Vec<Place> = places.collect();
-        let left = places.into_iter().filter_map(|place| match self.leave(place)?.work {
+        let positions = self.waiting.iter().filter(|(_, waiting)| is_meant(waiting)).map(|(position, _)| *position);
+        let positions: Vec<QueuePosition> = positions.collect();
+        let left = positions.into_iter().filter_map(|position| match self.leave(position)?.work {
             Work::Write(_, write) => Some(write),
             Work::Prepare(_) => None,
         });
         left.collect()
     }
 
-    /// The transactions that have prepared here and are not over.
+    /// The transactions that have prepared here and not finished.
     pub fn open(&self) -> impl Iterator<Item = &Txn> {
         self.prepared.iter().map(|(_, id)| &self.holders[id].txn)
     }
 }
 
 /// A name for what waits with a revision, in the order of those.
-const fn name_of<W>(work: &Work<W>, revision: Revision) -> Place {
+const fn name_of<W>(work: &Work<W>, revision: Revision) -> QueuePosition {
     match work {
         Work::Prepare(part) => (part.txn.age, part.txn.id),
         Work::Write(..) => {

@@ -1,6 +1,6 @@
-//! What a group keeps about transactions, as part of its replicated state: records and decision records.
+//! A group's replicated transaction state: participant records and decision records.
 //!
-//! Invariant: a vote never changes, and neither does an outcome. So any replica may tell them, however late.
+//! Invariant: votes and outcomes never change, so any replica may report them at any later time.
 
 use base::{Fault, Revision};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::footprint::Footprint;
 use crate::transaction::{Txn, TxnId};
 
-/// A participant has prepared: whatever happens, it can commit.
+/// A participant's promise that it can commit.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Vote {
     /// The revision at which it prepared. The transaction commits at the highest of all participants.
@@ -24,14 +24,14 @@ pub enum Outcome {
     Committed {
         /// The revision of all its writes.
         revision: Revision,
-        /// Which of its operations are done, as [`Store::write`] reads it.
+        /// Selects the operations to apply; interpreted by [`Store::write`].
         branch: Bytes,
     },
     /// Nowhere.
     Aborted,
 }
 
-/// How far a transaction is in one participant.
+/// The state of a transaction in one participant.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Progress {
     /// Prepared: its locks are held.
@@ -41,28 +41,28 @@ pub enum Progress {
         /// What it does, as [`Store::evaluate`] and [`Store::write`] read it.
         operations: Bytes,
     },
-    /// Over.
+    /// Finished.
     Closed(Outcome),
 }
 
 /// A transaction in the state of a participant.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Record {
-    /// Which.
+    /// The transaction.
     pub txn: Txn,
-    /// Nothing: it was ended before it prepared here, and never will.
+    /// `None` if it was ended before it prepared here; it can then never prepare.
     pub vote: Option<Vote>,
-    /// How far it is.
+    /// Whether it is open or finished.
     pub progress: Progress,
 }
 
-/// One try to decide a transaction; the highest one counts. Its coordinator decides in the lowest one, and everybody
-/// else in a higher one, after asking what was accepted.
+/// One attempt to decide a transaction: a Paxos ballot. The original coordinator uses the lowest one. Recovery uses a
+/// higher one, after learning what was accepted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Attempt {
-    /// Raised to get past others.
+    /// Incremented to preempt other attempts.
     pub round: u64,
-    /// Who tries: a name that is used for one recovery only.
+    /// The proposer: an identifier that is used for one recovery only.
     pub by: TxnId,
 }
 
@@ -83,8 +83,8 @@ pub struct Decision {
     pub promised: Attempt,
     /// What was accepted last.
     pub accepted: Option<(Attempt, Outcome)>,
-    /// There may have been another one, which is forgotten because the transaction is over; or what is accepted comes
-    /// from somebody who was told so.
+    /// An earlier decision record may have been forgotten after the transaction ended, or the accepted outcome comes
+    /// from a proposer that was told so.
     pub is_late: bool,
 }
 
@@ -96,7 +96,7 @@ pub trait Store {
     /// The state cannot be read.
     fn record(&self, id: TxnId) -> Result<Option<Record>, Fault>;
 
-    /// Replaces it, or removes it.
+    /// Replaces or removes the record of a transaction.
     fn set_record(&mut self, id: TxnId, record: Option<Record>);
 
     /// The decision record of a transaction.
@@ -105,7 +105,7 @@ pub trait Store {
     /// The state cannot be read.
     fn decision(&self, id: TxnId) -> Result<Option<Decision>, Fault>;
 
-    /// Replaces it, or removes it.
+    /// Replaces or removes the decision record of a transaction.
     fn set_decision(&mut self, id: TxnId, decision: Option<Decision>);
 
     /// The highest [`Txn::begin`] of what was forgotten.
@@ -114,18 +114,19 @@ pub trait Store {
     /// The state cannot be read.
     fn floor(&self) -> Result<Revision, Fault>;
 
-    /// Raises it.
+    /// Raises the floor.
     fn set_floor(&mut self, floor: Revision);
 
-    /// Judges the compares of `operations`, and reads what either branch reads, in the present state. Changes nothing.
+    /// Evaluates the compares of `operations` and the reads of both branches against the current state, without
+    /// changing it.
     ///
     /// # Errors
-    /// The state cannot be read, or the operations are none.
+    /// The state cannot be read, or the operations are malformed.
     fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault>;
 
-    /// Does what `branch` chooses of `operations`, at `revision`. That may be lower than the revision of other keys.
+    /// Applies the operations that `branch` selects at `revision`, which may be lower than the revision of other keys.
     ///
     /// # Errors
-    /// The state cannot be read, or the operations are none.
+    /// The state cannot be read, or the operations are malformed.
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault>;
 }

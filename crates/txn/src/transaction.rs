@@ -1,6 +1,7 @@
-//! What everybody who has to do with a transaction knows of it: its name, its age, and the groups that take part.
+//! The description of a transaction that all parties share: its identifier, its age, and the groups that take part.
 //!
-//! Invariant: the participants are in ascending order, each once. So whoever ends a transaction asks the same groups.
+//! Invariant: the participants are distinct and in ascending order, so every node that ends a transaction contacts the
+//! same groups.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,17 +9,17 @@ use std::str::FromStr;
 use base::{GroupId, NodeId, Revision};
 use thiserror::Error;
 
-/// The most partitions that one transaction may touch: a range may lie in all that a cluster can have.
+/// Maximum partitions per transaction. A range may span all partitions of the largest cluster.
 pub const PARTICIPANTS_MAX: usize = 256;
 /// Groups that keep the decision under three-phase commit.
 const ACCEPTORS: usize = 3;
 
-/// Names a transaction for all time.
+/// A transaction's identifier, never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct TxnId {
     /// The node that began it.
     pub node: NodeId,
-    /// A number that the node uses once, over restarts too.
+    /// A number that the node never reuses, even across restarts.
     pub number: u64,
 }
 
@@ -34,16 +35,17 @@ impl fmt::Debug for TxnId {
     }
 }
 
-/// Who is older: the lower one. A transaction that had to give way keeps the age of its first try, so its turn comes.
+/// The wound-wait priority: lower is older. A retried transaction keeps the age of its first attempt, so it cannot
+/// starve.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Age {
-    /// [`Txn::begin`] of the first try.
+    /// [`Txn::begin`] of the first attempt.
     pub begin: Revision,
-    /// [`Txn::id`] of the first try.
+    /// [`Txn::id`] of the first attempt.
     pub id: TxnId,
 }
 
-/// How it is written down that a transaction is committed. The records do not name it: it follows from the number of
+/// Where the commit decision is recorded. The records do not name it: it follows from the number of
 /// acceptors, see [`Txn::protocol`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum CommitProtocol {
@@ -58,7 +60,7 @@ pub enum CommitProtocol {
 
 /// No such commit protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("{0:?} is no commit protocol: choose parallel, two-phase or three-phase")]
+#[error("{0:?} is not a commit protocol: choose parallel, two-phase or three-phase")]
 pub struct UnknownProtocol(String);
 
 impl CommitProtocol {
@@ -100,30 +102,30 @@ impl FromStr for CommitProtocol {
 /// A transaction over several partitions.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Txn {
-    /// Its name.
+    /// Its identifier.
     pub id: TxnId,
-    /// The newest revision that its node had heard of when it began. Once a group has forgotten a transaction, it takes
-    /// part in no other that began as early and is unknown to it.
+    /// The latest revision that its node knew when it began. Once a group has forgotten a transaction, it refuses every
+    /// unknown transaction that began no later.
     pub begin: Revision,
-    /// Whom it makes give way, and to whom it does.
+    /// Its priority in lock conflicts.
     pub age: Age,
     participants: Vec<GroupId>,
     acceptors: Vec<GroupId>,
 }
 
-/// A transaction cannot be over these partitions.
+/// An invalid set of participants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum NotATxn {
-    /// There is nothing to agree about.
+    /// The set is empty.
     #[error("a transaction without partitions: it has no operation")]
     NoParticipant,
-    /// Too many.
-    #[error("the transaction is over {0} partitions, at most {PARTICIPANTS_MAX} are allowed: split it")]
+    /// The set exceeds [`PARTICIPANTS_MAX`].
+    #[error("the transaction spans {0} partitions, but at most {PARTICIPANTS_MAX} are allowed: split it")]
     TooManyParticipants(usize),
 }
 
 impl Txn {
-    /// A first try. `partitions` are those of the cluster.
+    /// Creates a first attempt. `partitions` lists all partitions of the cluster.
     ///
     /// # Errors
     /// No participant, or too many.
@@ -146,7 +148,7 @@ impl Txn {
         Ok(Self { id, begin, age: Age { begin, id }, participants, acceptors })
     }
 
-    /// What was sent or stored. Nothing if no [`Txn::new`] can have made it.
+    /// Reassembles a decoded transaction. Returns `None` if [`Txn::new`] cannot have produced it.
     pub(crate) fn from_parts(
         id: TxnId,
         begin: Revision,
@@ -161,7 +163,7 @@ impl Txn {
         (is_one && decides).then_some(Self { id, begin, age, participants, acceptors })
     }
 
-    /// The same once more, after it had to give way. It is as old as before.
+    /// A retry of this transaction after it was wounded, with the same age.
     #[must_use]
     pub fn again(&self, id: TxnId, begin: Revision) -> Self {
         Self { id, begin, ..self.clone() }
@@ -179,7 +181,7 @@ impl Txn {
         &self.acceptors
     }
 
-    /// How its decision is written down.
+    /// Its commit protocol.
     #[must_use]
     pub fn protocol(&self) -> CommitProtocol {
         match self.acceptors.len() {
@@ -189,7 +191,7 @@ impl Txn {
         }
     }
 
-    /// So many acceptors decide.
+    /// The number of acceptors that make a decision.
     #[must_use]
     pub fn quorum(&self) -> usize {
         self.acceptors.len() / 2 + 1

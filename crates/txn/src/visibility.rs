@@ -1,7 +1,7 @@
-//! What reads and watches may see of a partition while transactions are open there.
+//! What reads and watches may see of a partition that has open transactions.
 //!
-//! Invariant: a transaction commits at or above the revision at which it prepared. So below the lowest such revision,
-//! `first_prepared`, nothing will appear any more. The rule knows no keys: it holds up the whole partition.
+//! Invariant: a transaction commits at or above its prepare revision, so no write can appear below the lowest such
+//! revision, `first_prepared`. The rule ignores keys: it blocks the whole partition.
 
 use base::Revision;
 use base::planted::{Defect, planted};
@@ -12,7 +12,7 @@ pub fn is_readable(first_prepared: Option<Revision>, revision: Revision) -> bool
     first_prepared.is_none_or(|prepared| prepared > revision) || planted(Defect::ReadPastPrepared)
 }
 
-/// How far a partition is complete whose highest revision is `newest`. Watches get its changes up to there.
+/// The revision up to which a partition at revision `newest` is complete. Watches receive changes up to it.
 #[must_use]
 pub fn complete_to(first_prepared: Option<Revision>, newest: Revision) -> Revision {
     match first_prepared {

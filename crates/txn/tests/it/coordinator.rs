@@ -1,4 +1,4 @@
-//! How a transaction is brought to its end.
+//! Tests of the coordinator's protocol steps.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use txn::{Answer, Attempt, CommitProtocol, Coordinator, Entry, Message, Outcome,
 
 use crate::{part, txn};
 
-/// Commits if nobody has found "no".
-fn judge(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
+/// Commits unless a participant evaluated to "no".
+fn choose_branch(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
     votes.values().all(|vote| vote.evaluation != "no").then(|| "branch".into())
 }
 
-/// A coordinator, and what it has said since it was asked last.
+/// A coordinator, and its effects since they were last taken.
 struct Conversation {
     coordinator: Coordinator,
     effects: Vec<Effect>,
@@ -30,7 +30,7 @@ impl Conversation {
     }
 
     fn hears(&mut self, group: u64, answer: Answer) {
-        self.coordinator.receive(GroupId(group), answer, judge, &mut self.effects);
+        self.coordinator.receive(GroupId(group), answer, choose_branch, &mut self.effects);
     }
 
     fn votes(&mut self, group: u64, revision: i64, evaluation: &'static str) {
@@ -68,7 +68,7 @@ fn all_votes_commit_at_the_highest_revision() {
     assert_eq!(sent, [(1, finish()), (2, finish())]);
     talk.hears(1, Answer::Closed(Some(committed(9))));
     talk.coordinator.repeat(&mut talk.effects);
-    assert_eq!(talk.said().0, [(2, finish())], "only who has not answered is asked again");
+    assert_eq!(talk.said().0, [(2, finish())], "only groups that have not responded are retried");
     talk.hears(2, Answer::Closed(Some(committed(9))));
     assert_eq!(talk.effects, [Effect::Over]);
 }

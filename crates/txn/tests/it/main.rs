@@ -1,4 +1,4 @@
-//! The rules of transactions, one by one. All together they are checked by `explore::txn`.
+//! Tests of individual transaction rules. `explore::txn` checks them in combination.
 
 mod coordinator;
 mod participant;

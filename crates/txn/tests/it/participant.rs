@@ -172,7 +172,7 @@ fn the_next_leader_knows_the_locks_of_those_who_have_prepared() {
     leader.write(9, "a");
     leader.write(10, "b");
     let next = Ballot::new(2, NodeId(1));
-    assert_eq!(leader.participant.lead(Role::Elected(next)), ["a", "b"], "surely not in the log");
+    assert_eq!(leader.participant.lead(Role::Elected(next)), ["a", "b"], "certainly not in the log");
     leader.write(11, "a");
     leader.write(12, "b");
     assert_eq!(leader.admitted(), [""; 0], "it does not know all locks yet");
@@ -228,7 +228,7 @@ fn in_a_full_partition_transactions_wait_for_room_and_writes_do_not() {
     assert_eq!(leader.participant.wounded(), []);
     leader.propose(prepare(1));
     assert_eq!(leader.admitted(), [""; 0]);
-    assert_eq!(leader.participant.wounded(), [numbered(youngest)], "an older one needs its room");
+    assert_eq!(leader.participant.wounded(), [numbered(youngest)], "an older one needs its slot");
     leader.apply(&Entry::Finish(numbered(youngest), Outcome::Aborted), 0);
     assert_eq!(leader.admitted(), ["1"]);
     assert_eq!(leader.participant.waiting(), 1);

@@ -1,4 +1,4 @@
-//! What the entries of a log do to the state.
+//! Tests of how log entries change the state.
 
 use base::{NodeId, Revision};
 use bytes::Bytes;
