@@ -4,7 +4,7 @@
 use bytes::{Buf, Bytes};
 use thiserror::Error;
 
-/// The input is not what the format says.
+/// The input does not match the format.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("malformed {what} at byte {at}")]
 pub struct DecodeError {
@@ -28,7 +28,7 @@ pub fn put_varint_signed(out: &mut Vec<u8>, value: i64) {
     put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
 }
 
-/// Appends `bytes` behind its length as varint.
+/// Appends `bytes`, prefixed with its length as a varint.
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -112,7 +112,7 @@ impl Reader {
         Ok(((raw >> 1) as i64) ^ -((raw & 1) as i64))
     }
 
-    /// A byte string behind its length.
+    /// A length-prefixed byte string.
     pub fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
         let len = self.varint(what)?;
         match usize::try_from(len) {

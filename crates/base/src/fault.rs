@@ -2,11 +2,11 @@
 
 use thiserror::Error;
 
-/// The node cannot go on. Returned to the host, which stops; never retried (a failed fsync above all: after it the
-/// kernel's page cache no longer tells the truth). Answers to clients are not faults but values.
+/// An error after which the node cannot continue. It is returned to the host, which stops, and is never retried: after
+/// a failed fsync, for example, the page cache cannot be trusted. Errors for clients are values, not faults.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Fault {
-    /// The disk said no: what was attempted, on which file, and the system's words.
+    /// A disk operation failed.
     #[error("{operation} failed on {path}: {cause}")]
     Io {
         /// What was attempted: `fdatasync`, `write`, `rename` ...
@@ -16,12 +16,12 @@ pub enum Fault {
         /// The operating system's message.
         cause: String,
     },
-    /// Stored bytes are not what was written there.
+    /// Stored data is corrupt.
     #[error("damaged data in {place}: {detail}")]
     Corrupt {
         /// File and offset, or the row.
         place: String,
-        /// What does not hold.
+        /// The check that failed.
         detail: String,
     },
     /// The node's own configuration or identity does not allow it to run.

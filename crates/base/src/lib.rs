@@ -1,6 +1,6 @@
 //! The types that all other crates share: identifiers, positions, time, codecs, limits.
 //!
-//! Invariant: no IO, no clock, no randomness of the operating system, and no dependency on another crate of the
+//! Invariant: no IO, no clock, no OS randomness, and no dependency on another crate of the
 //! project.
 
 pub mod cluster_version;

@@ -1,11 +1,11 @@
-//! The bounds of a node, each named with its unit. Bounds that belong to one algorithm stand beside it.
+//! The limits of a node, each named with its unit. Limits that belong to one algorithm are defined next to it.
 
 use std::time::Duration;
 
-/// What one request may delete, since all members hold all of it in memory at a time: bytes of pairs, each with
-/// [`DELETE_PAIR_BYTES`] more. etcd has no such limit, and no other either.
+/// Maximum bytes that one request may delete, since every member holds all deleted pairs in memory at once. Each pair
+/// counts [`DELETE_PAIR_BYTES`] extra. etcd has no such limit.
 pub const DELETE_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// What a deleted pair takes in memory beside its own bytes.
+/// The memory overhead of a deleted pair.
 pub const DELETE_PAIR_BYTES: usize = 512;
 /// Largest encoded client request in bytes (etcd `--max-request-bytes`): above it "request is too large".
 pub const REQUEST_BYTES_MAX: usize = 1_572_864;
@@ -22,7 +22,8 @@ pub const TXN_OPS_MAX: usize = 128;
 pub const TXN_DEPTH_MAX: usize = 16;
 /// Payload bytes of one log entry: a request and its envelope.
 pub const ENTRY_BYTES_MAX: usize = REQUEST_BYTES_CEILING + GRPC_OVERHEAD_BYTES;
-/// The same below the cluster level [`LARGE_ENTRIES`](crate::ClusterVersion::LARGE_ENTRIES): the first release takes no more.
+/// The entry size limit below cluster version [`LARGE_ENTRIES`](crate::ClusterVersion::LARGE_ENTRIES): the first
+/// release accepts no more.
 pub const ENTRY_BYTES_FIRST: usize = REQUEST_BYTES_MAX + GRPC_OVERHEAD_BYTES;
 /// Payload bytes in one append message; a single larger entry travels alone.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
@@ -53,9 +54,9 @@ pub const PEER_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 /// Bytes per second a leader spends on one snapshot, so that a follower that catches up does not slow down the others.
 pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
-/// Bytes of pairs in one answer; a client that wants more pages, or streams.
+/// Bytes of pairs in one response. A client that needs more must paginate or stream.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Bytes of pairs in the answers of one batch of commands, and in large answers that wait for their clients, per node.
+/// Bytes of pairs in the responses to one batch of commands, and in large responses not yet sent, per node.
 pub const ANSWERS_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 /// Client requests one node works on at a time; above it "too many requests". A large one counts as several.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 65_536;
@@ -63,29 +64,29 @@ pub const REQUESTS_IN_FLIGHT_MAX: usize = 65_536;
 pub const REQUESTS_IN_FLIGHT_RESERVED: usize = 8_192;
 /// A write counts as one more request for each [`ADMISSION_UNIT_BYTES`] of its size.
 pub const ADMISSION_UNIT_BYTES: usize = 4_096;
-/// The pause that a client is asked to make after a refusal because of overload.
+/// The backoff suggested to a client after a rejection for overload.
 pub const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
-/// A snapshot download that makes no progress for this time is aborted, because it occupies one of few places.
+/// A snapshot download that makes no progress for this time is aborted, because it occupies one of few download slots.
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(20);
 /// Longest time to live of a lease, in seconds (etcd's own bound).
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
-/// Keys deleted by one entry of expired leases before the rest of its leases is left for the next one. A lease goes
-/// with all its keys at one revision, so one with more keys than this takes an entry of its own; see
-/// [`DELETE_BYTES_MAX`] for those with very many.
+/// Keys that one lease-expiry entry deletes before its remaining leases are left to the next entry. A lease and all its
+/// keys are deleted at one revision, so a lease with more keys gets an entry of its own; see [`DELETE_BYTES_MAX`] for
+/// leases with very many.
 pub const LEASE_EXPIRE_KEYS_MAX: usize = 4096;
-/// Leases in one entry that ends them, or writes down their time.
+/// Leases in one entry that expires or checkpoints them.
 pub const LEASE_BATCH_MAX: usize = 512;
 /// Such entries proposed and not yet applied, per group.
 pub const LEASE_BATCHES_MAX: usize = 4;
 /// Time without a renewal after which a leader writes the remaining time of a lease to the log (as etcd does).
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
-/// Renewals and questions about leases under way at a leader, per group; above it "too many requests".
+/// Lease renewals and queries in flight at a leader, per group; above it "too many requests".
 pub const LEASE_ASKS_MAX: usize = 262_144;
 /// Client connections of one node. Where the system allows fewer open files it is what [`DESCRIPTORS_RESERVED`] leaves.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// Calls that clients have open on one client thread, streams included; above it "too many requests". More than may
-/// wait for locks, elections and changes on a whole node, so that waiting calls leave room for the calls that end the
-/// wait.
+/// wait for locks, elections and changes on a whole node, so that waiting calls leave capacity for the calls that end
+/// the wait.
 pub const CALLS_PER_THREAD_MAX: usize = 131_072;
 /// Concurrent streams per client connection. A client that reaches it waits without an error. So it is higher than
 /// [`CALLS_PER_THREAD_MAX`], above which calls are refused with one.
@@ -94,7 +95,7 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 2 * CALLS_PER_THREAD_MAX as u32;
 /// what tracing adds.
 pub const REQUEST_HEADER_BYTES_MAX: u32 = 256 * 1024;
 /// Open files that a node keeps for itself: 256 tables, as many runs of a compaction as may wait (about 130), two
-/// connections for each peer, segments of the log, and what its threads wait with.
+/// connections for each peer, segments of the log, and the descriptors that its threads poll with.
 pub const DESCRIPTORS_RESERVED: u64 = 512;
 /// Watches of one stream.
 pub const WATCHES_PER_STREAM_MAX: usize = 50_000;
@@ -104,7 +105,7 @@ pub const WATCHES_MAX: usize = 200_000;
 pub const WATCH_STREAMS_MAX: usize = 50_000;
 /// Bytes of recent changes that the watches of one client thread keep in memory, and that may wait for the thread.
 pub const WATCH_RECENT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Revisions that may wait for one watch; with more it is behind and reads on from where it is.
+/// Revisions that may be pending for one watch. With more, it falls behind and catches up from its cursor.
 pub const WATCH_PENDING_MAX: usize = 256;
 /// Bytes in one watch response of several revisions, and in one page of history; a single larger revision goes alone.
 pub const WATCH_RESPONSE_BYTES: usize = 128 * 1024;
@@ -121,7 +122,7 @@ pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 /// While a member's quota is used up, writes that take at most this much space are still admitted: some clients must
 /// write before they can delete. A pair of 1 KiB, counted as by `Command::space_bytes`.
 pub const RESERVED_WRITE_BYTES_MAX: u64 = 1024 + 256;
-/// What all such writes may take together until there is room again.
+/// The total size of such writes until space is available again.
 pub const RESERVED_BYTES: u64 = 64 * 1024 * 1024;
 /// Size of one write-ahead log segment in bytes.
 pub const WAL_SEGMENT_BYTES: u64 = 64 * 1024 * 1024;

@@ -1,8 +1,8 @@
-//! Defects planted on purpose, one at a time, to show that each of our checks can fail.
+//! Defects that can be planted, one at a time, to prove that each check can fail.
 //!
-//! Invariant: without the build feature `planted`, [`planted`] is `false` at compile time, and an optimized build
-//! without debug assertions cannot have the feature. The code of a defect stands beside the correct code, always behind
-//! a call of [`planted`].
+//! Invariant: without the build feature `planted`, [`planted`] is `false` at compile time, and a build without debug
+//! assertions cannot enable the feature. Every defect is behind a call of [`planted`]. Production code has one
+//! condition or one call for it, and any longer body is in a `planted.rs` next to that code.
 
 #[cfg(all(feature = "planted", not(debug_assertions)))]
 compile_error!("the feature `planted` is for builds with debug assertions: it must never be in a released binary");
@@ -10,9 +10,9 @@ compile_error!("the feature `planted` is for builds with debug assertions: it mu
 /// Defines the defects with their ids and descriptions.
 macro_rules! defects {
     ($($(#[$doc:meta])* $name:ident = $id:literal),+ $(,)?) => {
-        /// What can be broken. The letters: C the shared kernel, P Multi-Paxos, Z Zab, H Paxos-Raft, S storage,
-        /// W watches, K leases and locks, L consistency levels, U upgrades, T the clock of several partitions, X
-        /// transactions over them, M the multi-version store, B backups.
+        /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
+        /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
+        /// oracle, X cross-partition transactions, M the multi-version store, B backups.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -36,7 +36,7 @@ macro_rules! defects {
 defects! {
     /// Entries of an earlier ballot are committed by counting replicas.
     CommitOldStamp = "C1",
-    /// A vote is answered before it is durable.
+    /// A vote is sent before it is durable.
     EarlyVote = "C2",
     /// A restarted replica forgets its vote in the promised ballot.
     ForgottenVote = "C3",
@@ -44,21 +44,21 @@ defects! {
     EarlyAppendAck = "C4",
     /// A stale append cuts off a suffix that matches.
     TruncateMatching = "C5",
-    /// A rejection moves the leader's idea of what a follower holds.
+    /// A rejection advances the leader's matched index for a follower.
     MatchOnReject = "C6",
-    /// A follower commits what the leader says up to its own last entry, verified or not.
+    /// A follower adopts the leader's commit index up to its own last entry, verified or not.
     CommitUnverified = "C7",
     /// Logs are compared by length before their last stamp.
     LengthBeforeStamp = "C8",
-    /// Half of the members is taken for a quorum.
+    /// Half of the members count as a quorum.
     HalfQuorum = "C9",
-    /// A membership change begins while another is under way.
+    /// A membership change starts while another is in progress.
     OverlappingChange = "C10",
     /// In a joint membership the new members decide alone.
     NewQuorumOnly = "C11",
     /// A learner counts towards the quorum.
     LearnerVotes = "C12",
-    /// A leader that was removed goes on counting itself.
+    /// A removed leader continues to count itself.
     RemovedCounts = "C13",
     /// A snapshot is installed over newer applied state.
     SnapshotRollback = "C14",
@@ -70,11 +70,11 @@ defects! {
     ApplyTwice = "C17",
     /// A new leader serves reads before an entry of its own ballot is committed.
     EarlyRead = "C18",
-    /// A confirmation from before a read was asked for satisfies it.
+    /// A read is satisfied by a confirmation from before it was requested.
     LateConfirmation = "C19",
-    /// A follower's question confirms the reads of others, which may have begun after it left.
+    /// A follower's read index request confirms other reads, which may have started after it was sent.
     QuestionForAll = "C24",
-    /// The clock that a node is given follows the wall clock, jumps and all.
+    /// A node's monotonic clock follows the wall clock, including its jumps.
     WallClock = "C23",
     /// Pre-votes are counted as votes.
     PreVotesCount = "C21",
@@ -84,9 +84,9 @@ defects! {
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.
     BallotReused = "P2",
-    /// A slot of the suffix that was chosen is filled with nothing.
+    /// A chosen slot of the suffix is filled with a no-op.
     NoOpFill = "P3",
-    /// Votes are taken for slots about which they say nothing.
+    /// Votes count for slots that they do not cover.
     VoteBeyondRange = "P4",
     /// Multi-Paxos cuts off the suffix after an overwritten slot.
     PaxosTruncates = "P5",
@@ -100,7 +100,7 @@ defects! {
     EarlySyncAck = "Z2",
     /// Proposals are taken, and old epochs committed by counting, without the synchronization barrier.
     NoSyncBarrier = "Z3",
-    /// What was chosen under the accepted ballot is not looked at by the election.
+    /// Elections ignore the accepted ballot.
     AcceptedIgnored = "H1",
     /// Paxos-Raft elects by Raft's rule.
     RaftVoteRule = "H2",
@@ -120,9 +120,9 @@ defects! {
     HalfBatch = "S6",
     /// A node that lost its data votes as its old self.
     AmnesiacVotes = "S7",
-    /// A recovery takes what the log says is decided, and forgets what follows it.
+    /// Recovery keeps only the entries known to be committed, and drops the rest of the log.
     LogEndForgotten = "S8",
-    /// A member is listened to from an old copy of its data.
+    /// A member that runs on an old copy of its data is trusted.
     OldCopyTrusted = "S9",
     /// A count at a past revision ignores what was written after a transaction that is still open.
     CountStopsAtPrepared = "M1",
@@ -130,35 +130,35 @@ defects! {
     WatchFloorLost = "W1",
     /// A watch that read history ahead of what its node has handed out gets the same events again.
     WatchHistoryTwice = "W2",
-    /// Progress is told before the events it speaks of.
+    /// Progress is sent before the events that it covers.
     WatchEarlyProgress = "W3",
-    /// A watch that falls behind goes on with the present.
+    /// A watch that falls behind skips to the current revision.
     WatchStarved = "W4",
-    /// A watch of the future gets older events.
+    /// A watch with a future start revision gets older events.
     WatchStartIgnored = "W5",
     /// A watch over several partitions gets what is not settled.
     WatchUnsettled = "W6",
-    /// A watch over several partitions gets, of a revision with changes in some of them, those of one alone.
+    /// A watch over several partitions gets only one partition's changes of a revision.
     WatchRevisionSplit = "W7",
-    /// Progress speaks of the newest revision that is known, without asking the other partitions.
+    /// Progress reports the latest known revision without consulting the other partitions.
     WatchProgressUnsettled = "W8",
-    /// A watch waits for partitions in which none of its keys lie.
+    /// A watch waits for partitions that hold none of its keys.
     WatchWaitsForAll = "W9",
-    /// A leader of the past goes on ending leases by its own clock.
+    /// A deposed leader continues to expire leases by its own clock.
     StaleExpiry = "K1",
-    /// A new leader goes on with the time that it counted for leases before, without the renewals of the last one.
+    /// A new leader keeps the lease deadlines that it tracked earlier, ignoring renewals at the previous leader.
     LeaseTimeKept = "K3",
-    /// A leader ends leases without asking whether it still leads.
+    /// A leader expires leases without confirming its leadership.
     UnconfirmedExpiry = "K4",
-    /// A leader asks whether it still leads before the time of a lease is up, and ends the lease on that word.
+    /// A leader expires a lease with a leadership confirmation from before the lease's deadline.
     OldConfirmation = "K5",
-    /// A lock is granted without looking again whether its key is still there.
+    /// A lock is granted without rechecking that its key still exists.
     LockWithoutRecheck = "K2",
-    /// A partition gets a copy of a lease that group 0 has not noted for it.
+    /// A partition gets a copy of a lease that group 0 has not recorded for it.
     CopyWithoutNote = "K6",
-    /// A partition forgets up to which number it has seen leases end.
+    /// A partition forgets the number up to which it has seen leases end.
     EndForgotten = "K7",
-    /// The end of a lease hits whatever has its id in a partition, a later lease, too.
+    /// The end of a lease removes any lease with its id in a partition, even a later one.
     EndById = "K8",
     /// A lease is removed in group 0 while some of its partitions have not seen its end.
     RemovedTooSoon = "K9",
@@ -168,79 +168,79 @@ defects! {
     SessionIgnored = "L2",
     /// A recent read barrier of one partition counts for all.
     OneConfirmsAll = "L3",
-    /// The cluster level is raised although members did not say that they understand it.
+    /// The cluster version is raised although some members have not announced support for it.
     SilentMembersAgree = "U1",
-    /// The clock's new leader gives revisions out before its epoch start is applied.
+    /// A new revision oracle issues revisions before its epoch start is applied.
     ClockBeforeEpochStart = "T1",
-    /// The clock answers without asking a quorum whether it still leads.
+    /// The revision oracle responds without confirming its leadership with a quorum.
     ClockWithoutProof = "T2",
-    /// Revisions are given out of a window whose entry is not decided.
+    /// Revisions are issued from a window whose entry is not committed.
     WindowNotDurable = "T3",
-    /// A leader of the past gives revisions out of its successor's window.
+    /// A deposed revision oracle issues revisions from its successor's window.
     WindowOfAnother = "T4",
     /// Revisions that were asked for in one ballot are used in a later one of the same node.
     RevisionsKept = "T5",
-    /// Only the first command of a round gets a revision from the clock; those behind it are counted on from there.
+    /// Only the first command of a round gets a revision from the oracle; the others count up from it.
     OneRevisionPerRound = "T6",
     /// A partition's new leader asks for revisions before its epoch start is applied.
     AskBeforeEpochStart = "T7",
-    /// The end of a partition's log is told without asking a quorum who leads.
+    /// The end of a partition's log is reported without confirming leadership with a quorum.
     SettleWithoutProof = "T8",
-    /// A confirmation from before a question was asked serves it.
+    /// A settle request is served by a confirmation from before it was sent.
     SettleOldProof = "T9",
-    /// The end of a partition's log is told while revisions are under way for it.
+    /// The end of a partition's log is reported while revisions for it are in flight.
     SettleIgnoresAsks = "T10",
-    /// The commit index is told for the end of a partition's log.
+    /// The commit index is reported as the end of a partition's log.
     SettleAtCommit = "T11",
-    /// A read asks the clock and the partitions at the same time.
+    /// A read queries the revision oracle and the partitions concurrently.
     ReadInParallel = "T12",
-    /// A read of several partitions does not look at their compaction floors in the view that it reads.
+    /// A read of several partitions does not check their compaction floors in the view that it reads.
     FloorUnread = "T13",
-    /// A restored cluster counts on from the revision of its snapshot.
+    /// A restored cluster continues from the revision of its snapshot, without a bump.
     RestoreWithoutBump = "T14",
     /// Quiesced replicas do not wake when their node loses contact with another.
     QuiescedForEver = "T15",
-    /// A follower that a third node wakes does not tell its quiesced leader.
+    /// A follower woken by a third node does not notify its quiesced leader.
     AwakeUnreported = "T16",
-    /// The clock goes on using its windows beyond the first reservation that it has proposed.
+    /// The revision oracle continues to use its windows beyond the first reservation that it has proposed.
     WindowPastReservation = "T17",
     /// A snapshot of several partitions contains values that were written after its revision.
     SavedAfterRevision = "B1",
-    /// A request asks for its revision first, and waits for its locks then.
+    /// A request obtains its revision before its locks.
     RevisionBeforeLocks = "X1",
     /// A range that is read locks its first key alone.
     RangeLocksFirstKey = "X2",
     /// What a transaction has only read is unlocked as soon as it has prepared.
     ReadLocksUntilVote = "X3",
-    /// Locks go when the end of a transaction is appended, not when it is applied.
+    /// Locks are released when the end of a transaction is appended, not when it is applied.
     UnlockedAtAppend = "X4",
-    /// Who waits for a lock just waits.
+    /// A request that waits for a lock never wounds its holder.
     NoWound = "X5",
-    /// Only transactions over several partitions make younger ones give way.
+    /// Only cross-partition transactions wound younger ones.
     WritesDoNotWound = "X6",
     /// A vote counts when its entry is appended.
     VoteBeforeApplied = "X7",
-    /// The end of a transaction is appended while revisions are under way.
+    /// The end of a transaction is appended while revisions are in flight.
     EndOvertakesRevisions = "X8",
     /// Recovery proposes an abort without asking what was accepted.
     BlindRecovery = "X9",
-    /// Recovery aborts without asking anybody.
+    /// Recovery aborts without consulting any group.
     LoneAbort = "X10",
     /// Recovery asks a participant whether it has prepared, and does not keep it from doing so later.
     VetoWithoutMark = "X11",
-    /// A participant that knows a transaction says nothing when it is asked to prepare again.
+    /// A participant that already knows a transaction does not respond to a repeated prepare.
     SilentAboutKnown = "X12",
     /// A transaction is forgotten when the first participant has finished.
     ForgottenEarly = "X13",
-    /// Nothing keeps out what comes late about a forgotten transaction.
+    /// Late entries for a forgotten transaction are not refused.
     NoFloor = "X14",
     /// A read does not wait for prepared writes.
     ReadPastPrepared = "X15",
     /// A watch does not wait for prepared writes.
     WatchPastPrepared = "X16",
-    /// The end of one try of a transaction frees the locks of another try.
+    /// The end of one attempt of a transaction releases the locks of another attempt.
     EndOfAnotherTry = "X17",
-    /// A transaction that begins anew reads again only in the partitions where its first try had not prepared.
+    /// A retried transaction reads again only in the partitions where its first attempt had not prepared.
     RetryKeepsReads = "X18",
     /// A transaction keeps its locks while its coordinator sends messages, although it receives none.
     DeafCoordinatorTrusted = "X19",
@@ -252,7 +252,7 @@ mod switch {
 
     use super::Defect;
 
-    // Of the thread, so that tests side by side do not break each other's systems. Simulations have one thread.
+    // Thread-local, so that concurrent tests do not affect each other. A simulation runs on one thread.
     thread_local! {
         static ACTIVE: Cell<Option<Defect>> = const { Cell::new(None) };
     }
@@ -262,7 +262,7 @@ mod switch {
         ACTIVE.set(defect);
     }
 
-    /// Whether this defect is to be had.
+    /// Whether this defect is enabled.
     #[must_use]
     #[inline]
     pub fn planted(defect: Defect) -> bool {
@@ -273,16 +273,16 @@ mod switch {
 #[cfg(feature = "planted")]
 pub use switch::{plant, planted};
 
-/// Nothing can be switched on in this build.
+/// No defect can be enabled in this build.
 ///
 /// # Panics
-/// If a defect is asked for: a run that silently goes without it would prove the opposite of what it should.
+/// If a defect is requested: a run that silently lacked it would give a misleading result.
 #[cfg(not(feature = "planted"))]
 pub fn plant(defect: Option<Defect>) {
     assert!(defect.is_none(), "{defect:?} cannot be planted: build with the feature `planted` of the crate `base`");
 }
 
-/// Whether this defect is to be had: never, in this build.
+/// Whether this defect is enabled: never, in this build.
 #[cfg(not(feature = "planted"))]
 #[must_use]
 #[inline]
@@ -291,7 +291,7 @@ pub const fn planted(_: Defect) -> bool {
 }
 
 impl Defect {
-    /// The defect with this id, in either case of letters.
+    /// The defect with this id, ignoring case.
     #[must_use]
     pub fn from_id(id: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|defect| defect.id().eq_ignore_ascii_case(id))

@@ -24,7 +24,7 @@ impl Prng {
     /// A number below `bound`, which must not be zero. The bias of the modulo is below 2^-32 for the small bounds used.
     #[inline]
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "below(0) has no answer");
+        assert!(bound > 0, "the bound must not be zero");
         self.next_u64() % bound
     }
 }

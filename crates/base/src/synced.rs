@@ -1,13 +1,13 @@
 //! [`Synced`]: proof, as a type, that something is on stable storage.
 
 /// Proof that the value inside is on stable storage. The storage layer attests it after a successful fsync; the
-/// kernel takes nothing less before it lets a promise leave the node.
+/// kernel requires it before a promise may leave the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Synced<T>(T);
 
 impl<T> Synced<T> {
-    /// Attests that `value` is durable. Only the storage layer, or a simulator's disk, may say so: `xtask tidy`
-    /// refuses this call anywhere else.
+    /// Attests that `value` is durable. Only the storage layer, or a simulator's disk, may call this: `xtask tidy`
+    /// rejects the call anywhere else.
     #[must_use]
     pub const fn attest(value: T) -> Self {
         Self(value)

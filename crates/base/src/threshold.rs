@@ -127,7 +127,8 @@ impl Thresholds {
         }))
     }
 
-    /// The same without the lower limits that refuse requests, for clients that expect every request to be accepted.
+    /// Restores the production values of the thresholds that reject requests, for clients that expect every request to
+    /// be accepted.
     #[must_use]
     pub fn without_refusals(mut self) -> Self {
         for limit in [Threshold::PastPairs, Threshold::FoundBytes] {
