@@ -1,12 +1,12 @@
-//! Lanes of jobs: `sinew-jobs/LANE/` is a directory, and lane `@DIR` lies where the keys of directory `DIR` lie.
+//! Lanes of jobs: `sinew-jobs/LANE/` is a directory, and lane `@DIR` is colocated with the keys of directory `DIR`.
 //!
 //! So a task and the key that it changes are in one partition, and a worker changes both in one local transaction.
 //! Inside a lane's name `/` is written `%2F` and `%` is written `%25`.
 
-/// Where the keys of jobs begin. No rule of an operator may concern them: the lanes of jobs rely on it.
+/// The prefix of all job keys. Operators' rules must not cover it, because lanes rely on its placement.
 pub(crate) const JOBS_PREFIX: &[u8] = b"sinew-jobs/";
 
-/// The name of the lane that lies where the keys of `directory` lie, `/machines/` for example.
+/// The name of the lane that is colocated with `directory`, such as `/machines/`.
 #[must_use]
 pub fn lane_beside(directory: &[u8]) -> Vec<u8> {
     let mut lane = vec![b'@'];
@@ -20,7 +20,7 @@ pub fn lane_beside(directory: &[u8]) -> Vec<u8> {
     lane
 }
 
-/// The directory that a directory of jobs lies beside, if its lane names one.
+/// The directory that a directory of jobs is colocated with, if its lane names one.
 pub(crate) fn directory_beside(directory: &[u8]) -> Option<Vec<u8>> {
     let lane = directory.strip_prefix(JOBS_PREFIX)?.strip_prefix(b"@")?.strip_suffix(b"/")?;
     let mut named = Vec::with_capacity(lane.len());

@@ -1,15 +1,15 @@
 //! Which partition holds a key: keys → directories → partitions.
 //!
-//! Invariant: the answer depends on the key, the number of partitions and the rules alone, and never changes between
-//! releases: stored data is placed by it. Tests pin the hashes.
+//! Invariant: the result depends only on the key, the number of partitions and the rules, and never changes between
+//! releases: it determines where data is stored. Tests pin the hashes.
 //!
-//! A key belongs to a *directory*, the beginning of the key up to its first `/`, or up to a later one where a
-//! [`Rule`] says so. All keys of a directory lie in one partition, so a list, a watch or a transaction inside it
+//! A key belongs to a *directory*, the key's prefix up to its first `/`, or up to a later one where a
+//! [`Rule`] says so. All keys of a directory are stored in one partition, so a list, a watch or a transaction inside it
 //! concerns one replicated group.
 //!
 //! - `partition`: how many partitions there are, and their numbers.
-//! - `rule`: what belongs together below a prefix.
-//! - `lane`: jobs that lie beside the keys that they are about.
+//! - `rule`: which keys are colocated below a prefix.
+//! - `lane`: jobs that are colocated with their target keys.
 //! - `map`: the lookup of keys and ranges.
 //! - `partitioning`: the settings that all members agree on.
 

@@ -1,6 +1,6 @@
 //! The map from keys and ranges to partitions.
 //!
-//! Invariant: every key of a range lies in one of the partitions that the range is said to reach.
+//! Invariant: every key of a range is in one of the partitions returned for that range.
 
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
@@ -9,27 +9,28 @@ use crate::lane::{JOBS_PREFIX, directory_beside};
 use crate::partition::{PartitionCount, PartitionId};
 use crate::rule::{Rule, Split, leading_parts};
 
-/// Most rules of a cluster: each key is compared with all of them.
+/// Maximum rules per cluster. Each key is compared with all of them.
 const RULES_MAX: usize = 64;
 
-/// Where a cluster's keys lie.
+/// Maps a cluster's keys to partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionMap {
     count: PartitionCount,
     /// Longest prefix first; the last one is for all keys.
     rules: Vec<Rule>,
-    /// The same without those that were added to a running cluster: lanes of jobs lie by these, so they never move.
+    /// The rules from the cluster's creation, without those added later. They place the lanes of jobs, which therefore
+    /// never move.
     founded: Vec<Rule>,
 }
 
-/// Why rules cannot stand together.
+/// An invalid set of rules.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum BadRules {
     /// Two rules for the same keys.
     #[error("{0} and {1} are for the same keys: keep one of them")]
     Twice(Rule, Rule),
     /// A rule for the keys of jobs.
-    #[error("{0} concerns sinew-jobs/, where jobs are kept: leave these keys alone")]
+    #[error("{0} covers sinew-jobs/, where jobs are kept: choose another prefix")]
     Jobs(Rule),
     /// Too many rules.
     #[error("there are {0} rules for partitions: at most {RULES_MAX} are allowed")]
@@ -49,7 +50,7 @@ pub enum Reach {
 }
 
 impl Reach {
-    /// Whether a key of the range may lie in `partition`.
+    /// Whether `partition` may hold a key of the range.
     #[must_use]
     pub fn contains(self, partition: PartitionId) -> bool {
         match self {
@@ -61,16 +62,16 @@ impl Reach {
 
 impl Default for PartitionMap {
     fn default() -> Self {
-        Self::new(PartitionCount::ONE, Vec::new()).expect("no rule, nothing wrong")
+        Self::new(PartitionCount::ONE, Vec::new()).expect("an empty set of rules is valid")
     }
 }
 
 impl PartitionMap {
-    /// The map of a cluster with so many partitions and these rules. Without a rule a key belongs to the directory of
+    /// The map of a cluster with `count` partitions and these rules. Without a rule a key belongs to the directory of
     /// its first part.
     ///
     /// # Errors
-    /// Rules contradict each other, or concern what they must not.
+    /// Rules contradict each other, or are not allowed.
     pub fn new(count: PartitionCount, rules: Vec<Rule>) -> Result<Self, BadRules> {
         let mut all: Vec<Rule> = Vec::with_capacity(rules.len() + 2);
         if rules.len() > RULES_MAX {
@@ -88,7 +89,7 @@ impl PartitionMap {
             }
             all.push(rule);
         }
-        let built_in = |prefix, parts| Rule::new(prefix, Split::Parts(parts)).expect("a sound rule");
+        let built_in = |prefix, parts| Rule::new(prefix, Split::Parts(parts)).expect("a built-in rule is valid");
         all.push(built_in(JOBS_PREFIX, 2));
         if all.iter().all(|rule| !rule.prefix().is_empty()) {
             all.push(built_in(b"", 1));
@@ -100,7 +101,7 @@ impl PartitionMap {
     /// This map with more rules, which do not move what exists.
     ///
     /// # Errors
-    /// Rules contradict each other, or concern what they must not.
+    /// Rules contradict each other, or are not allowed.
     pub fn with_added(&self, added: impl IntoIterator<Item = Rule>) -> Result<Self, BadRules> {
         let all = Self::new(self.count, self.rules().cloned().chain(added).collect())?;
         Ok(Self { founded: self.founded.clone(), ..all })
@@ -132,7 +133,7 @@ impl PartitionMap {
         rule_among(&self.rules, key)
     }
 
-    /// The directory that a key belongs to; nothing if it is on its own.
+    /// The directory of a key, or `None` if the key is hashed on its own.
     #[must_use]
     pub fn directory_of<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         directory_by(self.rule_of(key), key)
@@ -146,7 +147,7 @@ impl PartitionMap {
         }
         let directory = self.directory_of(key).unwrap_or(key);
         let Some(beside) = directory_beside(directory) else { return self.partition_by_name(directory) };
-        // A lane beside another lane would be one beside that one's directory, and so on: it lies by its own name.
+        // A lane that names another lane is placed by that name, to avoid following a chain.
         self.partition_by_name(directory_by(rule_among(&self.founded, &beside), &beside).unwrap_or(&beside))
     }
 
@@ -156,7 +157,7 @@ impl PartitionMap {
 
     /// The partitions that may hold keys from `key` on and below `range_end`, as etcd names ranges: an empty end means
     /// `key` alone, an end of one zero byte means all keys from `key` on. Exact for a range inside one directory. A
-    /// range without any key reaches the partition of `key`, so that somebody answers.
+    /// range without any key reaches the partition of `key`, so that some partition serves it.
     #[must_use]
     pub fn partitions_of(&self, key: &[u8], range_end: &[u8]) -> Reach {
         let is_single = range_end.is_empty() || range_end.strip_suffix(&[0]).is_some_and(|before| before == key);

@@ -1,4 +1,4 @@
-//! Tests of the map: pinned hashes, rules, and ranges against every key that lies in them.
+//! Tests of the map: pinned hashes, rules, and ranges checked against every key in them.
 
 use proptest::prelude::*;
 
@@ -14,7 +14,7 @@ fn refused(count: u16, rules: &[&str]) -> String {
     PartitionMap::new(PartitionCount::new(count).unwrap(), rules).unwrap_err().to_string()
 }
 
-/// Data is where these numbers say: they never change.
+/// These hashes determine where data is stored, so they must never change.
 #[test]
 fn hashes_are_pinned() {
     for (directory, hash) in [
@@ -108,7 +108,7 @@ fn ranges_inside_a_directory_reach_one_partition() {
         ("counter", "", one("counter")),
         ("counter", "counter\0", one("counter")),
         ("counter", "counter1", Reach::All),
-        // Nothing lies in it.
+        // An empty range.
         ("counter", "counter", one("counter")),
         ("counter", "a", one("counter")),
         ("counter", "\0", Reach::All),

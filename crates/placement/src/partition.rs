@@ -1,7 +1,7 @@
-//! The number of partitions, and the number of each.
+//! Partition counts and partition identifiers.
 //!
-//! Invariant: a partition has the number of its group. A cluster with one partition has all data in group 0. One with
-//! more has no client's data there: its partitions are the groups from 1 on, and group 0 keeps the clock.
+//! Invariant: a partition has the number of its group. A cluster with one partition stores all data in group 0. With
+//! more, the partitions are the groups from 1 on, and group 0 holds no client keys and hosts the revision oracle.
 
 use std::fmt;
 use std::str::FromStr;

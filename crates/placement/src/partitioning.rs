@@ -1,7 +1,7 @@
-//! What all members of a cluster with several partitions agree on from its beginning.
+//! The partitioning settings that all members agree on when the cluster is created.
 //!
-//! It is written as one line of text: the number of partitions, the revision before the first one that the clock gives
-//! out, and the rules. In a rule `%`, blanks, and what is not printable ASCII are written `%XX`.
+//! They are written as one line of text: the number of partitions, the revision before the first one that the revision
+//! oracle issues, and the rules. In a rule, `%`, spaces and anything but printable ASCII are encoded as `%XX`.
 //!
 //! ```text
 //! 16 1 /registry/=2 users/=keys
@@ -24,9 +24,9 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 /// How the keys of a cluster are spread, and where its revisions begin. Fixed when the cluster is founded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Partitioning {
-    /// Where each key lies.
+    /// The map from keys to partitions.
     pub map: PartitionMap,
-    /// With several partitions: the revision before the first one that the clock gives out.
+    /// With several partitions: the revision before the first one that the revision oracle issues.
     pub start: Revision,
 }
 
@@ -43,9 +43,9 @@ impl Partitioning {
         self.map.has_several().then(|| self.to_string())
     }
 
-    /// The same for people: `16 partitions with the rules /registry/=2, users/=keys`.
+    /// A description for messages: `16 partitions with the rules /registry/=2, users/=keys`.
     #[must_use]
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         let rules: Vec<_> = self.map.rules().map(ToString::to_string).collect();
         let (count, s) = (self.map.count(), if self.map.has_several() { "s" } else { "" });
         match &rules[..] {
@@ -56,9 +56,9 @@ impl Partitioning {
     }
 }
 
-/// A text that is no [`Partitioning`].
+/// A text that is not a valid [`Partitioning`].
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("{0:?} does not say how keys are spread over partitions")]
+#[error("{0:?} is not a valid partitioning")]
 pub struct BadPartitioning(String);
 
 impl fmt::Display for Partitioning {
@@ -94,7 +94,7 @@ mod tests {
             assert_eq!(text.parse::<Partitioning>().expect("sound").to_string(), text);
         }
         assert_eq!(Partitioning::default().agreement(), None);
-        let words = |text: &str| text.parse::<Partitioning>().expect("sound").in_words();
+        let words = |text: &str| text.parse::<Partitioning>().expect("sound").describe();
         assert_eq!(
             ["1 1", "4 1 =keys", "4 1 a/=1 b/=2"].map(words),
             ["1 partition", "4 partitions with the rule =keys", "4 partitions with the rules a/=1, b/=2"]

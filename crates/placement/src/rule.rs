@@ -1,4 +1,4 @@
-//! Rules for what belongs together: `PREFIX=PARTS` or `PREFIX=keys`.
+//! Colocation rules: `PREFIX=PARTS` or `PREFIX=keys`.
 //!
 //! Invariant: a prefix is empty or ends with `/`, and a directory is never shorter than the prefix of its rule. So all
 //! keys of a directory are under one rule, or a longer prefix begins inside the directory.
@@ -8,21 +8,21 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-/// Most parts of a key that a rule may take.
+/// Maximum key parts that a rule may use.
 const PARTS_MAX: u8 = 16;
-/// Most bytes of a rule's prefix.
+/// Maximum length of a rule's prefix.
 const PREFIX_BYTES_MAX: usize = 1024;
 
 /// What is kept together below a prefix.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Split {
-    /// Keys whose first so many parts are the same. A part ends with a `/`.
+    /// Keys that share this many leading parts. A part ends with a `/`.
     Parts(u8),
-    /// Nothing: each key lies where its own hash says.
+    /// Nothing: each key is hashed on its own.
     Keys,
 }
 
-/// Says how the keys below a prefix are spread. Of several rules that concern a key the longest prefix wins.
+/// Determines how the keys under a prefix are distributed. If several rules match a key, the longest prefix wins.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Rule {
     prefix: Vec<u8>,
@@ -59,7 +59,7 @@ pub enum BadRule {
     LongPrefix(usize),
 }
 
-/// Where the part ends that begins at `from`: behind its `/`. A `/` that is the first character of a key ends no part.
+/// The end of the part that starts at `from`, after its `/`. A key's leading `/` does not end a part.
 fn part_end(key: &[u8], from: usize) -> Option<usize> {
     let from = from.max(1);
     let slash = key.get(from..)?.iter().position(|byte| *byte == b'/')?;
@@ -98,7 +98,7 @@ impl Rule {
         Ok(rule)
     }
 
-    /// The beginning of the keys that it is for.
+    /// The prefix of the keys that it applies to.
     #[must_use]
     pub fn prefix(&self) -> &[u8] {
         &self.prefix
