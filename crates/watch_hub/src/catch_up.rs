@@ -1,18 +1,19 @@
-//! Chooses what a stream sends next: answers to its requests, pending events, missed events from history, progress.
+//! Chooses what a stream sends next: responses to its requests, pending events, missed events from history, or
+//! progress.
 //!
-//! Invariant: the events of a watch are sent in the order of revisions, each revision whole, and a progress message
-//! never before the events it covers. Work is done in bounded pieces, and only when the client has room.
+//! Invariant: a watch's events are sent in revision order and in whole revisions, and a progress message never precedes
+//! the events that it covers. Work is done in bounded steps, and only when the client can receive.
 
 use base::planted::{Defect, planted};
 use base::{Revision, Threshold};
 use mvcc::{Event, EventPage, EventQuery};
 
 use super::hub::Hub;
-use super::watcher::{Place, Watcher};
+use super::watcher::{Mode, Watcher};
 use super::{NO_REVISION, NO_WATCH, Next, PageRead, Response, ResponseKind, StreamId, WatcherId};
 
 impl Hub {
-    /// The next thing to do for a stream whose client has room for one more response.
+    /// The next action for a stream whose client can receive another response.
     pub fn next(&mut self, stream: StreamId) -> Next {
         let mut left = Threshold::WatchChanges.get();
         loop {
@@ -24,7 +25,7 @@ impl Hub {
                 if let Some(response) = self.progress_made(stream) {
                     return Next::Response(response);
                 }
-                on = self.streams.get_mut(&stream).expect("it is still there");
+                on = self.streams.get_mut(&stream).expect("the stream is open");
             }
             let reader = if on.reading.is_none() { on.readers.pop_front() } else { None };
             let watchers = &self.watchers;
@@ -37,10 +38,10 @@ impl Hub {
             };
             let Some(state) = self.watchers.get_mut(&watcher) else { continue };
             state.queued = false;
-            let next = match &state.place {
-                Place::Current(_) => self.send_pending(watcher, &mut left),
-                Place::Behind => self.read_on(watcher, &mut left),
-                Place::Reading => None,
+            let next = match &state.mode {
+                Mode::Current(_) => self.send_pending(watcher, &mut left),
+                Mode::Behind => self.catch_up(watcher, &mut left),
+                Mode::Reading => None,
             };
             match next {
                 Some(next) => return next,
@@ -50,7 +51,7 @@ impl Hub {
         }
     }
 
-    /// A page of history was read for a watcher; or it is gone, below the floor named.
+    /// Handles a page of history for a watcher, or the compaction floor if the page was compacted.
     pub fn page(&mut self, stream: StreamId, watcher: WatcherId, page: Result<EventPage, Revision>) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         self.woken.insert(stream);
@@ -58,14 +59,13 @@ impl Hub {
             on.reading = None;
         }
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
-        state.place = Place::Behind;
+        state.mode = Mode::Behind;
         let Some(on) = self.streams.get_mut(&stream) else { return };
         match page {
             Ok(page) => {
                 state.next = page.next;
                 if planted(Defect::WatchHistoryTwice) {
-                    let current = self.feeds.of(state.source).recent.current();
-                    state.next = page.next.min(Revision(current.0 + 1));
+                    state.next = page.next.min(Revision(self.feeds.of(state.source).recent.current().0 + 1));
                 }
                 let wanted = |event: &Event| state.wants(event.kind);
                 let events: Vec<_> = page.changes.into_iter().flat_map(|change| change.events).filter(wanted).collect();
@@ -87,19 +87,19 @@ impl Hub {
         }
     }
 
-    /// The answer to a request for progress, once everything it speaks of has been sent.
+    /// The response to a progress request, once everything that it covers has been sent.
     fn progress_made(&mut self, stream: StreamId) -> Option<Response> {
         let on = self.streams.get_mut(&stream)?;
         let asked = on.progress_due()?;
         let is_here = self.feeds.reached(on.sources.keys().copied()) >= asked;
-        // Only these can have something outstanding, unless changes are on their way to all.
+        // Only these watchers can have unsent events, unless changes are still in flight to all.
         let outstanding = on.ready.iter().chain(&on.readers).chain(&on.reading);
         let mut watchers = outstanding.filter_map(|watcher| self.watchers.get(watcher));
         let is_sent = |watcher: &Watcher| watcher.sent_through(self.feeds.of(watcher.source).recent.current()) >= asked;
         let is_sent = (is_here || planted(Defect::WatchProgressUnsettled)) && watchers.all(is_sent);
         if is_sent || planted(Defect::WatchEarlyProgress) {
             on.progress = None;
-            // An older question may be answered yet.
+            // An older query may still complete.
             on.sent = on.sent.max(asked);
             self.asking.remove(&stream);
             return Some(Response { id: NO_WATCH, revision: asked, kind: ResponseKind::Progress });
@@ -110,17 +110,17 @@ impl Hub {
         None
     }
 
-    /// Periodic progress of a watcher to which nothing is on its way.
+    /// Periodic progress for a watcher without pending events.
     fn next_notice(&mut self, stream: StreamId) -> Option<Response> {
         let on = self.streams.get_mut(&stream)?;
         while let Some(watcher) = on.notices.pop_front() {
             let Some(state) = self.watchers.get(&watcher) else { continue };
             let revision = self.feeds.of(state.source).recent.current();
-            let is_idle = matches!(&state.place, Place::Current(pending) if pending.is_empty());
+            let is_idle = matches!(&state.mode, Mode::Current(pending) if pending.is_empty());
             // A page of history may have been ahead of the changes.
             let is_behind = state.next.0 > revision.0 + 1;
             if is_idle && state.quiet && state.start <= revision && !is_behind {
-                // The answer that the stream waits for is about this watch too, and must not go back.
+                // The stream's pending progress response covers this watch too, and must not be lower.
                 on.sent = on.sent.max(revision);
                 return Some(Response { id: state.id, revision, kind: ResponseKind::Progress });
             }
@@ -131,11 +131,11 @@ impl Hub {
     /// Sends what is pending for a watcher that keeps up, as much as fits.
     fn send_pending(&mut self, watcher: WatcherId, left: &mut usize) -> Option<Next> {
         let state = self.watchers.get_mut(&watcher)?;
-        let Place::Current(pending) = &mut state.place else { return None };
+        let Mode::Current(pending) = &mut state.mode else { return None };
         let first = *pending.front()?;
         let recent = &self.feeds.of(state.source).recent;
         if first < recent.first() {
-            // What is pending was dropped for its bytes.
+            // The pending changes were evicted from memory.
             self.put_behind(watcher, first);
             return None;
         }
@@ -162,7 +162,7 @@ impl Hub {
         state.next = Revision(last.0 + 1);
         state.quiet = false;
         let is_more = !pending.is_empty();
-        state.place = Place::Current(pending);
+        state.mode = Mode::Current(pending);
         self.counts.events += events.len() as u64;
         let kind = ResponseKind::Events { events, fragment: state.fragment };
         let response = Response { id: state.id, revision: last, kind };
@@ -172,8 +172,8 @@ impl Hub {
         Some(Next::Response(response))
     }
 
-    /// Lets a watcher that is behind read on: from recent changes if it can, else from history.
-    fn read_on(&mut self, watcher: WatcherId, left: &mut usize) -> Option<Next> {
+    /// Catches up a watcher that is behind: from recent changes if possible, otherwise from history.
+    fn catch_up(&mut self, watcher: WatcherId, left: &mut usize) -> Option<Next> {
         let state = self.watchers.get_mut(&watcher)?;
         let recent = &self.feeds.of(state.source).recent;
         if state.next < recent.first() {
@@ -218,7 +218,7 @@ impl Hub {
             return None;
         }
         on.reading = Some(watcher);
-        state.place = Place::Reading;
+        state.mode = Mode::Reading;
         let query = EventQuery { span: state.span.clone(), from: state.next, prev_kv: state.prev_kv };
         let (source, until) = (state.source, self.feeds.of(state.source).recent.current());
         Some(Next::Read(PageRead { watcher, source, until, query, budget: self.config.budget }))

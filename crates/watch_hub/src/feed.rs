@@ -15,7 +15,7 @@ use super::recent::Recent;
 /// Where the changes for a watch come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Source {
-    /// The partition that this group replicates: all keys of the watch lie there.
+    /// The partition of this group, which holds all keys of the watch.
     Partition(GroupId),
     /// All partitions together, in one order.
     All,
@@ -44,7 +44,7 @@ impl Feed {
 #[derive(Debug)]
 pub(crate) struct Feeds {
     feeds: BTreeMap<Source, Feed>,
-    /// Stands before the feed of [`Source::All`] while there is one.
+    /// Orders the changes for the feed of [`Source::All`], while that exists.
     merge: Option<Merge>,
     recent_bytes_max: usize,
     /// The hub is over one partition, and keeps its feed.
@@ -52,13 +52,13 @@ pub(crate) struct Feeds {
 }
 
 impl Feeds {
-    /// Those of a hub over one partition.
+    /// The feeds of a hub over one partition.
     pub(crate) fn of_one(recent_bytes_max: usize) -> Self {
         let feeds = BTreeMap::from([(Source::ONLY, Feed::new(Revision(0)))]);
         Self { feeds, merge: None, recent_bytes_max, is_one: true }
     }
 
-    /// Those of a hub over several partitions: none, as long as nobody watches.
+    /// The feeds of a hub over several partitions: none until there is a watch.
     pub(crate) fn of_several(recent_bytes_max: usize) -> Self {
         Self { feeds: BTreeMap::new(), merge: None, recent_bytes_max, is_one: false }
     }
@@ -78,7 +78,7 @@ impl Feeds {
         self.feeds.get(&source).expect("a feed stays as long as its watches")
     }
 
-    /// The same, to be changed.
+    /// The feed of a watch, mutably.
     pub(crate) fn of_mut(&mut self, source: Source) -> &mut Feed {
         self.feeds.get_mut(&source).expect("a feed stays as long as its watches")
     }
@@ -89,12 +89,13 @@ impl Feeds {
         self.of_mut(source).recent.push(Arc::clone(change), share);
     }
 
-    /// How far the changes of a source have been taken in; nothing if no watch needs them.
+    /// The revision up to which a source's changes were received, or `None` if no watch needs them.
     pub(crate) fn needed(&self, source: Source) -> Option<Revision> {
         self.feeds.get(&source).filter(|feed| feed.watchers > 0).map(|feed| feed.recent.current())
     }
 
-    /// Up to where the changes of all these have been taken in; of the only partition, if there are none.
+    /// The revision up to which the changes of all these sources were received. Without sources, that of the only
+    /// partition.
     pub(crate) fn reached(&self, sources: impl IntoIterator<Item = Source>) -> Revision {
         let reached = sources.into_iter().map(|source| self.of(source).recent.current()).min();
         let only = || self.feeds.get(&Source::ONLY).map_or(Revision(0), |feed| feed.recent.current());
@@ -111,24 +112,24 @@ impl Feeds {
     /// A watch begins, with its source at `now`.
     pub(crate) fn join(&mut self, source: Source, now: Revision) -> &mut Feed {
         let recent_bytes_max = self.recent_bytes_max;
-        // How far all partitions are together is only known once they have been asked.
+        // The common revision of all partitions is unknown until they have been queried.
         let current = if source == Source::All { Revision(0) } else { now };
         let feed = self.feeds.entry(source).or_insert_with(|| Feed::new(current));
         feed.watchers += 1;
         if source == Source::All {
-            self.merge.get_or_insert_with(|| Merge::new(recent_bytes_max)).look_again();
+            self.merge.get_or_insert_with(|| Merge::new(recent_bytes_max)).await_buffered();
         }
         feed
     }
 
-    /// Another watch of the source is matched with its changes: some of them may be on their way already.
+    /// Another watch of the source is matched with its changes: some of them may be in flight already.
     pub(crate) fn matched(&mut self, source: Source) {
         if let Some(merge) = self.merge.as_mut().filter(|_| source == Source::All) {
-            merge.look_again();
+            merge.await_buffered();
         }
     }
 
-    /// The changes on their way to the feed of [`Source::All`], and that feed.
+    /// The merge buffer of [`Source::All`], and its feed.
     pub(crate) fn merge(&mut self) -> Option<(&mut Merge, &Feed)> {
         self.merge.as_mut().zip(self.feeds.get(&Source::All))
     }

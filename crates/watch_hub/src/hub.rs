@@ -1,4 +1,4 @@
-//! The hub: all watches of one client thread. It takes requests and applied changes, and knows which streams have
+//! The hub: all watches of one client thread. It handles requests and applied changes, and tracks which streams have
 //! something to send.
 //!
 //! Invariant: the cost of a change depends only on the number of watchers it concerns. `catch_up` chooses what a stream
@@ -16,7 +16,7 @@ use mvcc::{Change, Span, State};
 use super::feed::{Feeds, Source};
 use super::questions::{Purpose, Questions};
 use super::stream::Stream;
-use super::watcher::{Place, Watcher};
+use super::watcher::{Mode, Watcher};
 use super::{Config, Create, NO_REVISION, NO_WATCH, Refused, Response, ResponseKind, StreamId, WatcherId};
 
 /// Watches of some streams of one node.
@@ -27,30 +27,30 @@ pub struct Hub {
     pub(crate) streams: BTreeMap<StreamId, Stream>,
     pub(crate) watchers: BTreeMap<WatcherId, Watcher>,
     pub(crate) next_watcher: u64,
-    /// The newest revision known to exist; changes up to it may still be on their way.
+    /// The latest revision known to exist. Changes up to it may still be in flight.
     seen: Revision,
     pub(crate) woken: BTreeSet<StreamId>,
-    /// Streams that wait to be told how far they are.
+    /// Streams that wait for a progress response.
     pub(crate) asking: BTreeSet<StreamId>,
-    /// Where there are several partitions: what is to be asked about them.
+    /// With several partitions: the pending queries about them.
     pub(crate) questions: Questions,
     /// Streams whose watches wait for each other, and until when they do.
     pub(crate) held: BTreeSet<(Instant, StreamId)>,
     due: BTreeSet<(Instant, StreamId)>,
     jitter: Prng,
     pub(crate) counts: Counts,
-    /// Kept for its memory.
+    /// A reused buffer.
     found: Vec<WatcherId>,
 }
 
-/// How much a hub has to do.
+/// The load of a hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
     /// Streams.
     pub streams: usize,
     /// Watches.
     pub watchers: usize,
-    /// Watches that read on from where they are, instead of being matched with each change.
+    /// Watches that are catching up from their cursor, instead of being matched with each change.
     pub slow_watchers: usize,
     /// Revisions waiting for watches that are matched.
     pub pending: usize,
@@ -80,7 +80,7 @@ impl Hub {
         }
     }
 
-    /// How much there is to do.
+    /// The current load.
     #[must_use]
     pub fn counts(&self) -> Counts {
         Counts { streams: self.streams.len(), watchers: self.watchers.len(), ..self.counts }
@@ -100,7 +100,7 @@ impl Hub {
         self.due.insert((due, stream));
     }
 
-    /// The client is gone, and everything it had here goes with it.
+    /// Closes a stream and removes its watches.
     pub fn close(&mut self, stream: StreamId) {
         let Some(closed) = self.streams.remove(&stream) else { return };
         self.due.remove(&(closed.due, stream));
@@ -115,19 +115,20 @@ impl Hub {
         }
     }
 
-    /// Whether another request may be taken from the client; if not, it must first take answers.
+    /// Whether another request may be read from the client. If not, it must first receive responses.
     #[must_use]
     pub fn has_room(&self, stream: StreamId) -> bool {
         self.streams.get(&stream).is_some_and(Stream::has_room)
     }
 
-    /// The client asks for a watch. `state` is the store's as it is now; a caller without watches must have begun to
-    /// pass on changes before it looked at it.
+    /// Creates a watch. `state` is the store's current state; a caller without watches must start forwarding changes
+    /// before it reads that state.
     pub fn create(&mut self, stream: StreamId, create: &Create, state: &State) {
         self.create_in(Source::ONLY, stream, create, state, state.revision);
     }
 
-    /// The same where the keys lie in `source`, which is at `state`. A watch from now on gets what follows `now`.
+    /// Creates a watch on keys in `source`, which is at `state`. A watch without a start revision gets the events after
+    /// `now`.
     pub fn create_in(&mut self, source: Source, stream: StreamId, create: &Create, state: &State, now: Revision) {
         let waits_for_all = planted(Defect::WatchWaitsForAll) && !self.feeds.is_one();
         let source = if waits_for_all { Source::All } else { source };
@@ -160,7 +161,7 @@ impl Hub {
             feed.index.insert(&span, watcher);
         }
         if on.progress.is_some() {
-            // The answer is about the new watch as well.
+            // The progress response covers the new watch as well.
             self.progress(stream, now);
         }
         if !is_current {
@@ -168,7 +169,7 @@ impl Hub {
         }
     }
 
-    /// Tells the client that it does not get a watch.
+    /// Rejects a request to create a watch.
     pub fn refuse(&mut self, stream: StreamId, refused: Refused, revision: Revision) {
         let kind = ResponseKind::Refused(refused);
         if let Some(stream) = self.streams.get_mut(&stream) {
@@ -176,7 +177,7 @@ impl Hub {
         }
     }
 
-    /// What the client wants to watch, if that makes sense.
+    /// Validates a request, and returns the span to watch.
     fn check(&self, stream: StreamId, create: &Create) -> Result<Span, Refused> {
         if create.start.0 < 0 {
             return Err(Refused::NegativeStart);
@@ -199,7 +200,7 @@ impl Hub {
         Ok(span)
     }
 
-    /// The client ends a watch. A number that no watch has is no answer, as in etcd.
+    /// Cancels a watch. An unknown id gets no response, as in etcd.
     pub fn cancel(&mut self, stream: StreamId, id: i64, revision: Revision) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = on.watches.remove(&id) else { return };
@@ -207,8 +208,8 @@ impl Hub {
         self.forget(watcher);
     }
 
-    /// Ends the watches of a stream whose keys the client may not see any more, and tells it. What waits for them is
-    /// not sent.
+    /// Ends the watches of a stream whose keys the client may no longer read, and notifies it. Their pending events are
+    /// dropped.
     pub fn forbid(&mut self, stream: StreamId, is_allowed: &dyn Fn(&Span) -> bool, revision: Revision) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let watchers = &self.watchers;
@@ -225,8 +226,8 @@ impl Hub {
         forgotten.into_iter().for_each(|watcher| self.forget(watcher));
     }
 
-    /// The client asks how far its stream is. It is told once everything up to now has been sent; not at all if a watch
-    /// waits for the future, as in etcd.
+    /// Handles a progress request. The response follows all events up to the present. As in etcd, there is none if a
+    /// watch starts in the future.
     pub fn progress(&mut self, stream: StreamId, revision: Revision) {
         self.seen = self.seen.max(revision);
         if self.feeds.is_one() || planted(Defect::WatchProgressUnsettled) {
@@ -236,7 +237,7 @@ impl Hub {
         }
     }
 
-    /// The client will be told `revision`, or more, when everything up to there has been sent.
+    /// Schedules a progress response of at least `revision`, after all events up to it.
     pub(crate) fn aim(&mut self, stream: StreamId, revision: Revision) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let mut watchers = on.watches.values().filter_map(|watcher| self.watchers.get(watcher));
@@ -254,7 +255,7 @@ impl Hub {
         self.applied_in(GroupId(0), before, after, changes);
     }
 
-    /// The same for one of several partitions, whose store it was.
+    /// Like [`Hub::applied`], for one of several partitions.
     pub fn applied_in(
         &mut self,
         partition: GroupId,
@@ -301,9 +302,9 @@ impl Hub {
         due.map(|(due, _)| *due).min()
     }
 
-    /// Time passes.
+    /// Advances the time.
     pub fn tick(&mut self, now: Instant) {
-        self.let_go(now);
+        self.release_held(now);
         while let Some((due, stream)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
             self.due.remove(&(due, stream));
             let next = self.next_due(now);
@@ -337,7 +338,7 @@ impl Hub {
         now + interval + std::time::Duration::from_micros(self.jitter.below(tenth))
     }
 
-    /// One more change.
+    /// Matches one change with the watchers.
     fn take_in(&mut self, source: Source, change: &Arc<Change>) {
         self.feeds.push(source, change);
         let mut found = std::mem::take(&mut self.found);
@@ -350,7 +351,7 @@ impl Hub {
                 if is_early || !state.wants(event.kind) {
                     continue;
                 }
-                let Place::Current(pending) = &mut state.place else { continue };
+                let Mode::Current(pending) = &mut state.mode else { continue };
                 if pending.back() == Some(&change.revision) {
                     continue;
                 }
@@ -374,7 +375,7 @@ impl Hub {
         let concerned: Vec<_> = self
             .watchers
             .iter()
-            .filter(|(_, watcher)| watcher.source == source && matches!(watcher.place, Place::Current(_)))
+            .filter(|(_, watcher)| watcher.source == source && matches!(watcher.mode, Mode::Current(_)))
             .map(|(id, watcher)| (*id, Revision(watcher.sent_through(known).0 + 1)))
             .filter(|(_, next)| *next <= revision)
             .collect();
@@ -383,26 +384,26 @@ impl Hub {
         }
     }
 
-    /// From now on the watcher reads on from `next`, when its client has room.
+    /// Marks a watcher as behind: it catches up from `next` when its client can receive.
     pub(crate) fn put_behind(&mut self, watcher: WatcherId, next: Revision) {
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
         let feed = self.feeds.of_mut(state.source);
-        if let Place::Current(pending) = &state.place {
+        if let Mode::Current(pending) = &state.mode {
             self.counts.pending -= pending.len();
             self.counts.slow_watchers += 1;
             feed.index.remove(&state.span, watcher);
         }
         state.next = if planted(Defect::WatchStarved) { Revision(feed.recent.current().0 + 1) } else { next };
-        state.place = Place::Behind;
+        state.mode = Mode::Behind;
         self.queue(watcher);
     }
 
-    /// The watcher has read everything there is: from now on each change is matched with it.
+    /// Marks a watcher as current: each further change is matched with it.
     pub(crate) fn put_current(&mut self, watcher: WatcherId) {
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
         let feed = self.feeds.of_mut(state.source);
         assert!(state.next > feed.recent.current(), "caught up at {} of {}", state.next, feed.recent.current());
-        state.place = Place::Current(VecDeque::new());
+        state.mode = Mode::Current(VecDeque::new());
         self.counts.slow_watchers -= 1;
         feed.index.insert(&state.span, watcher);
         self.feeds.matched(state.source);
@@ -424,12 +425,12 @@ impl Hub {
     pub(crate) fn forget(&mut self, watcher: WatcherId) {
         let Some(state) = self.watchers.remove(&watcher) else { return };
         let feed = self.feeds.of_mut(state.source);
-        match &state.place {
-            Place::Current(pending) => {
+        match &state.mode {
+            Mode::Current(pending) => {
                 self.counts.pending -= pending.len();
                 feed.index.remove(&state.span, watcher);
             }
-            Place::Behind | Place::Reading => self.counts.slow_watchers -= 1,
+            Mode::Behind | Mode::Reading => self.counts.slow_watchers -= 1,
         }
         self.feeds.leave(state.source);
         if let Some(on) = self.streams.get_mut(&state.stream) {

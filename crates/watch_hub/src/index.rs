@@ -1,6 +1,6 @@
 //! An index from keys to the watchers whose range contains them.
 //!
-//! Invariant: a lookup costs the logarithm of the number of watched ranges, plus the number of watchers found. Single
+//! Invariant: a lookup is logarithmic in the number of watched ranges, plus linear in the watchers found. Single
 //! keys are a map. Ranges are a treap (Seidel and Aragon 1996) by start, in which each node knows the largest end below
 //! it; equal ranges share a node.
 
@@ -252,7 +252,7 @@ mod tests {
             for (span, watcher) in naive {
                 index.remove(&span, watcher);
             }
-            assert!(index.keys.is_empty() && index.ranges.is_none(), "nothing stays behind");
+            assert!(index.keys.is_empty() && index.ranges.is_none(), "nothing is leaked");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Watches: from applied changes to the answers of many watchers, without IO.
+//! Watches: turns applied changes into responses for many watchers, without IO.
 //!
 //! Invariant: a slow client uses no more memory than a fast one. A watcher is a cursor; the events it has not been sent
 //! are in the shared log of recent changes, or in history on the disk, never in a queue of its own.
@@ -7,17 +7,17 @@
 //!              applied ──► Recent: the last changes, shared, bounded
 //!                 │ match by key (SpanIndex)
 //!   Current: revisions in Recent that concern it ──┐
-//!      ▲                │ too slow                 ├──► next() ──► one response, when the client has room
+//!      ▲                │ too slow                 ├──► next() ──► one response, when the client is ready
 //!      │ caught up      ▼                          │
 //!   Behind: a cursor, reads Recent from there on ──┘
 //!      ▲                │ not in Recent any more
 //!      └── page ──── Reading: the host reads a page of history
 //! ```
 //!
-//! The host calls [`Hub::applied`] with what its state machine applied, [`Hub::next`] when a stream's client has room,
-//! and [`Hub::page`] with history that `next` asked for. [`Hub::take_woken`] names the streams for which `next` has
-//! something new. Several hubs may share the changes of one group, each with streams of its own. Where there are
-//! several partitions the hub also has questions for the cluster, see `partitions`.
+//! The host calls [`Hub::applied`] with what its state machine applied, [`Hub::next`] when a stream's client can
+//! receive, and [`Hub::page`] with history that `next` asked for. [`Hub::take_woken`] names the streams for which
+//! `next` has something new. Several hubs may share the changes of one group, each with streams of its own. Where there
+//! are several partitions the hub also queries the cluster; see `partitions`.
 
 mod catch_up;
 mod feed;
@@ -67,10 +67,10 @@ pub struct Config {
     pub seed: u64,
 }
 
-/// What a client wants to watch, as the protocol writes it.
+/// A request to create a watch, as in the wire protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Create {
-    /// The watch's number on its stream; 0 lets the hub choose.
+    /// The watch's id on its stream; 0 lets the hub choose.
     pub id: i64,
     /// First key; empty is the smallest key.
     pub key: Bytes,
@@ -82,7 +82,7 @@ pub struct Create {
     pub skip_puts: bool,
     /// Leave out deletes.
     pub skip_deletes: bool,
-    /// Events carry the pair before.
+    /// Events include the previous pair.
     pub prev_kv: bool,
     /// Send progress messages when there are no events.
     pub progress_notify: bool,
@@ -95,9 +95,9 @@ pub struct Create {
 pub enum Refused {
     /// The start revision is negative.
     NegativeStart,
-    /// The stream has a watch of that number.
+    /// The stream already has a watch with this id.
     DuplicateId,
-    /// No key lies in the range.
+    /// The range is empty.
     EmptyRange,
     /// No key can be that long.
     KeyTooLong,
@@ -110,7 +110,7 @@ pub enum Refused {
 /// One message to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    /// The watch's number on its stream; -1 for all of them, or none.
+    /// The watch's id on its stream; -1 for all watches, or none.
     pub id: i64,
     /// Revision for the header.
     pub revision: Revision,
@@ -118,7 +118,7 @@ pub struct Response {
     pub kind: ResponseKind,
 }
 
-/// What a message says.
+/// The content of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResponseKind {
     /// The watch is established; the first message of each watch.
@@ -129,7 +129,7 @@ pub enum ResponseKind {
     Cancelled,
     /// The client may not see these keys any more: the watch has ended.
     Forbidden,
-    /// History below this floor is gone, and the watch needed it: it has ended.
+    /// The watch has ended, because it needed history below this compaction floor.
     Compacted(Revision),
     /// What happened: whole revisions, in order.
     Events {
@@ -153,8 +153,8 @@ pub(crate) const NO_REVISION: Revision = Revision(0);
 pub enum Next {
     /// Send this.
     Response(Response),
-    /// Read this page of history and bring it to [`Hub::page`]; the stream has one such read at a time. Then ask again
-    /// at once: other watches may have something.
+    /// Read this page of history and pass it to [`Hub::page`]. A stream has one such read at a time. Call `next` again
+    /// at once, since other watches may have events.
     Read(PageRead),
     /// There is more to send, but other streams should have their turn: ask again soon.
     Yield,
@@ -167,9 +167,9 @@ pub enum Next {
 pub struct PageRead {
     /// The watcher that needs it.
     pub watcher: WatcherId,
-    /// Where its keys lie.
+    /// The source of its keys.
     pub source: Source,
-    /// Up to here all partitions are settled, if it is about all.
+    /// For [`Source::All`]: the revision up to which all partitions are settled.
     until: Revision,
     /// The revisions and keys to read.
     pub query: EventQuery,
@@ -181,7 +181,7 @@ impl PageRead {
     /// Reads the page from the stores of its source, or finds the floor below which the history is compacted.
     ///
     /// # Errors
-    /// As [`PageRead::read`].
+    /// A store cannot be read, or the hub requested an invalid page, which is a bug.
     pub fn read_joined(&self, stores: Vec<Box<dyn View>>) -> Result<Result<EventPage, Revision>, ReadError> {
         if let ([only], Source::Partition(_)) = (&stores[..], self.source) {
             return self.read(&**only);
@@ -199,7 +199,7 @@ impl PageRead {
     /// Reads the page, or finds the floor below which the history is compacted.
     ///
     /// # Errors
-    /// The view cannot be read, or a bug: the hub asked for what cannot be read.
+    /// The view cannot be read, or the hub requested an invalid page, which is a bug.
     pub fn read(&self, view: &dyn View) -> Result<Result<EventPage, Revision>, ReadError> {
         match mvcc::events(view, &self.query, self.budget) {
             Err(ReadError::Reject(Reject::Compacted)) => Ok(Err(mvcc::state(view)?.compacted)),

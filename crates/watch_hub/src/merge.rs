@@ -1,8 +1,8 @@
-//! Brings the changes of all partitions into one order, for watches whose keys lie in several.
+//! Merges the changes of all partitions into one order, for watches that span several.
 //!
-//! Invariant: a change leaves when nothing at or below its revision is still to come from any partition, and all
-//! changes of one revision leave together, as one. What waits is bounded: beyond that the oldest is dropped, and
-//! watches read it from history, where `mvcc::joined` gives the same order.
+//! Invariant: a change is released only when no partition can produce another at or below its revision, and all changes
+//! of one revision are released as one. The buffer is bounded: on overflow the oldest changes are dropped, and watches
+//! read them from history, which has the same order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ pub(crate) struct Merge {
     waiting: BTreeMap<Revision, Vec<(GroupId, Arc<Change>)>>,
     bytes: usize,
     bytes_max: usize,
-    /// How far the changes of each partition have come.
+    /// The revision up to which each partition's changes were received.
     reached: BTreeMap<GroupId, Revision>,
     /// Up to here changes may be missing.
     gap_to: Revision,
-    /// Everything up to here has left. Nothing at first: then nobody knows what came before the first change.
+    /// Everything up to here was released. `None` at first, when what preceded the first change is unknown.
     settled: Option<Revision>,
-    /// A question has been asked since changes are taken in. Behind the answer to an earlier one some may be missing.
+    /// Whether a query was sent since buffering started. After the result of an earlier query, changes may be missing.
     is_asked: bool,
     /// The last change that a watch waits for.
     awaited: Revision,
@@ -69,24 +69,24 @@ impl Merge {
     }
 
     /// There is a watch that has not been matched with what waits.
-    pub(crate) fn look_again(&mut self) {
+    pub(crate) fn await_buffered(&mut self) {
         let last = self.waiting.last_key_value().map(|(revision, _)| *revision);
         self.awaited = self.awaited.max(last.unwrap_or_default());
     }
 
-    /// Whether somebody waits to hear that more is settled. Changes that concern nobody can wait, until they take half
-    /// of the room.
+    /// Whether a query is needed to settle more. Changes that match no watch can wait until they fill half of the
+    /// buffer.
     pub(crate) fn is_waiting(&self) -> bool {
         self.settled.is_none_or(|settled| self.awaited.max(self.gap_to) > settled) || self.bytes > self.bytes_max / 2
     }
 
-    /// All partitions are asked how far they are.
+    /// Notes that all partitions are being queried.
     pub(crate) fn asked(&mut self) {
         self.is_asked = true;
     }
 
-    /// Nothing at or below `revision` is still to come. Returns the changes that leave with that, and the revision
-    /// behind which none is missing among them.
+    /// Settles everything up to `revision`. Returns the released changes, and the revision after which they have no
+    /// gap.
     pub(crate) fn settle(&mut self, revision: Revision) -> Option<(Revision, Vec<Arc<Change>>)> {
         let last = self.waiting.last_key_value().map(|(last, _)| *last);
         let revision = last.filter(|_| planted(Defect::WatchUnsettled)).unwrap_or(revision);

@@ -1,7 +1,7 @@
-//! The hub where there are several partitions.
+//! The hub in a cluster with several partitions.
 //!
-//! Invariant: a watch whose keys lie in one partition gets what that partition applies, and waits for no other. A watch
-//! over several gets everything in one order. Both are told how far they are by a revision of the whole store.
+//! Invariant: a watch on keys of one partition receives what that partition applies, and waits for no other. A watch
+//! over several receives everything in one order. Both report progress as a revision of the whole store.
 //!
 //! ```text
 //! applied in partition 1 ─┬────────────► feed of partition 1 ─► its watches
@@ -10,7 +10,7 @@
 //!                         └──────┼─────► feed of partition 2 ─► its watches
 //!            Question ─► host ─► answered: nothing at or below this revision is still to come
 //! ```
-//! Nothing is asked while no watch over several partitions waits for a change, and nobody wants to know how far it is.
+//! The cluster is queried only while a watch over several partitions waits for a change, or progress is due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use super::questions::{Purpose, Question};
 use super::watcher::Watcher;
 use super::{Config, StreamId, WatcherId};
 
-/// For how long watches may be held back until others of their stream have been sent as much, where that takes another
-/// question. Long enough for an answer, and short for a partition without a leader.
+/// How long watches may be held back for others on their stream to catch up, if that needs another query. Long enough
+/// for a response, and short enough to tolerate a partition without a leader.
 const LEVEL_WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl Hub {
@@ -59,15 +59,14 @@ impl Hub {
         merge.take_in(partition, (before, after), changes, is_awaited);
     }
 
-    /// From now on keys of some spans may lie in any partition: watches of them get their changes from all. The
-    /// partitions are at `state`.
+    /// Switches watches to all partitions if their keys may now be in any of them. The partitions are at `state`.
     pub fn reroute(&mut self, is_concerned: &dyn Fn(&Span) -> bool, state: &State) {
         let concerned = |watcher: &Watcher| watcher.source != Source::All && is_concerned(&watcher.span);
         let old: Vec<_> = self.watchers.iter().filter(|(_, watcher)| concerned(watcher)).map(|(id, _)| *id).collect();
         for old in old {
             let watcher = &self.watchers[&old];
             let moved = watcher.moved_to_all(self.feeds.of(watcher.source).recent.current());
-            // A page that is being read for it is about the one partition: it is for a watcher that is gone.
+            // A page being read covers only the old partition. Replacing the watcher discards it.
             self.forget(old);
             let new = WatcherId(self.next_watcher);
             self.next_watcher += 1;
@@ -82,7 +81,7 @@ impl Hub {
         }
     }
 
-    /// What the host is to ask the cluster, if there is anything. It brings the answer to [`Hub::answered`].
+    /// The next query for the cluster, if any. The host passes the result to [`Hub::answered`].
     pub fn next_question(&mut self) -> Option<Question> {
         let is_merge_waiting = self.feeds.merge().is_some_and(|(merge, _)| merge.is_waiting());
         let question = self.questions.next(is_merge_waiting)?;
@@ -92,9 +91,8 @@ impl Hub {
         Some(question)
     }
 
-    /// The answer to a question: at or below `settled` nothing is still to come from its partitions, and everything
-    /// that was applied there has been passed on to [`Hub::applied_in`]. Nothing if nobody could tell: then it will be
-    /// asked again.
+    /// Handles the result of a query: its partitions will produce nothing more at or below `settled`, and all that they
+    /// applied was passed to [`Hub::applied_in`]. `None` means that the query failed and will be retried.
     pub fn answered(&mut self, question: &Question, settled: Option<Revision>, now: Instant) {
         if let Some(settled) = settled {
             self.settle(question, settled);
@@ -126,7 +124,7 @@ impl Hub {
         }
     }
 
-    /// The client wants to know how far its stream is: that takes the present revision, and every partition's word.
+    /// Handles a progress request, which needs the current revision and a confirmation from every partition.
     pub(crate) fn ask_progress(&mut self, stream: StreamId) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         on.progress = None;
@@ -146,8 +144,8 @@ impl Hub {
         self.aim(stream, settled);
     }
 
-    /// Some watches of the stream have been sent more than is settled for others. Those have to come as far, before the
-    /// client can be told one revision for all.
+    /// Some watches of the stream are ahead of what is settled for others. Those must catch up before one progress
+    /// revision holds for all.
     pub(crate) fn level(&mut self, stream: StreamId, sent: Revision) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let is_behind = |source: &Source| self.feeds.of(*source).recent.current() < sent;
@@ -158,8 +156,8 @@ impl Hub {
         }
     }
 
-    /// Watches that were held back for too long go on, and the question begins anew.
-    pub(crate) fn let_go(&mut self, now: Instant) {
+    /// Resumes the watches that were held back for too long, and restarts their query.
+    pub(crate) fn release_held(&mut self, now: Instant) {
         while let Some((until, stream)) = self.held.first().copied().filter(|(until, _)| *until <= now) {
             self.held.remove(&(until, stream));
             let Some(on) = self.streams.get_mut(&stream) else { continue };
@@ -176,7 +174,7 @@ impl Hub {
         }
     }
 
-    /// Watches of these partitions are as far as can be known: their clients may be told.
+    /// Releases the periodic progress of watches whose partitions are now settled.
     fn release_notices(&mut self, question: &Question, stream: StreamId) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let watchers = &self.watchers;

@@ -1,7 +1,7 @@
-//! What has to be asked about partitions before watches can go on: up to which revision nothing is still to come.
+//! Queries for the revision up to which partitions are settled, which watches need in order to continue.
 //!
-//! Invariant: a question is answered with a revision from after it was asked. So whoever begins to wait while one is
-//! under way waits for the next. There is one question at a time about the same sources, for all who wait.
+//! Invariant: a query returns a revision obtained after it was sent, so a stream that starts waiting while one is in
+//! flight waits for the next. For each set of sources, one query at a time serves all waiters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use base::GroupId;
 use super::StreamId;
 use super::feed::Source;
 
-/// Asks for a revision at or below which nothing is still to come from these sources, and up to which everything has
-/// been passed on.
+/// A query for a revision at or below which these sources will produce nothing more, and up to which all their changes
+/// were forwarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
-    /// Not empty. [`Source::All`] stands alone.
+    /// Not empty. If it contains [`Source::All`], it contains nothing else.
     pub(crate) sources: Vec<Source>,
 }
 
@@ -29,7 +29,7 @@ impl Question {
         self.sources.iter().flat_map(groups).collect()
     }
 
-    /// Whether its answer says something about the source.
+    /// Whether the result applies to the source.
     pub(crate) fn covers(&self, source: Source) -> bool {
         self.sources.contains(&source) || self.sources.contains(&Source::All)
     }
@@ -38,11 +38,11 @@ impl Question {
 /// What a stream waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
-    /// To tell its client how far it is, since that asked.
+    /// To respond to a progress request.
     Progress,
     /// For some of its partitions to reach what others have sent.
     Level,
-    /// To tell idle watches how far they are.
+    /// To send periodic progress to idle watches.
     Notices,
 }
 
@@ -74,7 +74,7 @@ impl Questions {
         });
     }
 
-    /// What is to be asked now. Merged changes may wait to hear of all partitions, whether a stream does or not.
+    /// The next query to send. The merge buffer may need one for all partitions even if no stream does.
     pub(crate) fn next(&mut self, is_merge_waiting: bool) -> Option<Question> {
         let all = [Source::All];
         if is_merge_waiting && !self.asked.contains_key(&all[..]) {
@@ -86,7 +86,7 @@ impl Questions {
         Some(Question { sources })
     }
 
-    /// Who waited for the answer.
+    /// Completes a query, and returns the streams that waited for it.
     pub(crate) fn answered(&mut self, question: &Question) -> Waiting {
         self.asked.remove(&question.sources).unwrap_or_default()
     }

@@ -27,12 +27,12 @@ impl Recent {
         Self { changes: VecDeque::new(), bytes: 0, first: Revision(current.0 + 1), current }
     }
 
-    /// Forgets everything and goes on behind `current`.
+    /// Discards everything and continues after `current`.
     pub(crate) fn restart(&mut self, current: Revision) {
         *self = Self::new(current);
     }
 
-    /// The first revision that is here, and whatever followed it.
+    /// The first revision held.
     pub(crate) fn first(&self) -> Revision {
         self.first
     }
@@ -42,7 +42,7 @@ impl Recent {
         self.current
     }
 
-    /// Takes in the next change, and lets go of the oldest ones that have no room any more.
+    /// Adds the next change, and evicts the oldest ones beyond `bytes_max`.
     pub(crate) fn push(&mut self, change: Arc<Change>, bytes_max: usize) {
         let revision = change.revision;
         assert!(revision > self.current, "change {revision} after {}", self.current);
@@ -70,7 +70,7 @@ impl Recent {
 
     /// The changes from `revision` on.
     pub(crate) fn from(&self, revision: Revision) -> impl Iterator<Item = &Arc<Change>> {
-        assert!(revision >= self.first, "{revision} is not here any more: the first is {}", self.first);
+        assert!(revision >= self.first, "{revision} was evicted: the first revision is {}", self.first);
         let at = self.changes.partition_point(|change| change.revision < revision);
         self.changes.range(at..)
     }

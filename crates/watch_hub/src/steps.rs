@@ -1,4 +1,4 @@
-//! Steps of the state machine on their way to a hub: a queue that is bounded by bytes.
+//! A queue, bounded by bytes, that carries the steps of the state machine to a hub.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Step {
         Self::of(GroupId(0), before, after, changes)
     }
 
-    /// The same of one among several.
+    /// The step from `before` to `after` in one of several partitions.
     #[must_use]
     pub fn of(group: GroupId, before: Revision, after: Revision, changes: Option<Vec<Change>>) -> Self {
         let bytes = changes.iter().flatten().map(bytes).sum();
@@ -66,7 +66,7 @@ impl StepQueue {
         }
     }
 
-    /// How many steps [`StepQueue::pop`] has to give.
+    /// The number of steps that [`StepQueue::pop`] will return.
     #[must_use]
     pub fn count(&self) -> usize {
         self.lost.len() + self.steps.len()

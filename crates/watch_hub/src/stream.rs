@@ -7,8 +7,8 @@ use base::{Instant, Revision};
 use super::feed::Source;
 use super::{Response, WatcherId};
 
-/// Answers to creations and cancellations that may wait for a client, as in etcd. With that many waiting, no more
-/// requests of the client are read.
+/// Create and cancel responses that may be queued for a client, as in etcd. At this limit, no more of its requests are
+/// read.
 const CONTROL_MAX: usize = 128;
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct Stream {
     next_id: i64,
     /// Where its watches get their changes from, with their number.
     pub(crate) sources: BTreeMap<Source, usize>,
-    /// Goes out before everything else: answers to requests, and a page of history that was read.
+    /// Sent before everything else: responses to requests, and a page of history that was read.
     pub(crate) control: VecDeque<Response>,
     /// Watchers that may have events, in the order they will be asked. May name watchers that are gone.
     pub(crate) ready: VecDeque<WatcherId>,
@@ -28,15 +28,15 @@ pub(crate) struct Stream {
     pub(crate) reading: Option<WatcherId>,
     /// The client asked to be told when everything up to here has been sent.
     pub(crate) progress: Option<Revision>,
-    /// The newest revision that any of its watches was sent an event of, or was told.
+    /// The latest revision sent on this stream, in an event or as progress.
     pub(crate) sent: Revision,
-    /// Watchers to be told how far they are, if nothing is on its way to them.
+    /// Watchers that get periodic progress unless they have pending events.
     pub(crate) notices: VecDeque<WatcherId>,
-    /// The same, once it is known how far their partitions are.
+    /// Watchers that get periodic progress once their partitions are settled.
     pub(crate) overdue: Vec<WatcherId>,
     /// Some of its sources are asked to come as far as others.
     pub(crate) is_levelling: bool,
-    /// When its watches go on, although progress is still to be told.
+    /// When its watches resume, even if the progress response is still pending.
     pub(crate) held_until: Option<Instant>,
     /// When progress is next due.
     pub(crate) due: Instant,
@@ -85,12 +85,12 @@ impl Stream {
         self.next_id - 1
     }
 
-    /// What the answer about progress will speak of: never less than what the client has seen.
+    /// The revision of the pending progress response: never less than the client has seen.
     pub(crate) fn progress_due(&self) -> Option<Revision> {
         Some(self.progress?.max(self.sent))
     }
 
-    /// How far its watches may be sent events now. While an answer about progress is due, current watches wait for each
+    /// How far its watches may be sent events now. While a progress response is pending, current watches wait for each
     /// other at that revision; otherwise one would always be ahead of another. They do not wait for a watch that reads
     /// history.
     pub(crate) fn may_send(&self) -> Revision {
@@ -98,7 +98,7 @@ impl Stream {
         self.progress_due().filter(|_| !is_read).unwrap_or(Revision(i64::MAX))
     }
 
-    /// The watcher that has its turn. Those that wait for other partitions are passed over: nobody knows for how long.
+    /// The next watcher to serve. Skips those that wait for other partitions, which may take arbitrarily long.
     pub(crate) fn next_ready(&mut self, next_pending: impl Fn(WatcherId) -> Option<Revision>) -> Option<WatcherId> {
         if !self.is_levelling {
             return self.ready.pop_front();

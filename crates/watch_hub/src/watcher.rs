@@ -24,21 +24,21 @@ pub(crate) struct Watcher {
     pub(crate) progress_notify: bool,
     /// No events since the last time progress was due.
     pub(crate) quiet: bool,
-    /// The revision from which on there is progress to tell: the one that was asked for, or that of the creation.
+    /// The first revision for which progress may be reported: the requested start, or the revision at creation.
     pub(crate) start: Revision,
     /// The first revision that may be sent.
     pub(crate) next: Revision,
-    pub(crate) place: Place,
-    /// It stands in its stream's queue.
+    pub(crate) mode: Mode,
+    /// Whether it is in its stream's queue.
     pub(crate) queued: bool,
 }
 
 /// Where a watcher gets its events from.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Mode {
     /// Each applied change is matched with it. These revisions concern it and have not been sent; bounded.
     Current(VecDeque<Revision>),
-    /// It reads on from `next`, when its client has room.
+    /// It catches up from `next` when its client can receive.
     Behind,
     /// The host reads a page of history for it, from `next` on.
     Reading,
@@ -65,18 +65,18 @@ impl Watcher {
             quiet: true,
             start: if create.start.0 == 0 { Revision(next.0 - 1) } else { create.start },
             next,
-            place: Place::Current(VecDeque::new()),
+            mode: Mode::Current(VecDeque::new()),
             queued: false,
         }
     }
 
-    /// The same watch, which gets its changes from all partitions from now on; its own is at `current`.
+    /// A copy of this watch that receives its changes from all partitions. Its own partition is at `current`.
     pub(crate) fn moved_to_all(&self, current: Revision) -> Self {
         Self {
             source: Source::All,
             span: self.span.clone(),
             next: Revision(self.sent_through(current).0 + 1),
-            place: Place::Behind,
+            mode: Mode::Behind,
             queued: false,
             ..*self
         }
@@ -102,19 +102,19 @@ impl Watcher {
 
     /// The first revision that waits for it, if it keeps up.
     pub(crate) fn next_pending(&self) -> Option<Revision> {
-        let Place::Current(pending) = &self.place else { return None };
+        let Mode::Current(pending) = &self.mode else { return None };
         pending.front().copied()
     }
 
     /// Everything of interest up to here has been sent, `current` being how far changes have been taken in.
     pub(crate) fn sent_through(&self, current: Revision) -> Revision {
         let before_next = Revision(self.next.0 - 1);
-        match &self.place {
-            Place::Current(pending) => match pending.front() {
+        match &self.mode {
+            Mode::Current(pending) => match pending.front() {
                 Some(first) => Revision(first.0 - 1),
                 None => before_next.max(current),
             },
-            Place::Behind | Place::Reading => before_next,
+            Mode::Behind | Mode::Reading => before_next,
         }
     }
 }

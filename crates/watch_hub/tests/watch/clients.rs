@@ -1,4 +1,4 @@
-//! Clients with streams of watches: they take responses at their pace, and note them for the judge.
+//! Clients with watch streams, which receive responses at their own pace and record them for the predicates.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,7 +27,7 @@ pub(crate) struct Seen {
 pub(crate) struct Client {
     /// Records by the watch's number.
     pub(crate) watches: BTreeMap<i64, usize>,
-    /// Creations whose answer is still to come, in order.
+    /// Creations whose response is still to come, in order.
     pub(crate) asked: VecDeque<Create>,
     /// The newest revision anywhere when it asked how far it is, for each time.
     asked_at: VecDeque<Revision>,
@@ -60,7 +60,7 @@ impl Clients {
         self.open.get_mut(&stream).unwrap().asked_at.push_back(now);
     }
 
-    /// The watches that a client has to ask for again elsewhere, to go on behind the last event it got.
+    /// The watches that a client has to ask for again elsewhere, to continue behind the last event it got.
     pub(crate) fn resumed(&self, client: &Client) -> Vec<Create> {
         let records = client.watches.values().map(|record| &self.records[*record]);
         let resumed = records.filter_map(|record| {
@@ -70,7 +70,7 @@ impl Clients {
         resumed.collect()
     }
 
-    /// The client has room for one response. Returns whether there was anything to do.
+    /// Receives one response. Returns whether there was anything to do.
     pub(crate) fn take_one(
         &mut self,
         hub: &mut Hub,
@@ -143,7 +143,7 @@ impl Clients {
         }
     }
 
-    /// Everybody has taken everything, and leaves: nothing may be missing in any record, nor stay behind.
+    /// Closes all drained streams, and checks that no record is incomplete and nothing is leaked.
     pub(crate) fn leave_complete(&mut self, hub: &mut Hub) {
         for record in self.open.values().flat_map(|client| client.watches.values()) {
             self.records[*record].complete = true;

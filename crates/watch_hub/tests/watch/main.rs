@@ -1,4 +1,4 @@
-//! Watches under random changes, compactions, lost and late batches, slow and vanishing clients. Predicates judge what
+//! Watches under random changes, compactions, lost and late batches, slow and vanishing clients. Predicates check what
 //! each watch was sent; they know only the real events and the responses.
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]

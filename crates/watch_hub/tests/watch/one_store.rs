@@ -17,7 +17,7 @@ use crate::world::{Store, World};
 
 const STEPS: u64 = 250;
 
-/// A batch on its way from the state machine to the hub.
+/// A batch in flight from the state machine to the hub.
 struct Batch {
     before: Revision,
     after: Revision,
@@ -175,7 +175,7 @@ impl World<OneStore> {
         self.watch(stream, key, Bytes::from_static(range_end), start);
     }
 
-    /// Everything on its way arrives, and every client takes what there is.
+    /// Everything in flight arrives, and every client takes what there is.
     fn settle(&mut self, seen: &mut Seen) {
         let end = self.store.machine.state().revision;
         while !self.store.mail.is_empty() {

@@ -1,5 +1,5 @@
 //! Several stores that share revisions, a hub over them, and clients that watch one, some or all; every step is drawn
-//! from a seed. Partitions lag behind each other, and stand still for a while.
+//! from a seed. Partitions lag behind each other, and stall for a while.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::world::{Store, World};
 const PARTITIONS: u64 = 3;
 const STEPS: u64 = 300;
 
-/// The partition of a key: those with the same first letter lie together.
+/// The partition of a key: keys with the same first letter are colocated.
 fn partition_of(key: &[u8]) -> GroupId {
     GroupId(1 + u64::from(key.first().copied().unwrap_or(b'a') - b'a'))
 }
@@ -42,7 +42,7 @@ struct Partition {
     changes: Vec<Change>,
 }
 
-/// A step on its way to the hub.
+/// A step in flight to the hub.
 struct Batch {
     group: GroupId,
     before: Revision,
@@ -52,10 +52,10 @@ struct Batch {
 
 pub(crate) struct Partitions {
     partitions: Vec<Partition>,
-    /// The last revision that the clock gave out.
+    /// The last revision that the revision oracle issued.
     clock: Revision,
     mail: VecDeque<Batch>,
-    /// Questions under way, with the clock's answer.
+    /// Queries in flight, with the oracle's revision.
     questions: Vec<(Question, Revision)>,
 }
 
@@ -76,7 +76,7 @@ impl Store for Partitions {
     fn create(&self, hub: &mut Hub, stream: StreamId, create: &Create) {
         let source = source_of(&create.key, &create.range_end);
         let state = self.state(source);
-        // The clock is asked where no store knows what comes after now.
+        // A watch over all partitions starts at the oracle's revision, which no single store knows.
         let now = if source == Source::All { self.clock } else { state.revision };
         hub.create_in(source, stream, create, &state, now);
     }

@@ -1,4 +1,4 @@
-//! The order and the numbers of answers, each rule by itself.
+//! The order and revisions of responses, one rule per test.
 
 use std::sync::Arc;
 use std::time::Duration;
