@@ -290,6 +290,26 @@ pub const fn planted(_: Defect) -> bool {
     false
 }
 
+/// A value that only a planted defect stores. Without the feature `planted` it is zero-sized and always empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct DefectState<T>([Option<T>; STATE_SLOTS]);
+
+const STATE_SLOTS: usize = if cfg!(feature = "planted") { 1 } else { 0 };
+
+impl<T: Copy> DefectState<T> {
+    /// Stores `value` if defects can be planted in this build.
+    #[must_use]
+    pub const fn new(value: Option<T>) -> Self {
+        Self([value; STATE_SLOTS])
+    }
+
+    /// The stored value.
+    #[must_use]
+    pub fn get(self) -> Option<T> {
+        self.0.first().copied().flatten()
+    }
+}
+
 impl Defect {
     /// The defect with this id, ignoring case.
     #[must_use]

@@ -52,10 +52,8 @@ fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<
         return Ok(answer);
     }
     let mut vote = Vote { revision, evaluation: store.evaluate(&part.operations)? };
-    if planted(Defect::RetryKeepsReads)
-        && let Some(Record { vote: Some(first), .. }) = store.record(part.txn.age.id)?
-    {
-        vote.evaluation = first.evaluation;
+    if planted(Defect::RetryKeepsReads) {
+        crate::planted::reuse_first_reads(store, &part.txn, &mut vote)?;
     }
     let progress = Progress::Open { footprint: part.footprint.clone(), operations: part.operations.clone() };
     let record = Record { txn: part.txn.clone(), vote: Some(vote.clone()), progress };

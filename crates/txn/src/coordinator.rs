@@ -13,6 +13,8 @@
 //!
 //! The coordinator's state is volatile. Everything durable is in the logs of the groups.
 
+mod planted;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::GroupId;
@@ -131,12 +133,11 @@ impl Coordinator {
         // Round 1 is reserved for `Attempt::SECOND`.
         let attempt = Attempt { round: above.round.max(Attempt::SECOND.round).saturating_add(1), by: self.by };
         self.phase = if planted(Defect::LoneAbort) {
-            let open = self.txn.participants().iter().copied().collect();
-            Phase::Finishing { outcome: Some(Outcome::Aborted), open }
+            planted::lone_abort(&self.txn)
         } else if self.txn.acceptors().is_empty() {
             Phase::Vetoing
         } else if planted(Defect::BlindRecovery) {
-            Phase::Accepting { attempt, outcome: Outcome::Aborted, accepted: BTreeSet::new(), is_late: false }
+            planted::blind_recovery(attempt)
         } else {
             Phase::Promising { attempt, accepted: BTreeMap::new(), is_late: false }
         };

@@ -29,6 +29,7 @@ mod footprint;
 mod locks;
 mod memory;
 pub mod participant;
+mod planted;
 mod record;
 mod transaction;
 mod visibility;

@@ -36,7 +36,7 @@ impl<K: Copy + Ord> Locks<K> {
     pub(crate) fn hold(&mut self, holder: K, mut footprint: Footprint) {
         self.release(holder);
         if planted(Defect::RangeLocksFirstKey) {
-            footprint.shared.iter_mut().for_each(|span| *span = Span::Key(span.start().clone()));
+            crate::planted::shrink_read_ranges(&mut footprint);
         }
         for (span, is_exclusive) in footprint.spans() {
             let Span::Key(key) = span else {

@@ -14,11 +14,13 @@
 //! Only the leader's volatile state is lost with its node. The locks of prepared transactions are derived from the
 //! replicated state, so every replica knows them and reads wait for them; see [`crate::is_readable`].
 
+mod planted;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use base::limits::REQUESTS_IN_FLIGHT_MAX;
-use base::planted::{Defect, planted};
+use base::planted::{Defect, DefectState, planted};
 use base::{Ballot, Fault, GroupId, NodeId, Revision};
 
 use crate::apply::{known_end, known_vote};
@@ -106,14 +108,14 @@ struct Holder {
 struct Waiting<W> {
     work: Work<W>,
     /// The revision that `Defect::RevisionBeforeLocks` obtains too early. Zero-sized in production.
-    revision: Option<Revision>,
+    early_revision: DefectState<Revision>,
     /// It could not be granted its locks on arrival.
     has_waited: bool,
 }
 
 impl<W> Waiting<W> {
     const fn new(work: Work<W>) -> Self {
-        Self { work, revision: None, has_waited: false }
+        Self { work, early_revision: DefectState::new(None), has_waited: false }
     }
 
     const fn txn(&self) -> Option<&Txn> {
@@ -258,20 +260,12 @@ impl<W> Participant<W> {
         store: &dyn Store,
         effects: &mut Vec<Effect<W>>,
     ) -> Result<(), Fault> {
-        if planted(Defect::RevisionBeforeLocks) && self.is_locked(work.footprint()) {
-            // It waits for its locks, and keeps a revision from before.
-            let name = name_of(&work, revision);
-            self.wait(name, Waiting { revision: Some(revision), ..Waiting::new(work) });
+        if planted(Defect::RevisionBeforeLocks) {
+            self.lock_after_revision(revision, work, effects);
             return Ok(());
         }
-        if let Work::Prepare(part) = &work {
-            if planted(Defect::RevisionBeforeLocks) {
-                self.admit_transaction(part);
-            }
-            if planted(Defect::VoteBeforeApplied) {
-                let vote = crate::record::Vote { revision, evaluation: store.evaluate(&part.operations)? };
-                self.answer(part.txn.id, Question::Vote, &Answer::Prepared(vote), effects);
-            }
+        if planted(Defect::VoteBeforeApplied) {
+            self.vote_before_applied(revision, &work, store, effects)?;
         }
         effects.push(Effect::Write(revision, work));
         Ok(())
@@ -330,22 +324,18 @@ impl<W> Participant<W> {
         match (&record.progress, revision) {
             (Progress::Open { footprint, .. }, Some(revision)) => {
                 if self.prepared.insert((revision, id)) {
-                    let mut footprint = footprint.clone();
-                    if planted(Defect::ReadLocksUntilVote) {
-                        self.due.extend(self.queue.next(&footprint));
-                        footprint.shared.clear();
-                    }
-                    self.locks.hold(id, footprint);
+                    self.locks.hold(id, footprint.clone());
                     self.holders.insert(id, Holder { txn: record.txn.clone(), revision: Some(revision) });
+                    if planted(Defect::ReadLocksUntilVote) {
+                        self.release_read_locks(id);
+                    }
                 }
             }
             (Progress::Open { .. } | Progress::Closed(_), _) => {
                 self.release(id);
                 self.leave((record.txn.age, id));
-                if planted(Defect::EndOfAnotherTry)
-                    && let Some(other) = self.holders.values().find(|holder| holder.txn.age == record.txn.age)
-                {
-                    self.release(other.txn.id);
+                if planted(Defect::EndOfAnotherTry) {
+                    self.release_other_attempt(record.txn.age);
                 }
             }
         }
@@ -384,11 +374,8 @@ impl<W> Participant<W> {
         }
         if !is_asking || planted(Defect::EndOvertakesRevisions) {
             for end in std::mem::take(&mut self.ends) {
-                if let Entry::Finish(txn, _) = &end
-                    && planted(Defect::UnlockedAtAppend)
-                {
-                    let footprint = self.locks.release(txn.id);
-                    self.due.extend(self.queue.next(&footprint));
+                if planted(Defect::UnlockedAtAppend) {
+                    self.unlock_at_append(&end);
                 }
                 effects.push(Effect::Append(end));
             }
@@ -408,25 +395,29 @@ impl<W> Participant<W> {
 
     /// Grants a request its locks if possible.
     fn maybe_admit(&mut self, position: QueuePosition, effects: &mut Vec<Effect<W>>) {
-        let Some(Waiting { work, revision, .. }) = self.waiting.get(&position) else { return };
+        if planted(Defect::RevisionBeforeLocks) {
+            return self.admit_revision_first(position, effects);
+        }
+        if let Some(work) = self.admit(position) {
+            effects.push(Effect::Stamp(work));
+        }
+    }
+
+    /// Dequeues a request and grants it its locks, if they are free. It never overtakes an older conflicting request.
+    fn admit(&mut self, position: QueuePosition) -> Option<Work<W>> {
+        let work = &self.waiting.get(&position)?.work;
         let footprint = work.footprint();
         let is_free = !self.is_locked(footprint);
         let is_next = self.queue.conflicts(footprint, Bound::Excluded(position)).next().is_none();
         let has_capacity = matches!(work, Work::Write(..)) || self.holders.len() < OPEN_MAX;
-        let asks_first = planted(Defect::RevisionBeforeLocks) && revision.is_none();
-        if !(is_free && is_next && has_capacity || asks_first) {
-            return;
+        if !(is_free && is_next && has_capacity) {
+            return None;
         }
-        let Waiting { work, revision, .. } = self.leave(position).expect("the request is in the queue");
-        if let Work::Prepare(part) = &work
-            && !asks_first
-        {
+        let work = self.leave(position)?.work;
+        if let Work::Prepare(part) = &work {
             self.admit_transaction(part);
         }
-        effects.push(match revision {
-            Some(revision) => Effect::Write(revision, work),
-            None => Effect::Stamp(work),
-        });
+        Some(work)
     }
 
     fn admit_transaction(&mut self, part: &Prepare) {
@@ -521,17 +512,6 @@ impl<W> Participant<W> {
     /// The transactions that have prepared here and not finished.
     pub fn open(&self) -> impl Iterator<Item = &Txn> {
         self.prepared.iter().map(|(_, id)| &self.holders[id].txn)
-    }
-}
-
-/// A name for what waits with a revision, in the order of those.
-const fn name_of<W>(work: &Work<W>, revision: Revision) -> QueuePosition {
-    match work {
-        Work::Prepare(part) => (part.txn.age, part.txn.id),
-        Work::Write(..) => {
-            let id = TxnId { node: NodeId(0), number: revision.0 as u64 };
-            (Age { begin: revision, id }, id)
-        }
     }
 }
 
