@@ -132,6 +132,7 @@ impl Coordinator {
         };
         // Round 1 is reserved for `Attempt::SECOND`.
         let attempt = Attempt { round: above.round.max(Attempt::SECOND.round).saturating_add(1), by: self.by };
+        assert!(attempt > Attempt::SECOND, "{}: recovery uses the reserved attempt {attempt:?}", self.txn.id);
         self.phase = if planted(Defect::LoneAbort) {
             planted::lone_abort(&self.txn)
         } else if self.txn.acceptors().is_empty() {
@@ -237,6 +238,8 @@ impl Coordinator {
 
     /// Handles the outcome that the votes imply. Without decision records, it is the decision.
     fn on_votes(&mut self, outcome: Outcome, is_late: bool, effects: &mut Vec<Effect>) {
+        let has_all_votes = self.votes.len() == self.txn.participants().len();
+        assert!(has_all_votes || outcome == Outcome::Aborted, "{} commits without all votes", self.txn.id);
         if self.txn.acceptors().is_empty() {
             return self.decided(outcome, is_late, effects);
         }
@@ -247,6 +250,7 @@ impl Coordinator {
     /// `is_late` means that state of the transaction may have been forgotten. In that case it has already ended, and
     /// this decision changes and proves nothing.
     fn decided(&mut self, outcome: Outcome, is_late: bool, effects: &mut Vec<Effect>) {
+        assert!(!matches!(self.phase, Phase::Finishing { .. }), "{} is decided twice", self.txn.id);
         effects.push(Effect::Decided(if is_late { Verdict::Unknown } else { Verdict::Decided(outcome.clone()) }));
         let open = self.txn.participants().iter().copied().collect();
         self.phase = Phase::Finishing { outcome: Some(outcome), open };

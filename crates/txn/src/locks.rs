@@ -69,6 +69,11 @@ impl<K: Copy + Ord> Locks<K> {
         footprint
     }
 
+    /// The number of holders.
+    pub(crate) fn len(&self) -> usize {
+        self.holders.len()
+    }
+
     /// What `holder` holds.
     pub(crate) fn held_by(&self, holder: K) -> Option<&Footprint> {
         self.holders.get(&holder)

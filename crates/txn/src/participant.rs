@@ -372,6 +372,8 @@ impl<W> Participant<W> {
         if !matches!(self.role, Role::Leader(_)) {
             return 0;
         }
+        assert!(self.locks.len() <= self.holders.len(), "{}: a lock has no holder", self.group);
+        assert!(self.queue.len() == self.waiting.len(), "{}: the queue and the waiting requests differ", self.group);
         if !is_asking || planted(Defect::EndOvertakesRevisions) {
             for end in std::mem::take(&mut self.ends) {
                 if planted(Defect::UnlockedAtAppend) {
