@@ -1,8 +1,8 @@
-//! The log entries held in memory, in the pieces in which they arrived.
+//! The in-memory log entries, kept in the pieces in which they arrived.
 //!
 //! ```text
 //!   | piece | piece |  piece  | open |
-//!     shared with records, messages    proposed in this turn, nobody else's yet
+//!     shared with records, messages    proposed in this turn, not shared yet
 //!     and hand-outs
 //! ```
 //! Invariant: indexes are consecutive and no piece is empty. The boundaries between pieces carry no meaning: equality
@@ -16,7 +16,7 @@ use base::Index;
 use crate::entries::Entries;
 use crate::entry::Entry;
 
-/// See the module's picture.
+/// Sealed pieces of entries, followed by the open entries of this turn.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cache {
     pieces: VecDeque<Entries>,
@@ -50,7 +50,7 @@ impl Cache {
 
     /// Makes a piece of what is open, and returns it.
     pub(crate) fn seal(&mut self) -> Entries {
-        // Mostly it is one: then the general way costs more than the entry.
+        // A single entry is the common case, and the general path would cost more than the entry.
         let piece: Entries = match self.open.len() {
             1 => self.open.pop().map_or_else(Entries::default, Entries::one),
             _ => self.open.drain(..).collect(),
@@ -59,8 +59,7 @@ impl Cache {
         piece
     }
 
-    /// The place of the piece that holds `index` or, if it lies before the first entry, of the first one; past the end
-    /// if no piece reaches `index`.
+    /// The position of the piece that holds `index`: 0 if `index` precedes the cache, past the end if it follows it.
     fn place(&self, index: Index) -> usize {
         match self.in_last(index) {
             Some(_) => self.pieces.len() - 1,
@@ -68,7 +67,7 @@ impl Cache {
         }
     }
 
-    /// The last piece and the place of `index` in it, if it is there. It nearly always is.
+    /// The last piece and the offset of `index` in it, if it is there, which is the common case.
     #[inline]
     fn in_last(&self, index: Index) -> Option<(&Entries, usize)> {
         let piece = self.pieces.back()?;
@@ -76,9 +75,9 @@ impl Cache {
         usize::try_from(at).ok().filter(|at| *at < piece.len()).map(|at| (piece, at))
     }
 
-    /// The piece that holds entry `index`, which must be there, and its place in it. Nothing may be open.
+    /// The piece that holds entry `index`, which must be cached, and its offset there. No entry may be open.
     pub(crate) fn piece_with(&self, index: Index) -> (&Entries, usize) {
-        assert!(self.open.is_empty(), "{} open entries are nobody's yet", self.open.len());
+        assert!(self.open.is_empty(), "{} open entries are not sealed", self.open.len());
         self.in_last(index).unwrap_or_else(|| {
             let piece = &self.pieces[self.place(index)];
             (piece, offset(piece, index))
@@ -91,7 +90,7 @@ impl Cache {
         pieces.chain(std::iter::once(&self.open[offset(&self.open, from)..])).flatten()
     }
 
-    /// Entries from `from` on as long as `fits` says so: shared if they lie in one piece.
+    /// Entries starting at `from` while `fits` accepts them. Shared, not copied, if they are in one piece.
     pub(crate) fn slice(&self, from: Index, mut fits: impl FnMut(&Entry) -> bool) -> Entries {
         if let Some((piece, start)) = self.in_last(from).filter(|_| self.open.is_empty()) {
             let count = piece[start..].iter().take_while(|entry| fits(entry)).count();
@@ -158,7 +157,7 @@ impl Cache {
     }
 }
 
-/// The place of `index` in consecutive entries: zero if it lies before them, their number if it lies behind.
+/// The offset of `index` in consecutive entries, clamped to `0..=len`.
 #[inline]
 fn offset(entries: &[Entry], index: Index) -> usize {
     let first = entries.first().map_or(index, |entry| entry.index);
@@ -236,7 +235,7 @@ mod tests {
                     assert_eq!(slice, entries(from..until), "{from}..{until} of {cache:?}");
                 }
             }
-            assert_eq!(cache.slice(Index(0), |_| true), entries(1..6), "what lies before the first entry is left out");
+            assert_eq!(cache.slice(Index(0), |_| true), entries(1..6), "indexes before the first entry are skipped");
         }
     }
 

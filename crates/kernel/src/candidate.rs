@@ -1,10 +1,10 @@
 //! Elections: requesting votes and granting them.
 //!
-//! Three rules keep a partially connected cluster from holding elections for ever; all three are needed. *Pre-vote*: a
-//! replica raises its promise only after a quorum said that it would vote for it. *Check-quorum*: a leader that does
-//! not hear a quorum steps down (`leader.rs`). *Stickiness*: a replica that heard from a leader within the election
-//! timeout neither votes nor campaigns, unless the leader itself asks (Raft thesis 4.2.3, 6.2, 9.6; Howard and Abraham,
-//! "Raft does not guarantee liveness", 2020).
+//! Three rules keep a partially connected cluster from holding elections forever, and all three are needed. *Pre-vote*:
+//! a replica raises its promise only after a quorum has indicated that it would vote for it. *Check-quorum*: a leader
+//! that does not hear from a quorum steps down (`leader.rs`). *Stickiness*: a replica that heard from a leader within
+//! the election timeout neither votes nor campaigns, unless that leader requests it (Raft thesis 4.2.3, 6.2, 9.6;
+//! Howard and Abraham, "Raft does not guarantee liveness", 2020).
 //!
 //! A vote never depends on the voter's own view of the membership: a learner may have been promoted and not know it
 //! yet.
@@ -24,17 +24,17 @@ use crate::quorum::has_quorum;
 use crate::ready::Record;
 use crate::replica::{Replica, RoleState};
 
-/// A pre-vote under way.
+/// A pre-vote in progress.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Poll {
     ballot: Ballot,
     granted: BTreeSet<ReplicaId>,
 }
 
-/// A candidacy under way; its ballot is the replica's promise.
+/// A candidacy in progress; its ballot is the replica's promise.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Candidacy {
-    /// Asked for by the leader.
+    /// Requested by the leader, for a leadership transfer.
     forced: bool,
     /// The replicas that were asked.
     asked: BTreeSet<ReplicaId>,
@@ -43,7 +43,7 @@ pub(crate) struct Candidacy {
 }
 
 impl Replica {
-    /// No leader was heard for long enough.
+    /// Handles the expiry of the election timer.
     pub(crate) fn on_election_timeout(&mut self) {
         self.become_follower(self.promised, None);
         if self.may_campaign() {
@@ -65,9 +65,9 @@ impl Replica {
         self.election_deadline = self.election_deadline.min(unstuck.max(self.now) + interval * delay_heartbeats);
     }
 
-    /// One round above everything heard of, refusals included; the node makes it unique. The answers to the pre-vote
-    /// contained the promises of a quorum, which Zab calls discovery; a leader that hands over had a quorum's promises
-    /// for its own ballot.
+    /// One round above every ballot seen, including those in rejections; the node makes it unique. The pre-vote
+    /// responses carried the promises of a quorum, which Zab calls discovery. In a leadership transfer, the old leader
+    /// had a quorum's promises for its own ballot.
     fn choose_ballot(&self) -> Ballot {
         Ballot::new(self.promised.max(self.learnt).round + 1, self.config.node)
     }
@@ -80,7 +80,7 @@ impl Replica {
         self.removed.is_none() && votes && !self.is_disk_stalled()
     }
 
-    /// Asks whether an election could be won.
+    /// Starts a pre-vote.
     pub(crate) fn pre_campaign(&mut self) {
         let ballot = self.choose_ballot();
         let last = self.log.last_position();
@@ -114,8 +114,8 @@ impl Replica {
         }
     }
 
-    /// Stands for election. The requests leave only when the promise is durable: otherwise a restart could use the
-    /// ballot again, with another log, while old votes are still on their way.
+    /// Starts an election. The requests are sent only once the promise is durable. Otherwise a restarted replica could
+    /// reuse the ballot with another log while old votes are still in flight.
     fn campaign(&mut self, forced: bool) {
         let ballot = self.choose_ballot();
         self.become_follower(ballot, None);
@@ -125,7 +125,7 @@ impl Replica {
         self.solicit(voters);
     }
 
-    /// Asks for the votes of those not asked yet.
+    /// Requests votes from the voters that were not asked yet.
     fn solicit(&mut self, voters: Vec<ReplicaId>) {
         let RoleState::Candidate(candidacy) = &mut self.role else { return };
         let forced = candidacy.forced;
@@ -146,7 +146,7 @@ impl Replica {
         self.timeline.effective().all_voters().filter(|voter| *voter != self.id()).collect()
     }
 
-    /// Answers a pre-vote. Whatever the answer, nothing changes here.
+    /// Responds to a pre-vote, without changing any state.
     pub(crate) fn on_pre_vote(&mut self, from: ReplicaId, ballot: Ballot, claim: &Claim, membership: Index) {
         self.contacts.remember(from, ballot.node);
         if self.tell_if_removed(from, ballot, membership) {
@@ -168,13 +168,13 @@ impl Replica {
         }
     }
 
-    /// Votes, or says why not. A refusal does not raise the promise.
+    /// Grants or rejects a vote. A rejection does not raise the promise.
     pub(crate) fn on_elect(&mut self, from: ReplicaId, ballot: Ballot, claim: &Claim, forced: bool, membership: Index) {
         self.contacts.remember(from, ballot.node);
         if self.tell_if_removed(from, ballot, membership) {
             return;
         }
-        // A repeated request gets a repeated answer; the vote is given once per incarnation and ballot.
+        // A repeated request gets the same response; the vote is granted once per incarnation and ballot.
         let repeated = ballot == self.promised && self.voted_for == Some(from) && self.leader.is_none();
         let open = repeated || (ballot > self.promised && (forced || !self.is_sticky(from)));
         let grant = if open { self.config.protocol.grant(&self.view(), claim) } else { Grant::Refuse };
@@ -211,7 +211,7 @@ impl Replica {
         let Some(vote) = vote.filter(|_| ballot == self.promised) else { return };
         let defer_to = self.config.protocol.defers_to(&me, &vote) && !self.deferred_to.contains(&from);
         let last = vote.last;
-        // A repeated vote must not take back what was fetched since.
+        // A repeated vote must not discard what was fetched since.
         candidacy.votes.entry(from).or_insert(vote);
         if defer_to { self.hand_candidacy_to(from, last) } else { self.complete_vote(from) }
     }
@@ -227,8 +227,8 @@ impl Replica {
         self.send(from, self.promised, body);
     }
 
-    /// A candidate wants more of this log. It has not changed since the vote; if it starts later by now, or this is
-    /// another incarnation, the candidate gets no answer and will have to stand again.
+    /// Handles a candidate's request for more of this log, which has not changed since the vote. If it was compacted
+    /// since, or this is another incarnation, there is no response and the candidate must campaign again.
     pub(crate) fn on_fetch_log(&mut self, from: ReplicaId, ballot: Ballot, first: Index) {
         let voted = ballot == self.promised && self.voted_for == Some(from) && self.leader.is_none();
         if !voted || first < self.log.cached_from() {
@@ -248,7 +248,7 @@ impl Replica {
             return;
         }
         vote.suffix.extend_from_slice(entries);
-        // Those that have told everything must know that this goes on.
+        // Notify the voters whose votes are complete that the candidacy continues.
         let waiting: Vec<_> = candidacy.votes.iter().filter(|(_, vote)| vote.is_complete()).collect();
         let waiting: Vec<_> = waiting.into_iter().map(|(voter, vote)| (*voter, vote.next())).collect();
         for (voter, past) in waiting.into_iter().filter(|(voter, _)| *voter != from) {
@@ -258,7 +258,7 @@ impl Replica {
         self.complete_vote(from);
     }
 
-    /// The leader hands over: campaign at once, if this log is the one it speaks of.
+    /// Handles a leadership transfer: campaigns at once if this log ends at `last`.
     pub(crate) fn on_timeout_now(&mut self, from: ReplicaId, ballot: Ballot, last: Position) {
         let sent_by_leader = self.leader == Some(from) || (self.leader.is_none() && self.voted_for == Some(from));
         let mine = self.log.last_position();
@@ -269,8 +269,8 @@ impl Replica {
         }
     }
 
-    /// Whether a leader was heard too recently to vote for anyone but that leader. After a restart nothing is known of
-    /// that, and nothing needs to be: no lease rests on it.
+    /// Whether a leader was heard from too recently to vote for anyone else. A restart forgets this, which is safe
+    /// because no lease depends on it.
     fn is_sticky(&self, candidate: ReplicaId) -> bool {
         if self.is_leader() {
             return true;
@@ -279,7 +279,7 @@ impl Replica {
         heard && self.leader != Some(candidate)
     }
 
-    /// Leads, if the votes suffice: the own one counts once the promise is durable.
+    /// Becomes leader if the votes suffice. The replica's own vote counts once its promise is durable.
     pub(crate) fn maybe_win(&mut self) {
         let RoleState::Candidate(candidacy) = &self.role else { return };
         if self.durable.promised() != self.promised {
@@ -305,7 +305,7 @@ impl Replica {
                 };
             };
             missing.extend(electorate.iter().flat_map(Membership::all_voters).filter(|voter| *voter != own));
-            // A vote may have brought a membership that was never committed, whose members may never answer. Without
+            // A vote may have brought a membership that was never committed, whose members may never respond. Without
             // that vote there may still be a quorum, and ignoring a vote is always safe.
             let bringer = plan.adopt.iter().find(|entry| entry.index == unwilling.index);
             let before = votes.len();
@@ -317,7 +317,7 @@ impl Replica {
         self.solicit(missing.into_iter().collect());
     }
 
-    /// A voter with a better log was asked to lead and does not: its log has to come here.
+    /// Fetches the log of a better voter that was asked to lead and did not.
     fn fetch_history(&mut self, better: ReplicaId) {
         let first = self.commit.next();
         let RoleState::Candidate(candidacy) = &mut self.role else { return };
@@ -326,10 +326,10 @@ impl Replica {
         self.complete_vote(better);
     }
 
-    /// The membership at the commit index and all later ones in the log that `plan` makes, but nothing before the last
-    /// one that ends a joint phase. Its entry was proposed only once the joint one was decided; whatever has been
-    /// decided since then, and by in-order acceptance everything before, is with a majority of the new voters. Without
-    /// this exception a new voter that has not heard of the end could need those that were removed and are gone.
+    /// The membership at the commit index and all later ones in the log that `plan` produces, omitting those before the
+    /// last one that ends a joint phase. That entry was proposed only after the joint one was committed, so a majority
+    /// of the new voters holds everything committed since and, by in-order acceptance, everything before. Without this
+    /// exception, a new voter that missed the end could need the votes of removed replicas.
     fn memberships_after(&self, plan: &LogPlan) -> Vec<Membership> {
         let handed = self.timeline.mark().position.index;
         let kept_to = plan.adopt.first().map_or(plan.keep_to, |first| plan.keep_to.min(first.index.prev()));
@@ -345,14 +345,14 @@ impl Replica {
         all
     }
 
-    /// Another voter has the better log: it should lead, and at once.
+    /// Asks a voter with a better log to campaign at once.
     fn hand_candidacy_to(&mut self, better: ReplicaId, last: Position) {
         self.deferred_to.insert(better);
         self.become_follower(self.promised, None);
         self.send(better, self.promised, Body::TimeoutNow { last });
     }
 
-    /// Makes the log what `plan` says, and leads.
+    /// Applies `plan` to the log, and becomes leader.
     pub(crate) fn lead_with(&mut self, plan: LogPlan) {
         let ballot = self.promised;
         if let Some(accepted) = plan.accepted {
@@ -369,14 +369,14 @@ impl Replica {
             |entry: Entry| Entry { stamp: if entry.index >= restamp_from { ballot } else { entry.stamp }, ..entry };
         let entries: Entries = kept.into_iter().chain(plan.adopt).map(restamped).collect();
         self.write_entries(entries);
-        // What was stamped anew has to go to everyone anew.
+        // Restamped entries must be resent to every follower.
         let resume_from = plan.restamp_from.unwrap_or(Index(u64::MAX)).min(self.log.last().next());
         self.become_leader(resume_from);
     }
 
-    /// Cuts the log from `from` on.
+    /// Truncates the log at `from`.
     pub(crate) fn cut_log(&mut self, from: Index) {
-        assert!(from > self.commit, "cut from {from} reaches into the committed {}", self.commit);
+        assert!(from > self.commit, "truncation from {from} is not above commit {}", self.commit);
         self.record(Record::Truncate { from });
         self.log.truncate(from);
         self.durable.rewritten(from);
@@ -401,9 +401,8 @@ impl Replica {
         self.timeline.rebuild(self.log.iter_from(self.timeline.mark().position.index.next()));
     }
 
-    /// Answers a replica that no longer belongs to the group, as a committed membership says that is no older than its
-    /// own: it may have the entry that removes it, and not know that this is decided. It would otherwise campaign for
-    /// ever.
+    /// Notifies a replica that it was removed, according to a committed membership no older than its own. It may have
+    /// the entry that removes it without knowing that it is committed, and would otherwise campaign forever.
     fn tell_if_removed(&mut self, from: ReplicaId, ballot: Ballot, membership: Index) -> bool {
         let committed = self.timeline.at(self.commit);
         let index = committed.index;
@@ -414,7 +413,7 @@ impl Replica {
         removed
     }
 
-    /// A peer says that this replica belongs to the group no more. Believed only against an older membership.
+    /// Handles a peer's notice that this replica was removed. It is accepted only against an older membership.
     pub(crate) fn on_removed(&mut self, index: Index) {
         if index > self.timeline.at(self.commit).index {
             self.become_removed(index);

@@ -18,7 +18,7 @@ const PROMOTION_LAG_MAX: u64 = 1024;
 
 impl Replica {
     /// Replaces the membership set at index `base` by `voters` and `learners`, in one step whatever they are. `Ok`
-    /// names the entry that starts the change; if the voters change, a second entry follows by itself.
+    /// names the entry that starts the change; if the voters change, a second entry follows automatically.
     pub fn change_membership(
         &mut self,
         now: Instant,
@@ -67,7 +67,7 @@ impl Replica {
         self.append_own(EntryKind::Config, payload);
     }
 
-    /// A leader outside the committed membership has done its last duty: it hands over and steps down.
+    /// A leader outside the committed membership transfers leadership and steps down.
     pub(crate) fn maybe_depart(&mut self) {
         let RoleState::Leader(leadership) = &self.role else { return };
         let current = self.timeline.effective();
@@ -83,8 +83,8 @@ impl Replica {
         self.step_down();
     }
 
-    /// Notices that a committed membership, handed out just now, leaves this replica out. `before` is a committed one,
-    /// too: a membership that was only appended proves nothing when it goes away.
+    /// Detects that a committed membership that was just handed out excludes this replica. `before` is committed too:
+    /// the loss of a membership that was only appended proves nothing.
     pub(crate) fn notice_removal(&mut self, before: &Membership) {
         let after = &self.timeline.mark().membership;
         if before.contains(self.id()) && !after.contains(self.id()) {

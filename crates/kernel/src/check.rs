@@ -3,7 +3,7 @@
 use crate::replica::{Replica, RoleState};
 
 impl Replica {
-    /// Panics with the broken relation.
+    /// Panics if an invariant is violated.
     pub fn check(&self) {
         self.log.check();
         self.timeline.check();
@@ -17,7 +17,7 @@ impl Replica {
         let newest = self.log.last_position().stamp;
         assert!(newest <= self.promised, "entry of {newest} above promise {}", self.promised);
         assert!(self.accepted <= self.promised, "accepted {} above promise {}", self.accepted, self.promised);
-        assert!(self.promised <= self.learnt, "promise {} above anything learnt", self.promised);
+        assert!(self.promised <= self.learnt, "promise {} above the highest ballot seen", self.promised);
         if self.config.protocol.keeps_stamps() {
             let mark = self.timeline.mark().position;
             let stamp = self.log.stamp(mark.index);
@@ -34,17 +34,17 @@ impl Replica {
             RoleState::PreCandidate(_) => assert!(self.leader.is_none(), "a pre-candidate has no leader"),
             RoleState::Candidate(_) => {
                 assert!(self.leader.is_none(), "a candidate has no leader");
-                assert!(self.promised.node == self.node(), "candidate for the ballot of another: {}", self.promised);
+                assert!(self.promised.node == self.node(), "candidate for another node's ballot: {}", self.promised);
                 assert!(self.voted_for == Some(self.id()), "a candidate votes for itself");
             }
             RoleState::Leader(leadership) => {
-                assert!(self.leader == Some(self.id()), "a leader knows itself");
-                assert!(self.promised.node == self.node(), "leader of the ballot of another: {}", self.promised);
+                assert!(self.leader == Some(self.id()), "a leader must record itself as the leader");
+                assert!(self.promised.node == self.node(), "leader of another node's ballot: {}", self.promised);
                 assert!(self.durable.promised() == self.promised, "leads {} before it is durable", self.promised);
                 assert!(leadership.epoch_start <= self.log.last(), "epoch start {} is gone", leadership.epoch_start);
                 let members = self.timeline.all().flat_map(|membership| membership.replicas());
                 for member in members.filter(|member| *member != self.id()) {
-                    assert!(leadership.peers.get(member).is_some(), "member {member} is not followed");
+                    assert!(leadership.peers.get(member).is_some(), "member {member} has no progress record");
                 }
                 for (id, peer) in leadership.peers.iter() {
                     peer.check();

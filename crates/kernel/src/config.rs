@@ -37,7 +37,7 @@ impl Protocol {
         }
     }
 
-    /// The number that stands for the protocol in logs and frames.
+    /// The protocol's number in logs and frames.
     #[must_use]
     pub const fn id(self) -> u8 {
         self as u8
@@ -56,7 +56,7 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// A name that no protocol has.
+/// An unknown protocol name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnknownProtocol(String);
 
@@ -98,21 +98,21 @@ pub struct Config {
     /// Priority for leadership: if there is a choice, the replica with the highest priority leads. 0 is no preference.
     /// A hint, never a condition.
     pub leader_priority: u8,
-    /// What a command counts for when commands are handed out together.
+    /// Estimates the cost of a command when commands are batched.
     pub weigh: Weigh,
 }
 
-/// Says how much memory it may take to apply a command, in bytes. Commands that weigh
+/// Estimates the memory needed to apply a command, in bytes. Commands that weigh
 /// [`APPLY_BYTES_MAX`](base::limits::APPLY_BYTES_MAX) or more are handed out alone.
 #[derive(Clone, Copy, Debug)]
 pub struct Weigh(pub fn(&Bytes) -> usize);
 
 impl Weigh {
-    /// Each command takes as much as it is long.
+    /// Weighs each command by its length.
     pub const LENGTH: Self = Self(Bytes::len);
 }
 
-// Replicas of one group weigh alike: it tells no state from another.
+// All replicas of a group use the same function, so it does not distinguish states.
 impl PartialEq for Weigh {
     fn eq(&self, _: &Self) -> bool {
         true

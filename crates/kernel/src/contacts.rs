@@ -1,20 +1,19 @@
-//! The node of each replica that sent a message here lately, so that a replica outside the known membership can be
-//! answered.
+//! The nodes of recent senders, so that replicas outside the known membership can be sent a response.
 //!
 //! Invariant: each replica appears once, in ascending order, and their number is bounded. A vector rather than a map,
 //! because mostly it holds only the leader and is searched for each append.
 
 use base::{NodeId, ReplicaId};
 
-/// Replicas remembered; beyond it the one of the lowest id goes.
+/// Maximum replicas remembered. Beyond it, the one with the lowest id is evicted.
 const CONTACTS_MAX: usize = 32;
 
-/// See the module.
+/// Maps recent senders to their nodes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Contacts(Vec<(ReplicaId, NodeId)>);
 
 impl Contacts {
-    /// Where `replica` lives, if it spoke to us.
+    /// The node of `replica`, if it sent a message recently.
     #[inline]
     pub(crate) fn get(&self, replica: ReplicaId) -> Option<NodeId> {
         self.0.iter().find(|(id, _)| *id == replica).map(|(_, node)| *node)
@@ -55,7 +54,7 @@ mod tests {
         }
         contacts.remember(ReplicaId(7), NodeId(700));
         assert_eq!(contacts.get(ReplicaId(7)), Some(NodeId(700)));
-        assert_eq!(contacts.get(ReplicaId(1)), Some(NodeId(1)), "a move makes nobody go");
+        assert_eq!(contacts.get(ReplicaId(1)), Some(NodeId(1)), "an update evicts nothing");
         contacts.remember(ReplicaId(900), NodeId(9));
         assert_eq!((contacts.get(ReplicaId(1)), contacts.get(ReplicaId(900))), (None, Some(NodeId(9))));
         assert_eq!(contacts.0.len(), CONTACTS_MAX);

@@ -1,9 +1,9 @@
-//! Messages that wait until the records they rest on are durable.
+//! Holds messages until the records that they depend on are durable.
 //!
-//! Every promise a replica makes rests on records it has written. A promise made in a turn is held here under the
-//! number of the last batch that held records of this replica, and is released only by the proof that this batch is on
-//! stable storage. Completions are matched by batch number and never by (index, ballot), which has an ABA race: the
-//! same index and ballot can be written, cut and written again.
+//! Every promise that a replica makes depends on records that it has written. The message is held under the number of
+//! the last batch with records of this replica, and is released only by proof that this batch is on stable storage.
+//! Completions are matched by batch number and never by (index, ballot), which has an ABA race: the same index and
+//! ballot can be written, truncated and written again.
 
 use std::collections::VecDeque;
 
@@ -17,20 +17,20 @@ use crate::message::{Body, Message};
 struct Outstanding {
     lsn: Lsn,
     promised: Ballot,
-    /// The log is durable up to here once the batch is: taken back when the log is cut or rewritten below.
+    /// The log is durable up to here once the batch is. Lowered when the log is truncated or rewritten below it.
     last: Index,
     issued: Instant,
-    /// So many of the messages held rest on this batch and on none after it.
+    /// The number of held messages that depend on this batch and on no later one.
     held: usize,
 }
 
-/// Batches under way, and what rests on them.
+/// The batches in flight, and the messages that depend on them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Durability {
     promised: Ballot,
     outstanding: VecDeque<Outstanding>,
     held: Vec<Message>,
-    /// So many of them, the last, came in this turn: they rest on what will be under way at its end.
+    /// The number of trailing held messages from this turn. They depend on whatever is in flight at its end.
     unbound: usize,
     highest: Lsn,
 }
@@ -69,7 +69,7 @@ impl Durability {
         self.unbound > 0
     }
 
-    /// Ends the turn: what was held in it waits for everything issued so far, or leaves if nothing is under way.
+    /// Ends the turn: what was held in it waits for everything issued so far, or leaves if nothing is in progress.
     pub(crate) fn bind(&mut self, messages: &mut Vec<Message>) {
         let unbound = std::mem::take(&mut self.unbound);
         if unbound == 0 {
@@ -81,7 +81,7 @@ impl Durability {
         }
     }
 
-    /// Notes that the log was cut or rewritten from `from` on: no batch under way makes the new content durable.
+    /// Notes that the log was cut or rewritten from `from` on: no batch in flight makes the new content durable.
     pub(crate) fn rewritten(&mut self, from: Index) {
         for batch in &mut self.outstanding {
             batch.last = batch.last.min(from.prev());
@@ -95,7 +95,7 @@ impl Durability {
         }
     }
 
-    /// Takes the proof that everything up to `lsn` is durable: moves `log`'s position and releases into `messages`.
+    /// Handles proof that everything up to `lsn` is durable: advances `log` and releases messages into `messages`.
     pub(crate) fn complete(&mut self, lsn: Lsn, log: &mut Log, messages: &mut Vec<Message>) {
         let mut released = 0;
         while let Some(batch) = self.outstanding.pop_front_if(|batch| batch.lsn <= lsn) {
@@ -105,7 +105,7 @@ impl Durability {
         }
         assert!(released <= self.held.len(), "{released} messages released, {} held", self.held.len());
         if released == 1 && self.held.len() == 1 && messages.is_empty() {
-            // Mostly one acknowledgement waits: it leaves without being moved.
+            // Usually a single acknowledgement is held, and a swap avoids moving it.
             return std::mem::swap(messages, &mut self.held);
         }
         for message in self.held.drain(..released) {
@@ -116,8 +116,7 @@ impl Durability {
         }
     }
 
-    /// For a model without time and without a past: every batch under way was handed out `now`, and batches are
-    /// numbered from one.
+    /// For the model checker: treats every batch in flight as issued at `now`, and renumbers the batches from one.
     pub(crate) fn assume_just_issued(&mut self, now: Instant) {
         // Numbers of batches without records of this replica may lie between, so they are counted anew.
         for (batch, number) in self.outstanding.iter_mut().zip(1..) {
@@ -126,11 +125,11 @@ impl Durability {
         self.highest = Lsn(self.outstanding.len() as u64);
     }
 
-    /// Held messages wait for batches that are under way, in order.
+    /// Held messages wait for batches that are in flight, in order.
     pub(crate) fn check(&self, promised: Ballot) {
         assert!(self.promised <= promised, "durable promise {} above {promised}", self.promised);
         let waiting = self.unbound + self.outstanding.iter().map(|batch| batch.held).sum::<usize>();
-        assert!(waiting == self.held.len(), "{} messages held, {waiting} for batches under way", self.held.len());
+        assert!(waiting == self.held.len(), "{} messages held, {waiting} for batches in flight", self.held.len());
     }
 }
 

@@ -16,7 +16,7 @@ use crate::entry::Entry;
 /// A view keeps the whole slice alive: never more than what came together in one message or one turn.
 #[derive(Clone, Default)]
 pub struct Entries {
-    /// Nothing if there are none: an empty append costs no allocation.
+    /// `None` if empty, so that an empty append needs no allocation.
     shared: Option<Arc<[Entry]>>,
     from: u32,
     until: u32,
@@ -24,7 +24,7 @@ pub struct Entries {
 
 impl Entries {
     fn of(shared: Arc<[Entry]>) -> Self {
-        let until = u32::try_from(shared.len()).expect("entries that fit into memory are fewer than 2^32");
+        let until = u32::try_from(shared.len()).expect("fewer than 2^32 entries fit in memory");
         Self { shared: (until > 0).then_some(shared), from: 0, until }
     }
 
@@ -54,7 +54,7 @@ impl Entries {
         self.shared.as_ref()?.get(self.from as usize)
     }
 
-    /// Those at the places `range` of this view, which must lie inside it.
+    /// The entries at the offsets `range`, which must be within this view.
     #[inline]
     #[must_use]
     pub fn part(&self, range: Range<usize>) -> Self {
@@ -98,10 +98,10 @@ impl Entries {
 
     #[inline]
     fn place(&self, at: usize) -> u32 {
-        self.from + u32::try_from(at).expect("a place inside the view")
+        self.from + u32::try_from(at).expect("the offset is within the view")
     }
 
-    /// To change the entries of this view: of a copy, if someone else sees them.
+    /// Mutable access to the entries, which are copied first if they are shared.
     pub(crate) fn to_mut(&mut self) -> &mut [Entry] {
         let range = self.from as usize..self.until as usize;
         self.shared.as_mut().map_or(&mut [], |shared| &mut Arc::make_mut(shared)[range])

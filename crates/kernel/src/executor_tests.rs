@@ -1,5 +1,5 @@
-//! The parts of a plan that Raft never asks for: adopting entries of voters, stamping anew, overwriting a slot and
-//! keeping the suffix, handing a candidacy over. Plans are made here by hand and executed by the kernel.
+//! Tests of plans that Raft never produces: adopting voters' entries, restamping, overwriting a slot while keeping the
+//! suffix, and transferring a candidacy. The tests build the plans, and the kernel executes them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -165,9 +165,9 @@ fn append(prev: Position, entries: Vec<Entry>) -> Body {
     Body::Append { prev, entries: entries.into(), commit: Index(0), sync_index: Index(0), confirm_seq: 1, preferred: 0 }
 }
 
-/// Known bug 32 (`testscripts/README.md`): nothing a message says may push a counter to its end.
+/// Known bug 32 (`testscripts/README.md`): no message may exhaust a counter.
 #[test]
-fn messages_that_cannot_be_are_dropped_and_counted() {
+fn impossible_messages_are_dropped_and_counted() {
     let huge = 1 << 62;
     let at = |index| Position { index: Index(index), stamp: ballot(1, 2) };
     let fine = ballot(2, 2);

@@ -1,7 +1,7 @@
-//! A follower's side of replication: connect, write, acknowledge, follow the commit index.
+//! The follower's side of replication: match, write, acknowledge, and follow the commit index.
 //!
-//! Invariant: what is acknowledged up to an index is durable here and equal to the leader's log up to there, and the
-//! commit index never moves past what was compared with the current leader.
+//! Invariant: an acknowledged prefix is durable here and equal to the leader's, and the commit index never passes what
+//! was verified against the current leader.
 
 use base::limits::UNCOMMITTED_BYTES_MAX;
 use base::planted::{Defect, planted};
@@ -27,7 +27,7 @@ pub(crate) struct Append {
     pub(crate) confirm_seq: u64,
 }
 
-/// What the answer to an append needs to know of it.
+/// The properties of an append that its response depends on.
 struct Header {
     from: ReplicaId,
     ballot: Ballot,
@@ -54,7 +54,7 @@ impl Replica {
             return self.reject_append(&append, Position::default());
         }
         if append.ballot == self.promised && (self.is_leader() || self.leader.is_some_and(|l| l != append.from)) {
-            // Two leaders of one ballot cannot be.
+            // A ballot cannot have two leaders.
             self.suspicious += 1;
             return;
         }
@@ -95,7 +95,7 @@ impl Replica {
                 let received = Index(append.prev.index.0 + append.entries.len() as u64);
                 let hint = Position { index: received, stamp: append.ballot };
                 self.staged = Some(Staged { prev: append.prev, entries: append.entries });
-                // What is decided is the leader's as well; of the rest nothing is accepted in its ballot.
+                // Committed entries match the leader's; no later entry is accepted in its ballot yet.
                 self.acknowledge(&header, self.commit, hint);
             }
             AcceptPlan::Write { truncate_from, skip, restamp, accepted, matched } => {
@@ -120,7 +120,7 @@ impl Replica {
         }
     }
 
-    /// Puts what is staged before the append, if it connects there; else says where it would.
+    /// Prepends the staged entries to the append if it connects to them. Otherwise returns where it would connect.
     fn join_staged(&mut self, append: &mut Append) -> Result<(), Position> {
         let Some(staged) = self.staged.take_if(|staged| append.prev.index >= staged.prev.index) else {
             return Ok(());
@@ -139,7 +139,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Takes over the leader's commit index as far as the logs were compared.
+    /// Adopts the leader's commit index, as far as the log was verified.
     fn follow_commit(&mut self, verified: Index) {
         let verified = verified.min(self.log.last());
         if verified > self.commit {
@@ -147,9 +147,9 @@ impl Replica {
         }
     }
 
-    /// Acknowledges up to `matched` when that is durable, if the leader wants to hear it. A heartbeat is answered at
-    /// once, for what is durable already: it may carry a read confirmation, which rests on the promise alone, and the
-    /// entries before it have acknowledgements of their own under way.
+    /// Acknowledges up to `matched` once that is durable, if the leader expects a response. A heartbeat is acknowledged
+    /// at once, for what is already durable: it may carry a read confirmation, which depends only on the promise, and
+    /// earlier entries have their own acknowledgements pending.
     fn acknowledge(&mut self, append: &Header, matched: Index, hint: Position) {
         let Header { from: to, ballot, confirm_seq, is_heartbeat, is_sync } = *append;
         if confirm_seq == UNANSWERED {

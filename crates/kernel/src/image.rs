@@ -1,4 +1,5 @@
-//! The durable state that a replica's records add up to, for hosts whose disk is a model: tests and the model checker.
+//! The durable state that results from a replica's records, for hosts with a modelled disk: tests and the model
+//! checker.
 //!
 //! Invariant: records are replayed in the order in which they were handed out, and the log never has a hole.
 
@@ -28,7 +29,7 @@ impl LogImage {
     /// Replays one record.
     ///
     /// # Panics
-    /// If an entry would leave a hole in the log, or lies before it: a bug of the replica.
+    /// If an entry would leave a hole in the log, or precedes it, which is a bug in the replica.
     pub fn apply(&mut self, record: &Record) {
         match record {
             Record::HardState { promised, accepted, commit } => {

@@ -1,5 +1,5 @@
-//! Checks on an incoming message before it is interpreted. Anything may arrive: a message from before a restart, from a
-//! removed replica, from another protocol, or bytes that happened to decode.
+//! Validates an incoming message before it is interpreted. Anything may arrive: a message from before a restart, from a
+//! removed replica or from another protocol, or bytes that happened to decode.
 
 use base::{Ballot, Index};
 
@@ -7,8 +7,8 @@ use crate::entry::Entry;
 use crate::message::{Body, Message};
 use crate::replica::Replica;
 
-/// Rounds, indexes and confirmation numbers beyond this cannot have been reached by counting. Refusing them keeps one
-/// broken message from pushing a counter to its end (and every sum below it from overflowing).
+/// Counting cannot reach rounds, indexes or confirmation numbers above this. Rejecting them keeps one corrupt message
+/// from exhausting a counter, and sums from overflowing.
 const COUNTER_MAX: u64 = 1 << 62;
 
 impl Replica {

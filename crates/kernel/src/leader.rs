@@ -1,7 +1,7 @@
 //! The leader: proposals, counting acknowledgements, check-quorum, transfer of leadership.
 //!
-//! Invariant: the commit index moves only over entries that a quorum of the membership in effect holds durably, the
-//! leader's own disk included only as far as its own writes are durable. `replicate.rs` decides what is sent to each
+//! Invariant: the commit index advances only over entries that are durable on a quorum of the effective membership. The
+//! leader counts itself only as far as its own writes are durable. `replicate.rs` decides what is sent to each
 //! follower.
 
 use std::time::Duration;
@@ -29,7 +29,7 @@ const PREFERRED_LAG_MAX: u64 = 1024;
 /// Election timeouts between two attempts to hand over to a preferred voter.
 const PREFER_TIMEOUTS: u32 = 5;
 
-/// What only a leader needs.
+/// The state that only a leader has.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Leadership {
     /// Index of the leader's first own entry, the epoch start; also the end of the log that the leader was elected
@@ -39,14 +39,14 @@ pub(crate) struct Leadership {
     pub(crate) resume_from: Index,
     /// Everyone else in any membership that may be in effect.
     pub(crate) peers: Peers,
-    /// Number of the last append sent: rises with each, to anyone.
+    /// The sequence number of the last append sent to any follower.
     pub(crate) confirm_seq: u64,
     pub(crate) heartbeat_at: Instant,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) reads: ReadRounds,
     /// Highest leader priority among the voters heard.
     pub(crate) preferred: u8,
-    /// Before this leadership is not handed to a preferred voter (again).
+    /// The earliest time for the next transfer to a preferred voter.
     pub(crate) prefer_at: Instant,
 }
 
@@ -77,8 +77,8 @@ pub(crate) struct Reply {
 }
 
 impl Replica {
-    /// Proposes a command. `Ok` names the entry it becomes: it took effect once the entry of that index *and origin* is
-    /// committed and effective; it surely did not once another entry is committed there.
+    /// Proposes a command, and returns the index and origin of its entry. The command took effect if the entry with
+    /// that index *and origin* is committed and effective. It certainly did not if another entry is committed there.
     pub fn propose(&mut self, now: Instant, payload: Bytes) -> Result<(Index, Ballot), Refusal> {
         self.advance(now);
         let RoleState::Leader(leadership) = &self.role else { return Err(self.not_leader()) };
@@ -110,7 +110,7 @@ impl Replica {
     }
 
     /// Leads the promised ballot. The first own entry is the epoch start: committing it commits everything before it,
-    /// and until it is applied this leader answers no read and changes no membership.
+    /// and until it is applied this leader serves no read and changes no membership.
     pub(crate) fn become_leader(&mut self, resume_from: Index) {
         assert!(self.promised.node == self.node(), "{} cannot lead {}", self.node(), self.promised);
         let epoch_start = self.log.last().next();
@@ -132,13 +132,13 @@ impl Replica {
         self.sync_peers();
     }
 
-    /// Leads no more; the ballot stays.
+    /// Steps down, keeping the ballot.
     pub(crate) fn step_down(&mut self) {
         self.become_follower(self.promised, None);
     }
 
-    /// Follows everyone in any membership that may be in effect. Those being removed are followed until their removal
-    /// is handed out, so that they learn of it.
+    /// Tracks every replica in any membership that may be in effect. Replicas being removed are tracked until their
+    /// removal is handed out, so that they learn of it.
     pub(crate) fn sync_peers(&mut self) {
         let own = self.id();
         let RoleState::Leader(leadership) = &mut self.role else { return };
@@ -150,20 +150,19 @@ impl Replica {
         }
     }
 
-    /// The groups above the first send their heartbeats at the same moments: a node with hundreds of them wakes up once
-    /// for all.
+    /// Groups other than 0 align their heartbeats, so that a node with hundreds of them wakes up once for all.
     pub(crate) fn next_heartbeat(&self) -> Instant {
         let interval = self.config.heartbeat_interval;
         let since_last = if self.config.group.0 == 0 { 0 } else { self.now.0 % micros(interval).max(1) };
         self.now + interval - Duration::from_micros(since_last)
     }
 
-    /// Heartbeats, quorum contact, disk and handover.
+    /// Sends heartbeats, and checks quorum contact, the disk and any leadership transfer.
     pub(crate) fn tick_leader(&mut self) {
         let now = self.now;
         let RoleState::Leader(leadership) = &mut self.role else { return };
         if let Some(late) = leadership.transfer.take_if(|transfer| now >= transfer.deadline) {
-            // It did not catch up. Where it can lead all the same, now it may.
+            // The target did not catch up. If the protocol can elect a lagging replica, let it campaign anyway.
             if !late.told && self.config.protocol.elects_laggards() {
                 let last = self.log.last_position();
                 self.send(late.to, self.promised, Body::TimeoutNow { last });
@@ -193,7 +192,7 @@ impl Replica {
         self.complete_reads();
     }
 
-    /// Whether a quorum answered within an election timeout.
+    /// Whether a quorum responded within an election timeout.
     fn hears_quorum(&self) -> bool {
         let RoleState::Leader(leadership) = &self.role else { return false };
         has_quorum(self.timeline.effective(), |replica| {
@@ -216,12 +215,12 @@ impl Replica {
         on_node.map(|(_, peer)| peer.heard).max()
     }
 
-    /// Whether the oldest write under way is older than an election timeout.
+    /// Whether the oldest write in flight is older than an election timeout.
     pub(crate) fn is_disk_stalled(&self) -> bool {
         self.durable.oldest().is_some_and(|issued| self.now.since(issued) >= self.config.election_timeout)
     }
 
-    /// Counts an answer to an append.
+    /// Handles a response to an append.
     pub(crate) fn on_append_reply(&mut self, reply: &Reply) {
         let learnt = reply.promised > self.promised;
         self.learnt = self.learnt.max(reply.promised);
@@ -260,7 +259,7 @@ impl Replica {
         self.complete_reads();
     }
 
-    /// Someone promised a ballot above this leader's and will never follow it: it has to campaign again, above that.
+    /// A replica promised a higher ballot and will never follow this one, so the leader must campaign again above it.
     fn on_higher_promise(&mut self) {
         self.step_down();
         if self.may_campaign() {
@@ -290,7 +289,7 @@ impl Replica {
         if reached <= self.commit {
             return;
         }
-        let stamp = self.log.stamp(reached).expect("nobody can match beyond the leader's log");
+        let stamp = self.log.stamp(reached).expect("no follower matches beyond the leader's log");
         if self.config.protocol.may_commit(stamp, self.promised) || planted(Defect::CommitOldStamp) {
             self.commit = reached;
         }
@@ -315,7 +314,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Looks for a voter that should rather lead and could, and begins to hand over to it.
+    /// Starts a leadership transfer if a voter with a higher priority is able to lead.
     fn prefer_another(&mut self) {
         let now = self.now;
         let own = self.config.leader_priority;
@@ -336,7 +335,7 @@ impl Replica {
         let settled = membership.index <= self.commit && !membership.is_joint();
         if keeps_up && settled {
             leadership.prefer_at = now + PREFER_TIMEOUTS * self.config.election_timeout;
-            // Refused while another handover is under way: then there will be a next time.
+            // This fails while another transfer is in progress, and is retried later.
             let _ = self.transfer_leadership(now, to);
         }
     }
@@ -353,9 +352,9 @@ impl Replica {
     }
 }
 
-/// The last index at which the leader's log may agree with a follower whose log has `hint` (its stamp there is not
-/// above the leader's stamp at the refused place). Below the base of the log nothing can be compared any more: then the
-/// answer lies before the base, and a snapshot has to do.
+/// The last index at which the leader's log may agree with a follower's log that contains `hint`, whose stamp is not
+/// above the leader's at the rejected index. Nothing below the log's base can be compared: the result then precedes the
+/// base, and the follower needs a snapshot.
 fn meeting_point(log: &Log, hint: Position) -> Index {
     let mut index = hint.index.min(log.last());
     while log.stamp(index).is_some_and(|stamp| stamp > hint.stamp) {

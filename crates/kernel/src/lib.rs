@@ -1,19 +1,19 @@
 //! The replicated log, for several consensus protocols. A [`Replica`] is this node's copy of a group's log: a pure
-//! function from inputs (message, tick, persisted, applied) to a [`Ready`], which says what the host must do and in
+//! function from inputs (message, tick, persisted, applied) to a [`Ready`], which lists what the host must do and in
 //! what order.
 //!
 //! - `replica`: state, and dispatch of inputs. `output`: the end of a turn.
-//! - `follower`: takes entries. `candidate`: what happens when no leader is heard. `leader`: decides. `replicate`: what
-//!   a leader sends. `progress`: flow control.
+//! - `follower`: accepts entries. `candidate`: elections. `leader`: commits. `replicate`:
+//!   what a leader sends. `progress`: flow control.
 //! - `policy`: the points at which the protocols differ, in one table.
 //! - `log`, `snapshot`: the log in memory, and its compaction. `durable`: messages that wait for the disk.
-//! - `membership`, `change`, `quorum`: members, how they change, and who decides.
+//! - `membership`, `change`, `quorum`: members, how they change, and quorums.
 //! - `read`: linearizable reads. `quiescence`: an idle group stops its timers.
-//! - `remains`: reads the log of the only replica that is left of a group, to start a new cluster from it.
+//! - `remains`: reads the log of a group's last surviving replica, to start a new cluster from it.
 //! - `wire`: encoding. `check`: invariants.
 //! - `timeless`: sets the timers of a replica as if a given time had passed, for the model checker. `image`: its log.
 //!
-//! Invariant: no message leaves a replica before the records it rests on are durable on this node.
+//! Invariant: a replica sends no message before the records that it depends on are durable on this node.
 
 pub mod config;
 pub mod entries;

@@ -8,10 +8,10 @@
 //!   payloads:  on disk only | in memory ................
 //! ```
 //!
-//! The stamps of all entries after `base` are known (as runs of equal ballots), so that every protocol question is
-//! answered without the disk. Payloads are cached from some index on to the end; an entry that is not yet applied or
-//! not yet persisted is always cached. `persisted` says how far the log *as it is now* is durable: rewriting a slot
-//! takes it back, so that a completion for the old content can never count for the new one.
+//! The stamps of all entries after `base` are known (as runs of equal ballots), so the protocol never needs the disk to
+//! compare logs. Payloads are cached from some index on to the end; an entry that is not yet applied or not yet
+//! persisted is always cached. `persisted` is how far the log *as it is now* is durable: rewriting a slot lowers it, so
+//! that a completion for the old content can never count for the new one.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ use crate::cache::Cache;
 use crate::entries::Entries;
 use crate::entry::{Entry, Position};
 
-/// What an entry costs in memory besides its payload, about.
+/// The approximate memory overhead of an entry.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// Entries from `first` up to the next run carry these ballots.
@@ -33,7 +33,7 @@ struct Run {
     origin: Ballot,
 }
 
-/// See the module's picture.
+/// The in-memory view of the log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Log {
     base: Position,
@@ -88,10 +88,10 @@ impl Log {
         log.last = cached_from.prev();
         for (entry, index) in entries.iter().zip(cached_from.0..) {
             if entry.index != Index(index) {
-                return Err(corrupt(format!("entry {} in the place of {index}", entry.index)));
+                return Err(corrupt(format!("entry {} found at {index}", entry.index)));
             }
         }
-        // In pieces, so that those that are no longer needed can go before the others.
+        // Split into pieces, so that old entries can be freed before newer ones.
         let mut entries = entries.into_iter();
         while entries.len() > 0 {
             log.append(entries.by_ref().take(APPEND_ENTRIES_MAX).collect());
@@ -103,7 +103,7 @@ impl Log {
         Ok(log)
     }
 
-    /// "Before the log".
+    /// The position before the first entry.
     pub(crate) const fn base(&self) -> Position {
         self.base
     }
@@ -118,7 +118,7 @@ impl Log {
         self.persisted
     }
 
-    /// Up to here the state machine has taken it over.
+    /// The state machine has applied the log up to here.
     pub(crate) const fn applied(&self) -> Index {
         self.applied
     }
@@ -157,7 +157,7 @@ impl Log {
         if index <= self.base.index || index > self.last {
             return None;
         }
-        // Nearly every question is about the newest ballot.
+        // Nearly every lookup is for the newest ballot.
         match self.runs.back() {
             Some(run) if run.first <= index => Some(run),
             _ => {
@@ -194,7 +194,7 @@ impl Log {
         self.cached.iter_from(from)
     }
 
-    /// The entries with which cached entry `index` came, to share, and its place among them. Everything must be sealed.
+    /// The shared piece that holds cached entry `index`, and its offset there. All entries must be sealed.
     pub(crate) fn piece_with(&self, index: Index) -> (&Entries, usize) {
         self.cached.piece_with(index)
     }
@@ -247,7 +247,7 @@ impl Log {
 
     /// Removes the entries at `from` and above.
     pub(crate) fn truncate(&mut self, from: Index) {
-        assert!(from > self.applied, "truncation from {from} reaches into the applied {}", self.applied);
+        assert!(from > self.applied, "truncation from {from} is not above applied {}", self.applied);
         while let Some(bytes) = self.cached.pop_back_from(from) {
             self.cached_bytes -= bytes + ENTRY_OVERHEAD_BYTES;
             self.unapplied_bytes -= bytes;
@@ -322,7 +322,7 @@ impl Log {
         self.base = base;
     }
 
-    /// Notes that the state machine holds everything up to `to`, and lets old payloads go.
+    /// Notes that the state machine has applied everything up to `to`, and evicts old payloads.
     pub(crate) fn apply_to(&mut self, to: Index) {
         assert!(to <= self.last, "applied {to} past the log's end {}", self.last);
         if to <= self.applied {
@@ -342,7 +342,7 @@ impl Log {
         self.evict();
     }
 
-    /// Takes back that anything after `to` is durable as it is.
+    /// Marks everything after `to` as not durable.
     pub(crate) fn unpersist(&mut self, to: Index) {
         self.persisted = self.persisted.min(to);
     }
@@ -351,7 +351,7 @@ impl Log {
         self.evict_to(ENTRY_CACHE_BYTES_MAX);
     }
 
-    /// Lets go of the oldest entries in memory that nobody here needs, until they take no more than this.
+    /// Evicts the oldest applied and durable entries until the cache is within `bytes_max`.
     pub(crate) fn evict_to(&mut self, bytes_max: usize) {
         let upto = self.applied.min(self.persisted);
         while self.cached_bytes > bytes_max {
@@ -360,7 +360,7 @@ impl Log {
         }
     }
 
-    /// The chain of positions, and the shape of runs and cache.
+    /// Checks the order of the positions, and the structure of runs and cache.
     pub(crate) fn check(&self) {
         assert!(self.base.index <= self.applied, "base {} past applied {}", self.base.index, self.applied);
         assert!(self.applied <= self.last, "applied {} past last {}", self.applied, self.last);
@@ -374,7 +374,7 @@ impl Log {
         }
         for (entry, index) in self.iter_from(Index(0)).zip(self.cached_from().0..) {
             assert!(entry.index.0 == index, "entry {} cached at {index}", entry.index);
-            let run = self.run(entry.index).expect("cached entries lie inside the log");
+            let run = self.run(entry.index).expect("cached entries are within the log");
             assert!((entry.stamp, entry.origin) == (run.stamp, run.origin), "entry {} disagrees with {run:?}", index);
         }
     }

@@ -1,8 +1,8 @@
 //! The members of a group, and how they change along the log.
 //!
-//! A membership takes effect when its config entry is *appended* and is given up again when the entry is truncated, so
-//! the kernel keeps, beside the membership at the last entry handed out, those of all later config entries. A config
-//! entry is a compare-and-swap: it names the membership it replaces and is void if that is not the current one.
+//! A membership takes effect when its config entry is *appended*, and is reverted if the entry is truncated. So the
+//! kernel keeps the membership at the last entry handed out, and those of all later config entries. A config entry is a
+//! compare-and-swap: it names the membership that it replaces, and is void if that is not the current one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,7 +21,7 @@ pub struct Member {
     pub node: NodeId,
 }
 
-/// The members of a group. `outgoing` is not empty while a change is under way (joint consensus, Raft thesis 4.3):
+/// The members of a group. `outgoing` is not empty while a change is in progress (joint consensus, Raft thesis 4.3):
 /// then a quorum is a majority of `voters` *and* a majority of `outgoing`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Membership {
@@ -49,7 +49,7 @@ impl Membership {
         }
     }
 
-    /// Whether a change is under way.
+    /// Whether a change is in progress.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
@@ -77,8 +77,8 @@ impl Membership {
         self.nodes.keys().copied()
     }
 
-    /// Sets that cannot come from this kernel: no voter, a member without a node, a node without a member, a learner
-    /// that is an incoming voter. What is not sound is never put into effect.
+    /// Whether this kernel could have produced the membership. It never produces one with no voter, a member without a
+    /// node, a node without a member, or a learner that is an incoming voter. Such a membership never takes effect.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         !self.voters.is_empty()
@@ -88,7 +88,7 @@ impl Membership {
     }
 
     /// The membership that replaces this one on the way to `voters` and `learners`: joint if the voters change.
-    /// `None` if the target makes no sense: a replica twice, two replicas on a node, a replica that moves, no voter.
+    /// `None` if the target is invalid: a replica twice, two replicas on a node, a replica that moves, no voter.
     pub(crate) fn towards(&self, voters: &[Member], learners: &[Member]) -> Option<Self> {
         let mut next = Self::initial(voters);
         next.learners = learners.iter().map(|member| member.replica).collect();
@@ -124,8 +124,8 @@ pub(crate) fn change_payload(base: Index, next: &Membership) -> Bytes {
     out.into()
 }
 
-/// The membership that config entry `entry` puts in the place of `current`, unless the entry is void: its origin is
-/// superseded, it is based on another membership, or it is unreadable. Every replica gives the same answer.
+/// The membership that config entry `entry` substitutes for `current`, unless the entry is void: its origin is
+/// superseded, it is based on another membership, or it is unreadable. The result is the same on every replica.
 fn replacement(entry: &Entry, current: &Membership, max_origin: Ballot) -> Option<Membership> {
     if entry.origin < max_origin {
         return None;
@@ -175,7 +175,7 @@ impl Timeline {
         self.later.back().unwrap_or(&self.mark.membership)
     }
 
-    /// The membership in effect at `index`, which must not lie before the mark.
+    /// The membership in effect at `index`, which must not are before the mark.
     pub(crate) fn at(&self, index: Index) -> &Membership {
         self.later.iter().rev().find(|membership| membership.index <= index).unwrap_or(&self.mark.membership)
     }
@@ -188,7 +188,7 @@ impl Timeline {
     /// Follows one entry appended to the log; true if the effective membership changed.
     pub(crate) fn append(&mut self, entry: &Entry) -> bool {
         if entry.index == Index(1) && self.mark.membership.nodes.is_empty() {
-            // A replica that joined later and is fed the log from its start is told what the founders were given.
+            // A replica that joined later and replays the log from its start learns the initial membership here.
             self.mark.membership = founders(entry).unwrap_or_default().into();
         }
         let next = match entry.kind {
@@ -234,6 +234,6 @@ impl Timeline {
             assert!(membership.index > previous, "membership of {} not after {previous}", membership.index);
             previous = membership.index;
         }
-        assert!(self.mark.membership.index <= self.mark.position.index, "the mark's membership lies ahead of it");
+        assert!(self.mark.membership.index <= self.mark.position.index, "the mark's membership is ahead of the mark");
     }
 }

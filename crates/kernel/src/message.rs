@@ -18,17 +18,17 @@ pub struct Message {
     pub from: ReplicaId,
     /// Receiver.
     pub to: ReplicaId,
-    /// The ballot the sender speaks in (a pre-vote: the ballot it would use; an answer: the ballot it answers to).
+    /// The sender's ballot. In a pre-vote, the ballot that it would use; in a response, the ballot of the request.
     pub ballot: Ballot,
-    /// What is said.
+    /// The content.
     pub body: Body,
 }
 
-/// Every message is moved from hand to hand a dozen times. Up to this size that takes a few instructions and no call.
+/// Every message is moved about a dozen times. Up to this size, a move is a few instructions and no call.
 const _: () = assert!(size_of::<Message>() <= 128, "a message should stay small");
 
-/// The number of an append that only tells a new commit index. Nobody waits for the answer: the entries were
-/// acknowledged when they came, and heartbeats ask whether the follower is still there. A refusal is sent all the same.
+/// The sequence number of an append that only announces a new commit index. It needs no response: the entries were
+/// already acknowledged, and heartbeats check liveness. A rejection is still sent.
 pub const UNANSWERED: u64 = 0;
 
 /// The entries that come with a vote.
@@ -40,10 +40,10 @@ pub struct Suffix {
     pub entries: Entries,
 }
 
-/// What is said.
+/// The content of a message.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Body {
-    /// Would you vote for me? Changes nothing at the receiver.
+    /// Asks whether the receiver would grant its vote, without changing its state.
     PreVote {
         /// End of the candidate's log.
         last: Position,
@@ -51,17 +51,17 @@ pub enum Body {
         accepted: Ballot,
         /// Candidate's commit index.
         commit: Index,
-        /// Index of the candidate's membership, so that a removed replica can be told.
+        /// Index of the candidate's membership, so that a removed replica can be notified.
         membership: Index,
     },
-    /// Answer to [`Body::PreVote`].
+    /// Response to [`Body::PreVote`].
     PreVoteReply {
         /// Whether the vote would be given.
         granted: bool,
         /// The receiver's promise, so that a candidate below it can catch up.
         promised: Ballot,
     },
-    /// Vote for me.
+    /// Requests a vote.
     Elect {
         /// End of the candidate's log.
         last: Position,
@@ -71,10 +71,10 @@ pub enum Body {
         commit: Index,
         /// Leadership was handed over: stickiness does not apply.
         forced: bool,
-        /// Index of the candidate's membership, so that a removed replica can be told.
+        /// Index of the candidate's membership, so that a removed replica can be notified.
         membership: Index,
     },
-    /// Answer to [`Body::Elect`]; counts only in the candidacy it names.
+    /// Response to [`Body::Elect`]; counts only in the candidacy it names.
     ElectReply {
         /// Whether the vote is given. A grant leaves only after the promise is durable.
         granted: bool,
@@ -86,16 +86,17 @@ pub enum Body {
         commit: Index,
         /// End of the voter's log.
         last: Position,
-        /// What the policy asks voters for: boxed, since votes are rare and every message has room for the largest.
+        /// The entries that the policy requires. Boxed, since votes are rare and a message is as large as its largest
+        /// variant.
         suffix: Box<Suffix>,
     },
-    /// A candidate asks a voter for more of its log, which does not change until the candidate leads. To ask for what
-    /// lies past the end says that the candidacy still goes on.
+    /// A candidate requests more of a voter's log, which does not change until the candidate leads. A request past the
+    /// end signals that the candidacy continues.
     FetchLog {
         /// First entry wanted.
         from: Index,
     },
-    /// Answer to [`Body::FetchLog`].
+    /// Response to [`Body::FetchLog`].
     FetchLogReply {
         /// First index of `entries`.
         from: Index,
@@ -112,13 +113,13 @@ pub enum Body {
         commit: Index,
         /// Last index of the log the leader was elected with, epoch start included.
         sync_index: Index,
-        /// Rises with every append of this leader that wants an answer; the one thing a read confirmation is matched
-        /// on. [`UNANSWERED`] if none is wanted.
+        /// Increases with every append of this leader that expects a response, and identifies read confirmations.
+        /// [`UNANSWERED`] if no response is expected.
         confirm_seq: u64,
         /// Highest leader priority among the voters that the leader hears, itself included.
         preferred: u8,
     },
-    /// Answer to [`Body::Append`].
+    /// Response to [`Body::Append`].
     AppendReply {
         /// Whether `prev` matched.
         ok: bool,
@@ -139,7 +140,7 @@ pub enum Body {
         /// The follower's name for the request.
         id: ReadId,
     },
-    /// Answer to [`Body::ReadIndex`].
+    /// Response to [`Body::ReadIndex`].
     ReadIndexReply {
         /// Echo.
         id: ReadId,
@@ -156,9 +157,9 @@ pub enum Body {
         /// Position of the snapshot.
         position: Position,
     },
-    /// Your replica is not part of the group any more.
+    /// Notifies the receiver that it was removed from the group.
     Removed {
-        /// Index of the membership that says so.
+        /// The index of the membership that removed it.
         index: Index,
     },
 }

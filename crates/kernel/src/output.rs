@@ -1,5 +1,5 @@
-//! The end of a turn: collects everything the host must do in one [`Ready`]; and takes the host's two reports,
-//! "persisted" and "applied".
+//! The end of a turn: collects the host's work in one [`Ready`], and handles the host's reports of what is persisted
+//! and applied.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use crate::replica::{Replica, RoleState};
 
 /// Bytes handed out and not yet applied, above which nothing more is handed out.
 const APPLYING_BYTES_MAX: usize = 4 * APPLY_BYTES_MAX;
-/// The same, in hand-outs.
+/// Batches handed out and not yet applied, above which nothing more is handed out.
 const APPLYING_BATCHES_MAX: usize = 4096;
 /// Decided entries between two records of the commit index.
 const COMMIT_RECORDED_EVERY: u64 = 64;
 /// Entries in one hand-out.
 const APPLY_ENTRIES_MAX: usize = 16_384;
 
-/// Moves `collected` out, and leaves the other's emptied place for the next turn. Mostly both are empty.
+/// Swaps `collected` out, keeping the other vector's allocation for the next turn. Usually both are empty.
 #[inline]
 fn exchange<T>(handed_out: &mut Vec<T>, collected: &mut Vec<T>) {
     if !handed_out.is_empty() {
@@ -34,11 +34,11 @@ fn exchange<T>(handed_out: &mut Vec<T>, collected: &mut Vec<T>) {
     }
 }
 
-/// What has come together in the turn so far.
+/// The output collected during this turn.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) records: Vec<Record>,
-    /// Free to leave.
+    /// Messages that may be sent.
     pub(crate) messages: Vec<Message>,
     pub(crate) reads: Vec<ReadDone>,
     pub(crate) loads: Vec<LoadRequest>,
@@ -46,7 +46,7 @@ pub(crate) struct Outbox {
     told: Option<Announcement>,
 }
 
-/// What the host hears of when it changes. The ballot names the leader, if there is one.
+/// The state whose changes are reported to the host. The ballot identifies the leader, if there is one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Announcement {
     ballot: Ballot,
@@ -64,8 +64,8 @@ impl Replica {
         ready
     }
 
-    /// The same, in the place of what `ready` holds. Its vectors are used again: a host that drains them, turn after
-    /// turn, pays for none.
+    /// Like [`Replica::ready`], but overwrites `ready` and reuses its vectors, so a host that drains them allocates
+    /// nothing.
     pub fn ready_into(&mut self, lsn: Lsn, ready: &mut Ready) {
         self.start_reads();
         self.seal();
@@ -88,8 +88,8 @@ impl Replica {
         self.out.told = current;
     }
 
-    /// Puts the commit index on record now and then, together with other records: after a restart a replica that finds
-    /// no leader has nothing else to tell it what is decided.
+    /// Periodically records the commit index along with other records. After a restart without a leader, this is the
+    /// replica's only knowledge of what is committed.
     fn record_commit(&mut self) {
         let decided = self.commit.min(self.log.persisted());
         if !self.out.records.is_empty() && decided.0 >= self.commit_on_record.0 + COMMIT_RECORDED_EVERY {
@@ -157,8 +157,8 @@ impl Replica {
         }
     }
 
-    /// The node's log is durable up to the batch inside the proof: promises that rested on it are free, and the own
-    /// vote and the own copy of entries count.
+    /// Handles proof that the node's log is durable up to a batch. Messages that depend on it are released, and the
+    /// replica's own vote and entries start to count.
     pub fn persisted(&mut self, now: Instant, lsn: Synced<Lsn>) {
         self.advance(now);
         self.durable.complete(lsn.into_inner(), &mut self.log, &mut self.out.messages);
@@ -188,18 +188,18 @@ impl Replica {
 struct HandOut<'a> {
     timeline: &'a mut Timeline,
     committed: &'a mut Vec<Committed>,
-    /// So many entries may still go.
+    /// The number of entries that still fit.
     room: usize,
-    /// What goes weighs so much.
+    /// The weight of the entries so far.
     bytes: usize,
     weigh: Weigh,
-    /// The membership before the first config entry that goes.
+    /// The membership before the first config entry of this batch.
     before: Option<Arc<Membership>>,
 }
 
 impl HandOut<'_> {
-    /// Hands out `piece` from the place `from` on, as far as there is room: whole, or in stretches that are effective
-    /// or not. What does not fit is left to another turn.
+    /// Hands out `piece` from offset `from`, as far as it fits: whole, or in runs that are all effective or all void.
+    /// The rest is left for another turn.
     fn take(&mut self, piece: &Entries, from: usize) {
         let (mut start, mut end, mut effective) = (from, from, true);
         for entry in piece[from..].iter().take(self.room) {

@@ -7,32 +7,32 @@ use base::{Index, Instant, ReplicaId};
 
 use crate::progress::Progress;
 
-/// See the module.
+/// The progress of every other replica.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Peers(Vec<(ReplicaId, Progress)>);
 
 impl Peers {
-    /// What is known of `replica`, if it is followed.
+    /// The progress of `replica`, if it is tracked.
     pub(crate) fn get(&self, replica: ReplicaId) -> Option<&Progress> {
         self.iter().find(|(id, _)| *id == replica).map(|(_, peer)| peer)
     }
 
-    /// The same, to change it.
+    /// The progress of `replica`, mutably.
     pub(crate) fn get_mut(&mut self, replica: ReplicaId) -> Option<&mut Progress> {
         self.iter_mut().find(|(id, _)| *id == replica).map(|(_, peer)| peer)
     }
 
-    /// All of them.
+    /// All peers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Progress)> {
         self.0.iter().map(|(id, peer)| (*id, peer))
     }
 
-    /// The same, to change them.
+    /// All peers, mutably.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (ReplicaId, &mut Progress)> {
         self.0.iter_mut().map(|(id, peer)| (*id, peer))
     }
 
-    /// Follows `replica` from `next` on, unless it is followed already.
+    /// Starts tracking `replica` at `next`, unless it is already tracked.
     pub(crate) fn follow(&mut self, replica: ReplicaId, next: Index, now: Instant) {
         if let Err(place) = self.0.binary_search_by_key(&replica, |(id, _)| *id) {
             self.0.insert(place, (replica, Progress::new(next, now)));

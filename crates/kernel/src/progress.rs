@@ -1,7 +1,7 @@
 //! How far one follower's log matches the leader's, and how much the leader may send to it now (flow control).
 //!
 //! ```text
-//!   Probe ──ok──▶ Replicate ──rejected──▶ Probe        at most one append under way / a window of them
+//!   Probe ──ok──▶ Replicate ──rejected──▶ Probe        at most one append in flight / a window of them
 //!     └──log too short──▶ Snapshot ──installed──▶ Replicate      nothing but heartbeats meanwhile
 //! ```
 //! Invariant: `matched < next`. Everything up to `matched` is durable at the follower; `next` goes back only when
@@ -14,38 +14,38 @@ use base::{Index, Instant};
 
 use crate::entry::Entry;
 
-/// How the leader feeds a follower.
+/// How the leader replicates to a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Mode {
-    /// Where the logs meet is not known. `waiting`: an append is under way; the next goes out with the heartbeat.
+    /// The match point is unknown. One append is in flight at a time, and is repeated with each heartbeat.
     Probe {
-        /// An append is under way.
+        /// An append is in flight.
         waiting: bool,
     },
-    /// The logs met; appends follow each other without waiting.
+    /// The logs match, and appends are pipelined.
     Replicate,
     /// The host streams a snapshot.
     Snapshot,
 }
 
-/// See the module.
+/// The leader's replication state for one follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Progress {
     /// Everything up to here is durable there and equal to the leader's log.
     pub(crate) matched: Index,
     /// The next entry to send.
     pub(crate) next: Index,
-    /// How it is fed.
+    /// The replication mode.
     pub(crate) mode: Mode,
-    /// When it last answered in this ballot; at first the time of the election.
+    /// When it last responded in this ballot; initially the time of the election.
     pub(crate) heard: Instant,
-    /// It has accepted an offer to quiesce, and said nothing since.
+    /// It accepted an offer to quiesce, and has sent nothing since.
     pub(crate) is_quiesced: bool,
     /// Its leader priority.
     pub(crate) priority: u8,
     /// Highest confirmation number it echoed.
     pub(crate) confirmed: u64,
-    /// Highest commit index told.
+    /// The highest commit index sent to it.
     pub(crate) commit_sent: Index,
     /// A heartbeat is due: an append must be sent this turn, even an empty one.
     pub(crate) heartbeat_due: bool,
@@ -53,7 +53,7 @@ pub(crate) struct Progress {
     pub(crate) confirm_due: bool,
     /// Number of the append that probes.
     pub(crate) probe_seq: u64,
-    /// A load from the node's log is under way, from this index.
+    /// A load from the node's log is in progress, from this index.
     pub(crate) loading: Option<Index>,
     /// Entries the load brought, starting at `next`.
     pub(crate) loaded: VecDeque<Entry>,
@@ -62,7 +62,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Of a replica nothing is known about.
+    /// The progress of a replica whose log is unknown.
     pub(crate) fn new(next: Index, now: Instant) -> Self {
         Self {
             matched: Index(0),
@@ -117,8 +117,9 @@ impl Progress {
         }
     }
 
-    /// The follower holds everything up to `matched`, which `log_base` still allows to be followed up; true if that
-    /// is news. It has received what follows up to `received`, which counts for nothing but need not be sent again.
+    /// Records that the follower holds everything up to `matched`, and returns whether that is new. Replication
+    /// continues from there if `log_base` allows it. Entries up to `received` are staged there: they do not count, but
+    /// need not be resent.
     pub(crate) fn acknowledged(&mut self, matched: Index, received: Index, log_base: Index) -> bool {
         let news = matched > self.matched;
         self.matched = self.matched.max(matched);
@@ -133,9 +134,9 @@ impl Progress {
         news
     }
 
-    /// The follower refused append `confirm_seq`; `hint` is the last index where the logs may meet. A refusal from
-    /// before the probe under way says nothing about that. Where decided entries have several stamps (`forgets`), a
-    /// follower that restarted and knows less of what is decided no longer recognizes all that it acknowledged.
+    /// Handles the rejection of append `confirm_seq`. `hint` is the last index at which the logs may match. A rejection
+    /// from before the current probe is ignored. If committed entries can have several stamps (`forgets`), a follower
+    /// that restarted with a lower commit index may not recognize all that it acknowledged.
     pub(crate) fn rejected(&mut self, hint: Index, confirm_seq: u64, forgets: bool) {
         let outdated = self.mode == (Mode::Probe { waiting: true }) && confirm_seq < self.probe_seq;
         if self.mode == Mode::Snapshot || outdated {
@@ -148,12 +149,12 @@ impl Progress {
         self.restart(Mode::Probe { waiting: false }, next);
     }
 
-    /// The log no longer reaches back to `next`: a snapshot has to.
+    /// Switches to a snapshot, because `next` has been compacted.
     pub(crate) fn become_snapshot(&mut self) {
         self.restart(Mode::Snapshot, self.next);
     }
 
-    /// Starts over in `mode` at `next`, with nothing under way.
+    /// Starts over in `mode` at `next`, with nothing in progress.
     pub(crate) fn restart(&mut self, mode: Mode, next: Index) {
         self.mode = mode;
         self.inflight.clear();
@@ -172,7 +173,7 @@ impl Progress {
     /// Bounds and order.
     pub(crate) fn check(&self) {
         assert!(self.matched < self.next, "matched {} not below next {}", self.matched, self.next);
-        assert!(self.inflight.len() <= INFLIGHT_MESSAGES_MAX, "{} appends under way", self.inflight.len());
+        assert!(self.inflight.len() <= INFLIGHT_MESSAGES_MAX, "{} appends in flight", self.inflight.len());
         assert!(self.inflight_bytes == self.inflight.iter().map(|(_, bytes)| bytes).sum(), "window miscounted");
     }
 }

@@ -1,13 +1,13 @@
-//! Quiescence: an idle group stops its heartbeats and election timers, and its host detects failures in their place.
+//! Quiescence: an idle group stops its heartbeats and election timers, and its host detects failures instead.
 //!
 //! ```text
 //!  leader: take_idle_followers ──offer──► follower: quiesce ──answer──► leader: follower_quiesced
 //! ```
 //!
-//! The offer replaces a heartbeat, and is repeated like one until every follower has answered or is known to be down.
+//! The offer replaces a heartbeat, and is repeated like one until every follower has responded or is known to be down.
 //! A message or a request wakes a replica. So does its host, when it loses or regains contact with another node.
 //!
-//! Invariant: only timers change here, and safety rests on no timer. A quiesced leader still asks a quorum before it
+//! Invariant: only timers change here, and safety depends on no timer. A quiesced leader still needs a quorum before it
 //! commits or reads.
 
 use base::{Ballot, Index, Instant, NodeId, ReplicaId};
@@ -23,8 +23,8 @@ impl Replica {
         self.is_quiesced
     }
 
-    /// Takes back the heartbeats that are due to followers who have everything, and returns those followers. The host
-    /// offers them to quiesce at [`Replica::ballot`] and [`Replica::commit_index`].
+    /// Cancels the heartbeats that are due to fully caught-up followers, and returns those followers. The host offers
+    /// them quiescence at [`Replica::ballot`] and [`Replica::commit_index`].
     pub fn take_idle_followers(&mut self) -> Vec<ReplicaId> {
         let (is_idle, commit) = (self.is_idle_leader(), self.commit);
         let RoleState::Leader(leadership) = &mut self.role else { return Vec::new() };
@@ -85,7 +85,7 @@ impl Replica {
             && has_quorum(self.timeline.effective(), agrees);
     }
 
-    /// Restarts the timers of a quiesced replica, as if each node had sent its last heartbeat or answer at `heard`.
+    /// Restarts the timers of a quiesced replica, as if each node had sent its last heartbeat or response at `heard`.
     pub fn wake(&mut self, now: Instant, heard: impl Fn(NodeId) -> Instant) {
         if !std::mem::take(&mut self.is_quiesced) {
             return;

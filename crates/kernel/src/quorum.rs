@@ -1,4 +1,4 @@
-//! Quorums of a membership: a majority of the voters and, while a change is under way, also of the outgoing voters
+//! Quorums of a membership: a majority of the voters and, while a change is in progress, also of the outgoing voters
 //! (joint consensus, Raft thesis 4.3). Learners never count.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ pub(crate) fn may_be_quorum(membership: &Membership, replicas: usize) -> bool {
     is_majority(replicas, membership.voters.len())
 }
 
-/// The highest index that a quorum has reached, when `matched` says how far each replica is; `above` if that is higher.
+/// The highest index that a quorum has reached according to `matched`, or `above` if that is higher.
 pub(crate) fn quorum_index(membership: &Membership, above: Index, matched: impl Fn(ReplicaId) -> Index) -> Index {
     let also = if planted(Defect::LearnerVotes) { &membership.learners } else { &NOBODY };
     let incoming = majority_index(&membership.voters, also, above, &matched);
@@ -78,7 +78,7 @@ mod tests {
                 assert_eq!(has_quorum(&group, |r| r.0 <= yes), yes > voters / 2, "{yes} of {voters}");
             }
         }
-        assert!(!has_quorum(&membership(&[], &[]), |_| true), "nobody is not a quorum");
+        assert!(!has_quorum(&membership(&[], &[]), |_| true), "an empty membership has no quorum");
     }
 
     #[test]

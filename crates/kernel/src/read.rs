@@ -1,12 +1,12 @@
 //! Linearizable reads without a log entry (ReadIndex; Raft thesis 6.4).
 //!
-//! The leader takes its commit index as the read index and then lets a quorum confirm that it still leads. A
-//! confirmation counts only if it answers an append that was sent *after* the index was taken, which the number in the
-//! append proves; the name of the request proves nothing, since requests may be repeated. One round serves all reads
-//! that wait when it starts; reads that arrive later wait for the next round. At most one round is under way.
+//! The leader takes its commit index as the read index, and then has a quorum confirm its leadership. A confirmation
+//! counts only if it responds to an append sent *after* the index was taken, which the append's sequence number proves.
+//! The request id proves nothing, since requests may be repeated. One round serves all reads that are waiting when it
+//! starts; later reads wait for the next. At most one round is in progress.
 //!
-//! A follower asks its leader for a read index under a number of its own, and gives up after an election timeout. Its
-//! question also proves that this follower still follows the leader, for this one read: with three members no further
+//! A follower requests a read index from its leader under its own id, and times out after an election timeout. The
+//! request also proves, for this one read, that the follower still follows the leader: with three members, no further
 //! confirmation is needed.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -62,7 +62,8 @@ impl ReadRounds {
     }
 }
 
-/// A follower's reads: each batch under a number that no incarnation used before, as far as a seed can tell.
+/// A follower's forwarded reads. Batch ids are derived from the seed, so an earlier incarnation is unlikely to have
+/// used them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Forwards {
     numbers: Prng,
@@ -92,7 +93,7 @@ impl Forwards {
         !self.collecting.is_empty()
     }
 
-    /// For a model without time: every read under way has until `deadline`.
+    /// For a model without time: every read in progress has until `deadline`.
     pub(crate) fn assume_deadline(&mut self, deadline: Instant) {
         self.asked.values_mut().for_each(|(at, _)| *at = deadline);
         self.order.iter_mut().for_each(|(at, _)| *at = deadline);
@@ -107,14 +108,14 @@ impl Forwards {
 }
 
 impl Replica {
-    /// Asks for an index from which a read is linearizable. The answer comes in `Ready::reads`: always, and within
-    /// about an election timeout.
+    /// Requests an index at which a read is linearizable. The result always arrives in `Ready::reads`, within about an
+    /// election timeout.
     pub fn read(&mut self, now: Instant, id: ReadId) -> Result<(), Refusal> {
         self.advance(now);
         if self.is_leader() {
             self.check_read()?;
             self.wake_leader();
-            // The host lets its reads wait for the round under way, but not for long.
+            // The host lets its reads wait for the round in progress, but not for long.
             self.widen_round();
             self.queue_read(Reader::Local(id));
             return Ok(());
@@ -237,12 +238,12 @@ impl Replica {
         }
     }
 
-    /// A follower asks for a read index.
+    /// Handles a follower's request for a read index.
     ///
-    /// A question in the leader's ballot also confirms the leader, for this one read: when the follower sent it, it had
+    /// A request in the leader's ballot also confirms the leader, for this one read: when the follower sent it, it had
     /// not promised a higher ballot. So any leader elected by a quorum that contains the follower or this leader was
     /// elected later, and nothing it committed was acknowledged when the read began. If the two are a quorum, no other
-    /// replica need confirm. For other reads the question proves nothing: they may have begun after it was sent.
+    /// replica needs to confirm. The request proves nothing for other reads, which may have begun after it was sent.
     pub(crate) fn on_read_index(&mut self, from: ReplicaId, ballot: Ballot, id: ReadId) {
         let own = self.id();
         let reader = Reader::Remote(from, id);
@@ -261,9 +262,9 @@ impl Replica {
         }
     }
 
-    /// Whether a question of the host's own to this leader, sent from `node`, confirms by itself that it led then: like
-    /// a follower's question for a read index, if the replica there had promised `ballot` when the question left, and
-    /// the two are a quorum. It does so for this question alone.
+    /// Whether a host-level request from `node` confirms this leader by itself, like a follower's read index request.
+    /// It does if the replica there had promised `ballot` when it was sent, and the two are a quorum. The confirmation
+    /// holds only for that request.
     #[must_use]
     pub fn is_confirmed_by(&self, node: NodeId, ballot: Ballot) -> bool {
         let (own, membership) = (self.id(), self.timeline.effective());
@@ -271,7 +272,7 @@ impl Replica {
         self.check_read().is_ok() && ballot == self.promised && has_quorum(membership, is_asking)
     }
 
-    /// The answer to a read this replica forwarded; anything else that claims to be one is not known here.
+    /// Handles the response to a forwarded read. Unknown ids are ignored.
     pub(crate) fn on_read_index_reply(&mut self, number: ReadId, at: Result<Index, Refusal>) {
         for id in self.forwards.take(number) {
             self.out.reads.push(ReadDone { id, at });
@@ -296,7 +297,7 @@ impl Replica {
         self.send(leader, self.promised, Body::ReadIndex { id: number });
     }
 
-    /// Gives up on forwarded reads whose time is over.
+    /// Fails the forwarded reads that have timed out.
     pub(crate) fn expire_forwards(&mut self) {
         while let Some((_, number)) = self.forwards.order.front().filter(|(deadline, _)| *deadline <= self.now).copied()
         {
@@ -306,7 +307,7 @@ impl Replica {
         }
     }
 
-    /// The leader changed: it will not answer.
+    /// Fails all forwarded reads, because the leader has changed.
     pub(crate) fn fail_forwards(&mut self) {
         let at = Err(self.not_leader());
         self.forwards.order.clear();

@@ -4,18 +4,18 @@
 //! 1. `let ready = replica.ready(lsn)`, where `lsn` is the number under which this turn's batch goes to the node's log.
 //! 2. Hand `ready.records` to the log, in order, all groups of the turn as one batch, which becomes durable as a whole
 //!    or not at all (Paxos-Raft needs that). The log acknowledges with `Synced<Lsn>`; pass that to `replica.persisted`.
-//!    Promises that rest on the records stay inside the replica until then: there is no way to send them earlier.
-//! 3. Send `ready.messages` now. Each may be lost, repeated or reordered on the way.
+//!    Promises that depend on the records stay inside the replica until then: there is no way to send them earlier.
+//! 3. Send `ready.messages` now. Each may be lost, repeated or reordered in transit.
 //! 4. Apply `ready.committed` in order; afterwards call `replica.applied` with the last index that is applied.
-//! 5. Serve `ready.reads`: a read may be answered from any state that contains index `at`.
-//! 6. Answer `ready.loads` with `replica.loaded`, `ready.snapshots_to_send` by streaming the state machine's snapshot
+//! 5. Serve `ready.reads`: a read may be served from any state that contains index `at`.
+//! 6. Serve `ready.loads` with `replica.loaded`, `ready.snapshots_to_send` by streaming the state machine's snapshot
 //!    with its mark; if the transfer fails, call `replica.snapshot_failed`.
-//! 7. On the receiving side ask `replica.wants_snapshot` before a snapshot starts and again directly before it is
+//! 7. On the receiving side, call `replica.wants_snapshot` before a snapshot starts and again directly before it is
 //!    installed; call `replica.snapshot_installing(true)` then, and `replica.snapshot_installed` once it is durable.
 //!    Batches handed out before and not yet applied are then void.
 //!
-//! `has_ready` says whether there is anything to hand out; `tick` is due at `next_deadline` and must never wait for the
-//! disk.
+//! `has_ready` returns whether there is anything to hand out; `tick` is due at `next_deadline` and must never wait for
+//! the disk.
 
 use base::{Ballot, Index, NodeId, ReplicaId};
 
@@ -81,7 +81,7 @@ pub struct Recovered {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReadId(pub u64);
 
-/// The answer to `Replica::read`.
+/// The response to `Replica::read`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ReadDone {
     /// The request.
@@ -96,7 +96,7 @@ pub struct ReadDone {
 pub struct Committed {
     /// The entries, at least one.
     pub entries: Entries,
-    /// False: the origin check turns these entries into no-ops, so they surely have no effect. See
+    /// False: the origin check turns these entries into no-ops, so they certainly have no effect. See
     /// [`Mark::max_origin`].
     pub effective: bool,
 }
@@ -114,7 +114,7 @@ pub struct LoadRequest {
     pub bytes_max: usize,
 }
 
-/// What the host must do; see the module's text for the order.
+/// The work that the host must do after a turn, in the order that the module documentation gives.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ready {
     /// To be made durable.
@@ -179,14 +179,14 @@ pub struct Status {
     /// On a leader: per replica the matched index and whether it was heard from within an election timeout.
     pub peers: Vec<(ReplicaId, Index, bool)>,
     /// Set once this replica is known to have been removed from the group: the index of the membership without it. The
-    /// host may record that and destroy the replica; until then the replica sends no answers and never campaigns.
+    /// host may record that and destroy the replica; until then the replica sends no responses and never campaigns.
     pub removed: Option<Index>,
     /// Messages dropped because they contradict the committed log or the protocol. Above zero only if a peer is broken
     /// or belongs to another cluster.
     pub suspicious: u64,
 }
 
-/// Why a request was not accepted. All of these mean: surely nothing happened.
+/// Why a request was not accepted. In every case, it was certainly not applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Refusal {
     /// Not the leader (any more); the leader if known.
@@ -197,8 +197,8 @@ pub enum Refusal {
     Overloaded,
     /// The payload exceeds [`base::limits::ENTRY_BYTES_MAX`].
     TooLarge,
-    /// A membership change is under way, or the expected previous membership is not the current one.
+    /// A membership change is in progress, or the expected previous membership is not the current one.
     MembershipBusy,
-    /// The membership change makes no sense: unknown or duplicate replica, no voter left, transfer to a non-voter.
+    /// The membership change is invalid: unknown or duplicate replica, no voter left, transfer to a non-voter.
     BadMembership,
 }

@@ -1,7 +1,7 @@
-//! What a group decided, as far as one replica can tell that is all that is left of it.
+//! Recovers what a group committed from the log of its last surviving replica.
 //!
-//! Invariant: everything in the log counts. An entry behind the known commit index may have been acknowledged, and the
-//! replicas that could say so are gone. What was acknowledged and is not in this log is lost.
+//! Invariant: every entry in the log counts. An entry after the known commit index may have been acknowledged, and the
+//! replicas that would know are gone. Acknowledged entries that are not in this log are lost.
 
 use base::planted::{Defect, planted};
 use base::{Fault, Instant};
@@ -22,7 +22,7 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// Reads the log of a replica to its end, like a leader that everybody follows.
+    /// Reads a replica's log to its end, as if all of it were committed.
     ///
     /// # Errors
     /// Those of [`Replica::new`].

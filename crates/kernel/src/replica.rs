@@ -1,10 +1,10 @@
 //! The replica: its state, and the dispatch of each input to the module that handles it.
 //!
 //! A replica is a pure function from inputs to a [`Ready`](crate::Ready). Inputs carry the time; the replica has no
-//! clock. It owns no log on disk, no socket and no state machine: the host does what `Ready` says.
+//! clock. It owns no log on disk, no socket and no state machine: the host does the work listed in `Ready`.
 //!
-//! Left out on purpose: read leases (so a restarted voter may vote at once, since no leader relies on its silence),
-//! parallel changes of membership, and any retry of a request on behalf of its caller.
+//! Deliberately not implemented: read leases (so a restarted voter may vote at once, since no leader relies on its
+//! silence), parallel changes of membership, and any retry of a request on behalf of its caller.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -40,7 +40,7 @@ pub struct Replica {
     pub(crate) log: Log,
     /// Decided up to here.
     pub(crate) commit: Index,
-    /// So much of that is on record.
+    /// The commit index as last recorded.
     pub(crate) commit_on_record: Index,
     /// Memberships along the log, and the mark after the last entry handed out.
     pub(crate) timeline: Timeline,
@@ -54,9 +54,9 @@ pub struct Replica {
     /// The leader of the ballot `promised`, if known.
     pub(crate) leader: Option<ReplicaId>,
     /// The candidate that got this replica's vote in `promised` since its start, so that a repeated request gets the
-    /// same answer.
+    /// same response.
     pub(crate) voted_for: Option<ReplicaId>,
-    /// The replicas that were asked to lead in this replica's place, since a leader was last heard.
+    /// The replicas that were asked to lead instead of this one, since a leader was last heard from.
     pub(crate) deferred_to: BTreeSet<ReplicaId>,
     /// Highest ballot anyone claimed to have promised: a candidacy must be above it.
     pub(crate) learnt: Ballot,
@@ -67,9 +67,9 @@ pub struct Replica {
     pub(crate) is_quiesced: bool,
     /// Highest leader priority among the voters, as last heard of a leader.
     pub(crate) preferred: u8,
-    /// This replica is no member any more, says the membership of this index.
+    /// The index of the membership that removed this replica.
     pub(crate) removed: Option<Index>,
-    /// Where replicas outside the membership live that spoke to us.
+    /// The nodes of recent senders outside the membership.
     pub(crate) contacts: Contacts,
     /// Paxos-Raft: entries of the leader that do not cover the log yet.
     pub(crate) staged: Option<Staged>,
@@ -79,7 +79,7 @@ pub struct Replica {
     pub(crate) suspicious: u64,
 }
 
-/// The role with what only it needs.
+/// The role, with its state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum RoleState {
     Follower,
@@ -89,8 +89,8 @@ pub(crate) enum RoleState {
 }
 
 impl Replica {
-    /// The replica described by `config`, in the state found on disk. A state that no correct replica can have left
-    /// there is a fault, and so is a timing that cannot work.
+    /// Creates the replica from the state found on disk. Returns a fault if no correct replica can have written that
+    /// state, or if the timeouts are invalid.
     pub fn new(config: Config, recovered: Recovered, now: Instant) -> Result<Self, Fault> {
         if config.heartbeat_interval.is_zero() || config.election_timeout < config.heartbeat_interval * 2 {
             return Err(Fault::Refused(format!(
@@ -112,8 +112,8 @@ impl Replica {
             let detail = format!("applied {} before the log's base {}", mark.position.index, log.base().index);
             return Err(Fault::Corrupt { place: "mark".into(), detail });
         }
-        // The state machine may have been flushed before the log. What it holds is committed, so a log that does not
-        // reach it, or tells another history there, has nothing to add.
+        // The state machine may have been flushed before the log. Its contents are committed, so a log that does not
+        // reach it, or that conflicts with it, is discarded.
         let history = config.protocol.history(log.stamp(mark.position.index), mark.position.stamp);
         if history == History::Other {
             log = Log::new(mark.position);
@@ -170,14 +170,14 @@ impl Replica {
         }
         replica.reset_election_timer();
         if replica.is_sole_voter() {
-            // Nobody else could be disturbed.
+            // A sole voter can campaign at once.
             replica.election_deadline = now;
         }
         Ok(replica)
     }
 
-    /// Takes a message. Whatever it says, the replica stays sound; what contradicts the protocol is dropped and counted
-    /// in [`Status::suspicious`].
+    /// Handles a message. No message can corrupt the replica: one that violates the protocol is dropped and counted in
+    /// [`Status::suspicious`].
     pub fn step(&mut self, now: Instant, message: Message) {
         self.advance(now);
         if self.removed.is_some() {
@@ -223,7 +223,7 @@ impl Replica {
         }
     }
 
-    /// Takes the time. Must be called when [`next_deadline`](Self::next_deadline) is reached, and may be called any
+    /// Advances the time. Must be called when [`next_deadline`](Self::next_deadline) is reached, and may be called any
     /// time; must not wait for the disk, since a leader with a stalled disk has to notice it here.
     pub fn tick(&mut self, now: Instant) {
         self.advance(now);
@@ -258,7 +258,7 @@ impl Replica {
     /// The node that leads, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        // The ballot names the node; the replica id only says whether anyone leads it.
+        // The ballot identifies the node; the replica id only shows whether there is a leader.
         self.leader.map(|_| self.promised.node)
     }
 
@@ -268,19 +268,18 @@ impl Replica {
         matches!(self.role, RoleState::Leader(_))
     }
 
-    /// Whether records of this replica are on their way to the disk. Else [`Replica::persisted`] tells it nothing.
+    /// Whether records of this replica are being written. If not, [`Replica::persisted`] has no effect.
     #[must_use]
     pub fn is_writing(&self) -> bool {
         self.durable.oldest().is_some()
     }
 
-    /// Keeps no more than so many bytes of entries in memory that are only there for followers: who needs others gets
-    /// them from the disk.
+    /// Limits the entries cached only for followers to `bytes_max`. Older entries are loaded from disk.
     pub fn keep_recent(&mut self, bytes_max: usize) {
         self.log.evict_to(bytes_max);
     }
 
-    /// Whether this replica knows that it belongs to the group no more.
+    /// Whether this replica knows that it was removed.
     #[must_use]
     pub const fn is_removed(&self) -> bool {
         self.removed.is_some()
@@ -374,7 +373,7 @@ impl Replica {
         self.now = self.now.max(now);
     }
 
-    /// What policies may look at.
+    /// The state that policies may read.
     pub(crate) const fn view(&self) -> LogView<'_> {
         LogView { log: &self.log, accepted: self.accepted, commit: self.commit }
     }
@@ -388,7 +387,7 @@ impl Replica {
         membership.is_voter(self.id()) && membership.all_voters().count() == 1
     }
 
-    /// Raises the promise; records it before anything that rests on it.
+    /// Raises the promise; records it before anything that depends on it.
     pub(crate) fn promise(&mut self, ballot: Ballot) {
         assert!(ballot > self.promised, "promise {} cannot become {ballot}", self.promised);
         self.promised = ballot;
@@ -420,8 +419,8 @@ impl Replica {
         }
     }
 
-    /// Moves the accepted ballot: the whole log counts as accepted in `ballot` now. Not before that is durable, though,
-    /// so no acknowledgement, and not the own copy either, may rest on entries that were durable before.
+    /// Sets the accepted ballot, so that the whole log counts as accepted in `ballot`. Until that is durable, neither
+    /// an acknowledgement nor the replica's own copy may count entries that were durable before.
     pub(crate) fn accept_in(&mut self, ballot: Ballot) {
         self.accepted = ballot;
         self.record_hard();
@@ -429,7 +428,7 @@ impl Replica {
         self.durable.rewritten(self.commit.next());
     }
 
-    /// Gives up whatever role there is and follows `ballot`, led by `leader` if that is known.
+    /// Becomes a follower in `ballot`, with `leader` if that is known.
     pub(crate) fn become_follower(&mut self, ballot: Ballot, leader: Option<ReplicaId>) {
         if ballot > self.promised {
             self.promise(ballot);
@@ -487,7 +486,7 @@ impl Replica {
         self.durable.hold(message);
     }
 
-    /// Sends a message that tells the promise: not before the promise is durable.
+    /// Sends a message that reveals the promise, once the promise is durable.
     pub(crate) fn send_promise(&mut self, to: ReplicaId, ballot: Ballot, body: Body) {
         if self.durable.promised() == self.promised {
             self.send(to, ballot, body);

@@ -1,5 +1,5 @@
-//! What a leader sends at the end of a turn: to each follower the new entries that fit its window, so that everything
-//! proposed in a turn travels in one message; an empty append only if there is something to tell and no entry to send.
+//! What a leader sends at the end of a turn. Each follower gets the new entries that fit its window, so all proposals
+//! of a turn travel in one message. An empty append is sent only if there is information to send but no entry.
 
 use base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use base::{Ballot, Index, ReplicaId};
@@ -49,8 +49,8 @@ impl Replica {
         })
     }
 
-    /// The host read entries from the node's log for follower `to`: consecutive, from the index asked for, at least
-    /// one. An empty answer means that they could not be read; they are asked for again with the next heartbeat.
+    /// Handles entries that the host loaded for follower `to`: consecutive, starting at the requested index. An empty
+    /// result means that the load failed; it is retried with the next heartbeat.
     pub fn loaded(&mut self, now: base::Instant, to: ReplicaId, entries: Vec<Entry>) {
         self.advance(now);
         let RoleState::Leader(leadership) = &mut self.role else { return };
@@ -62,7 +62,7 @@ impl Replica {
                 && log.stamp(entry.index) == Some(entry.stamp)
                 && log.origin(entry.index) == Some(entry.origin)
         };
-        // The log may have moved on meanwhile; what does not fit any more is asked for anew.
+        // The log may have changed meanwhile. Entries that do not match are requested again.
         if asked == Some(peer.next) && (peer.next.0..).zip(&entries).all(fits) {
             peer.loaded = entries.into();
         }
@@ -90,7 +90,7 @@ impl Replica {
         peer.heard = self.now;
         if peer.acknowledged(position.index, Index(0), base) {
             if peer.mode == Mode::Snapshot {
-                // The log was compacted past the snapshot while it was on its way: this takes another one.
+                // The log was compacted past the snapshot while it was in flight: this takes another one.
                 let next = peer.matched.next();
                 peer.restart(Mode::Probe { waiting: false }, next);
             }
@@ -100,7 +100,7 @@ impl Replica {
     }
 }
 
-/// Whether the follower should hear of the commit index now. While probing or behind a snapshot it could not use it.
+/// Whether to send the commit index to the follower. It is useless during a probe or a snapshot.
 fn tells_commit(peer: &Progress, commit: Index) -> bool {
     peer.mode == Mode::Replicate && peer.commit_sent < commit
 }
@@ -120,12 +120,12 @@ struct Turn<'a> {
     slice: Option<Slice>,
 }
 
-/// What was cut out of the log last: entries from `from` on, as many as `bytes_max` allow. They are sent at once.
+/// The last slice taken from the log: entries starting at `from`, up to `bytes_max`. They are sent at once.
 struct Slice {
     from: Index,
     bytes_max: usize,
     bytes: usize,
-    /// The place of the message that holds them.
+    /// The position of the message that holds them.
     message: usize,
 }
 
@@ -135,7 +135,7 @@ impl Turn<'_> {
             peer.mode = Mode::Probe { waiting: false };
         }
         if peer.heartbeat_due && peer.loaded.is_empty() {
-            // A load may have come to nothing.
+            // A load may have failed.
             peer.loading = None;
         }
         let asks = peer.heartbeat_due || peer.confirm_due;
@@ -181,7 +181,7 @@ impl Turn<'_> {
         (Entries::default(), 0)
     }
 
-    /// Entries in memory from `from` on. Followers that keep up get the same: it is looked for once.
+    /// Cached entries starting at `from`. Followers that keep up need the same slice, so it is computed once.
     fn cached_entries(&mut self, from: Index, bytes_max: usize) -> (Entries, usize) {
         if let Some(slice) = &self.slice
             && (slice.from, slice.bytes_max) == (from, bytes_max)
@@ -201,7 +201,7 @@ impl Turn<'_> {
     }
 
     fn append(&mut self, id: ReplicaId, peer: &mut Progress, entries: Entries, bytes: usize, confirm_seq: u64) {
-        // Behind a snapshot nothing can be compared but the base, which tells when the follower has caught up.
+        // During a snapshot only the base can be compared. A match there shows that the follower has caught up.
         let meets = if peer.mode == Mode::Snapshot { self.log.base().index } else { peer.next.prev() };
         let prev = self.log.position(meets).unwrap_or(self.log.base());
         let count = entries.len() as u64;

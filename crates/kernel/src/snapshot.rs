@@ -13,17 +13,16 @@ use crate::ready::Record;
 use crate::replica::Replica;
 
 impl Replica {
-    /// Whether a snapshot at `mark` would be news. The host asks before it starts to receive one, and again directly
-    /// before it installs it: by then the log may have overtaken it.
+    /// Whether a snapshot at `mark` is ahead of this replica. The host checks before it starts receiving one, and again
+    /// just before installing it, since the log may have overtaken it.
     #[must_use]
     pub fn wants_snapshot(&self, mark: &Mark) -> bool {
         let is_news = mark.position.index > self.commit || planted(Defect::SnapshotRollback);
         self.removed.is_none() && is_news && mark.membership.is_sound()
     }
 
-    /// The host begins, or gives up, to replace the state machine by a snapshot. Until [`Self::snapshot_installed`]
-    /// nothing is handed out, since neither may run ahead of the other; votes, acknowledgements and everything else go
-    /// on.
+    /// The host starts or aborts the installation of a snapshot. Until [`Self::snapshot_installed`], no entries are
+    /// handed out, since neither may run ahead of the other. Votes, acknowledgements and everything else continue.
     pub fn snapshot_installing(&mut self, installing: bool) {
         self.installing = installing;
     }
@@ -77,8 +76,8 @@ impl Replica {
         self.notice_removal(&before);
     }
 
-    /// The host keeps the state up to `to` durably elsewhere, so the log need not: false if that is not applied yet,
-    /// and nothing happens. Entries not yet durable are kept in any case.
+    /// Compacts the log up to `to`, which the host has stored durably. Returns false and does nothing if `to` is not
+    /// applied yet. Entries that are not yet durable are always kept.
     pub fn compact(&mut self, to: Index) -> bool {
         if to > self.log.applied() {
             return false;

@@ -1,14 +1,14 @@
 //! A replica without its clock, for a model checker that enumerates all states.
 //!
-//! A replica compares instants to answer a handful of questions: is it time for an election, for a heartbeat, to give
-//! up a handover; was the leader, or a quorum, heard lately; does the disk write. A checker does not want to know
-//! *when* the answer changes but to try both answers at any moment. [`Replica::assume`] moves every instant the replica
-//! holds to where the wanted answers are given, counted from one constant `now`; two replicas that differ only in time
-//! become equal. It also erases the election jitter, the numbers of finished batches and the nodes of replicas outside
-//! the membership, which only the host asks for.
+//! A replica compares instants to evaluate a few conditions: whether an election or a heartbeat is due, a transfer has
+//! timed out, the leader or a quorum was heard from recently, or the disk has stalled. A checker must explore both
+//! outcomes at every step, regardless of *when* they change. [`Replica::assume`] sets every instant in the replica,
+//! relative to one constant `now`, so that the conditions have the desired values. Two replicas that differ only in
+//! time then become equal. It also erases the election jitter, the numbers of completed batches and the nodes of
+//! replicas outside the membership, which only the host reads.
 //!
-//! Invariant: no decision of the replica about safety depends on what is erased here. No lease rests on the clock, so
-//! whatever a checker assumes, a cluster with some clocks, however slow or fast, could have done.
+//! Invariant: no safety decision depends on what is erased here. No lease depends on the clock, so whatever a checker
+//! assumes could happen in a cluster with sufficiently slow or fast clocks.
 
 use base::{Instant, Prng};
 
@@ -33,7 +33,7 @@ impl Replica {
     /// Puts the replica at `now` as if `lapse` had passed. `now` must be more than an election timeout.
     pub fn assume(&mut self, now: Instant, lapse: Lapse) {
         let timeout = self.config.election_timeout;
-        assert!(now > Instant(0) + timeout, "no room before {now:?} for {timeout:?}");
+        assert!(now > Instant(0) + timeout, "{now:?} is not later than the timeout {timeout:?}");
         let is_heard = matches!(lapse, Lapse::Nothing | Lapse::Heartbeat | Lapse::Transfer);
         let heard = if is_heard { now } else { now - timeout };
         let due = |is_due: bool| if is_due { now } else { now + timeout };

@@ -107,8 +107,8 @@ pub fn encode_membership(membership: &Membership, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads one membership. Whether it makes sense is asked elsewhere; that lists ascend without repetition is asked here,
-/// so that equal memberships have equal bytes.
+/// Reads one membership. Its validity is checked elsewhere. This only checks that lists are strictly ascending, so that
+/// equal memberships have equal encodings.
 pub fn decode_membership(reader: &mut Reader) -> Result<Membership, DecodeError> {
     let index = index(reader)?;
     let mut nodes = BTreeMap::new();
@@ -349,7 +349,7 @@ const REPEATED: u8 = 0x80;
 
 fn entries(reader: &mut Reader) -> Result<Entries, DecodeError> {
     let count = reader.varint("number of entries")?;
-    // An entry takes two bytes at least, so a count beyond that is a lie and must not size an allocation.
+    // An entry takes at least two bytes, so a higher count is corrupt and must not size an allocation.
     let count = usize::try_from(count).ok().filter(|count| *count <= reader.remaining() / 2);
     let count = count.ok_or_else(|| reader.error("number of entries"))?;
     if count == 0 {

@@ -6,7 +6,7 @@
 //! | 2 | who gets a vote | [`Protocol::grant`] | last entry not behind | anyone | anyone | accepted not behind |
 //! | 3 | a vote carries | [`Protocol::grant`] | nothing | all after the commit | end of log | what is lacking |
 //! | 4 | winner's log | [`Protocol::build_log`] | own | per slot highest stamp | best of quorum | own and lacking |
-//! | 5 | stamped anew | [`Protocol::build_log`] | nothing | all after its commit | nothing | what it lacked |
+//! | 5 | restamped | [`Protocol::build_log`] | nothing | all after its commit | nothing | what it lacked |
 //! | 6 | append connects | [`Protocol::accept`] | equal stamps | leader's stamp | as Raft | as Raft, and covers |
 //! | 7 | overwrites | [`Protocol::accept`] | from a conflict on | its slots only | as Raft | as Raft |
 //! | 8 | counting commits | [`Protocol::may_commit`] | leader's stamps | all | as Raft | all |
@@ -14,11 +14,11 @@
 //! | 10 | who elects | [`Protocol::electorate`] | last membership | all uncommitted | as Multi-Paxos | as Multi-Paxos |
 //! | 11 | a known stamp proves | [`Protocol::history`] | the prefix | what is decided | as Raft | as Multi-Paxos |
 //!
-//! In 3, the commit is that of the candidate. In 6, a place up to the commit index always connects. In 9, Zab waits
+//! In 3, the commit is that of the candidate. In 6, an index up to the commit index always connects. In 9, Zab waits
 //! until the leader's epoch start is committed.
 //!
 //! The functions see a [`LogView`] and return a plan; the kernel executes plans and is the only writer of state. The
-//! points interact (2 with 8, 5 with 7 and 11), which is why they stand in one table and not behind a trait.
+//! points interact (2 with 8, 5 with 7 and 11), which is why they are in one table and not behind a trait.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ mod zab;
 /// only if that fails.
 const LAG_ENTRIES_MAX: u64 = 4 * APPEND_ENTRIES_MAX as u64;
 
-/// What a policy may look at.
+/// The state that a policy may read.
 pub(crate) struct LogView<'a> {
     pub(crate) log: &'a Log,
     pub(crate) accepted: Ballot,
@@ -81,7 +81,7 @@ impl Vote {
         Index(self.suffix_from.0 + self.suffix.len() as u64)
     }
 
-    /// Whether all entries have arrived. Only then does the vote count: it says nothing about the others.
+    /// Whether all entries have arrived. Only then does the vote count: it does not cover the missing ones.
     pub(crate) fn is_complete(&self) -> bool {
         self.next() > self.last.index
     }
@@ -92,8 +92,8 @@ impl Vote {
     }
 }
 
-/// The vote that carries what follows `index`. Without a part of it, it would say nothing about the slots left out: if
-/// they are no longer in memory there is no vote.
+/// A vote that carries the entries after `index`. A partial suffix would not cover the omitted slots, so the vote is
+/// refused if they have been evicted from memory.
 fn suffix_after(log: &Log, index: Index) -> Grant {
     match index.next() {
         from if from < log.cached_from() => Grant::Refuse,
@@ -101,10 +101,10 @@ fn suffix_after(log: &Log, index: Index) -> Grant {
     }
 }
 
-/// Points 4 and 5: how a winner's log comes about.
+/// Points 4 and 5: how the winner's log is built.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LogPlan {
-    /// Own entries up to here stay; those above go.
+    /// Own entries up to here are kept, and later ones truncated.
     pub(crate) keep_to: Index,
     /// Entries of voters, consecutive: they replace what the log has at their indexes, and follow its end.
     pub(crate) adopt: Vec<Entry>,
@@ -132,7 +132,7 @@ pub(crate) enum AcceptPlan {
     Write {
         /// Cut the log from here first.
         truncate_from: Option<Index>,
-        /// So many leading entries of the append are held already.
+        /// The number of leading entries of the append that the log already has.
         skip: usize,
         /// The others are written under this stamp instead of their own. A slot that exists is overwritten and the
         /// slots after it are kept.
@@ -193,8 +193,8 @@ impl Protocol {
         }
     }
 
-    /// Whether a candidate that gets this vote should let the voter lead. A hint: it asks once, and if that leads to
-    /// nothing it fetches what it lacks.
+    /// Whether a candidate that receives this vote should defer to the voter. Only a hint: it asks once, and otherwise
+    /// fetches what it lacks.
     pub(crate) fn defers_to(self, me: &LogView<'_>, vote: &Vote) -> bool {
         match self {
             // In Raft a voter's log may be longer, but it is not newer. In Zab the best of a quorum is asked.
@@ -260,8 +260,8 @@ impl Protocol {
         }
     }
 
-    /// Point 11: what a log knows whose entry at an index carries `ours` (nothing: it ends before), while the state
-    /// machine or a snapshot holds that index with the stamp `theirs`.
+    /// Point 11: compares the log's stamp at an index (`ours`, or `None` if the log ends earlier) with that of the
+    /// state machine or a snapshot (`theirs`).
     pub(crate) fn history(self, ours: Option<Ballot>, theirs: Ballot) -> History {
         match (self, ours) {
             (_, Some(stamp)) if stamp == theirs => History::Same,

@@ -1,5 +1,5 @@
-//! Multi-Paxos in the shape of a log (Lamport, "The part-time parliament", 1998, and "Paxos made simple", 2001; for the
-//! shape Howard and Mortier, "Paxos vs Raft", 2020).
+//! Multi-Paxos over a log (Lamport, "The part-time parliament", 1998, and "Paxos made simple", 2001; for the log
+//! structure, Howard and Mortier, "Paxos vs Raft", 2020).
 //!
 //! Every slot of the log is one instance of Paxos. A promise covers all slots at once, so prepare is `Elect` and a
 //! promise is a vote that carries what the voter accepted: its entries after the candidate's commit index. For each
@@ -7,23 +7,23 @@
 //! append means "accept these in my ballot", whatever stamps its entries carry.
 //!
 //! Why nothing chosen is lost: if a value is chosen in slot i, every later quorum of votes contains a replica that
-//! accepted it there, or something of a higher ballot, and by induction over ballots that is the same value. It rests
-//! on three things that Raft does differently, and that must not be mixed with Raft's ways:
-//! - *Slots are overwritten one by one and the suffix stays* ([`accept`]). Cutting at the first conflict takes back
+//! accepted it there, or something of a higher ballot, and by induction over ballots that is the same value. This
+//! depends on three things that Raft does differently, and that must not be mixed with Raft's rules:
+//! - *Slots are overwritten one by one and the suffix stays* ([`accept`]). Truncating at the first conflict revokes
 //!   acceptances: F holds x and y, y is chosen by F and G; a leader whose first append holds only x makes F forget y.
-//! - *Logs are merged by slot*, never adopted whole: after stamping anew, "best last stamp" does not mean "has all".
+//! - *Logs are merged by slot*, never adopted whole: after restamping, "best last stamp" does not mean "has all".
 //! - *Stamps at or below the commit index are never compared*: they differ between replicas that agree.
 //!
 //! In-order acceptance is kept nevertheless: a follower acknowledges index i only if every slot from its commit index
-//! up to i carries the leader's ballot, and a log has no holes. So a vote is one stretch of entries.
+//! up to i carries the leader's ballot, and a log has no holes. So a vote is one contiguous run of entries.
 //!
 //! Unlike the textbook: one ballot for all slots, no holes and so no no-op fillers, an
 //! [`EntryKind::EpochStart`](crate::EntryKind::EpochStart) at the start of every ballot, and no separate learners: the
-//! commit index tells. Left out: a record that changes stamps without their payloads. What a new leader stamps anew is
-//! written again whole; that is at most what was undecided.
+//! commit index replaces them. Not implemented: a record that changes stamps without their payloads. What a new leader
+//! restamps is rewritten in full; that is at most what was undecided.
 //!
-//! The price: votes carry entries, so a candidate that lags costs time, and undecided entries of a dead leader are
-//! committed by its successor more often than in Raft. The gain: any replica that reaches a quorum can lead, however
+//! The cost: votes carry entries, so a candidate that lags costs time, and undecided entries of a dead leader are
+//! committed by its successor more often than in Raft. The benefit: any replica that reaches a quorum can lead, however
 //! far it lags, unless what it lacks is no longer in the voters' memory; then it gets no vote and waits for a leader's
 //! snapshot.
 
@@ -36,7 +36,7 @@ use bytes::Bytes;
 use super::{AcceptPlan, AppendView, Claim, Grant, LogPlan, LogView, Vote, suffix_after};
 use crate::entry::{Entry, Position};
 
-/// Anyone above the promise, if what it lacks can be sent along.
+/// Votes for any candidate above the promise, if the entries that it lacks can be sent.
 pub(super) fn grant(me: &LogView<'_>, claim: &Claim) -> Grant {
     suffix_after(me.log, claim.commit)
 }
@@ -73,14 +73,14 @@ pub(super) fn accept(me: &LogView<'_>, append: &AppendView<'_>) -> AcceptPlan {
     let verified = me.log.stamped_until(me.commit.next(), append.ballot);
     let prev = append.prev.index;
     if prev > verified {
-        // The stamp says that there is nothing to compare: here the logs meet.
+        // The leader's own ballot as the stamp means that the logs match here without a comparison.
         return AcceptPlan::Reject { hint: Position { index: verified, stamp: append.ballot } };
     }
     let end = Index(prev.0 + append.entries.len() as u64);
     let skip = usize::try_from(verified.min(end).0 - prev.0).expect("no more than there are entries");
     let matched = end.max(verified);
-    // Past the log that the leader was elected with, older acceptances mean nothing: none of its voters had one there,
-    // so nothing was chosen. They go, so that the log ends where the leader's does.
+    // Past the log that the leader was elected with, older acceptances are irrelevant: none of its voters had one
+    // there, so nothing was chosen. They are truncated, so that the log ends where the leader's does.
     let is_stale_tail = matched >= append.sync_index && me.log.last() > matched;
     let mut truncate_from = is_stale_tail.then(|| matched.next());
     if planted(Defect::PaxosTruncates) && verified < end.min(me.log.last()) {

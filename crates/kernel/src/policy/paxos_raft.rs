@@ -1,17 +1,17 @@
 //! Paxos-Raft: Raft's log and elections with the freedom of Multi-Paxos to choose a leader that lags, in the manner of
 //! Raft* (Wang, Mu, Cui, Yi, Chen, Li, "On the parallels between Paxos and Raft, and how to port optimizations", 2019).
-//! It is specified here by itself; it is not claimed to be the paper's algorithm line by line.
+//! This module is its specification; it does not follow the paper line by line.
 //!
-//! One more durable ballot per replica, *accepted*: the leader of which the whole undecided log is a prefix. It takes
-//! the place of stamps wherever logs are compared:
-//! - *A vote* asks only that the candidate's accepted ballot is not below the voter's. A shorter log may win; voters
-//!   return what the candidate lacks, and for each such slot it takes the entry of the voter that accepted last.
+//! One more durable ballot per replica, *accepted*: the leader of which the whole undecided log is a prefix. It
+//! replaces stamps wherever logs are compared:
+//! - *A vote* requires only that the candidate's accepted ballot is not below the voter's. A shorter log may win;
+//!   voters return what the candidate lacks, and for each such slot it takes the entry of the voter that accepted last.
 //!   Those entries, and no others, are stamped with the new ballot: stamps stay monotone along the log, so that, as in
 //!   Raft, equal stamps at an index mean equal logs up to there.
-//! - *An append covers* ([`accept`]): it is taken only if it reaches the end of the follower's log, or of the log its
-//!   leader was elected with. Then the follower's log is a prefix of the leader's, and the accepted ballot moves with
-//!   it in one atomic batch. Otherwise the follower would lose entries it accepted earlier and still count as current.
-//!   What does not fit one message is staged in memory until it covers.
+//! - *An append covers* ([`accept`]): it is accepted only if it reaches the end of the follower's log, or of the log
+//!   its leader was elected with. Then the follower's log is a prefix of the leader's, and the accepted ballot moves
+//!   with it in one atomic batch. Otherwise the follower would lose entries it accepted earlier and still count as
+//!   current. What does not fit one message is staged in memory until it covers.
 //! - *Entries of any stamp commit by counting*: a replica that counts has accepted the whole log in this ballot, and
 //!   gives no vote to a candidate with a lower accepted ballot. Under Raft's vote this would be figure 8 again.
 //!
@@ -20,12 +20,12 @@
 //! ballot and equal ballots mean equal prefixes; for slots beyond its log it takes the highest. Coverage means that
 //! nothing up to the leader's synchronization index is un-accepted, and beyond that index nothing older can be chosen.
 //!
-//! A log that is only part of what a snapshot replaced keeps its suffix and its accepted ballot, whatever the stamps
-//! say: either the slots agree, or the suffix contradicts what is decided and its owner cannot win before it is
+//! A log that is only part of what a snapshot replaced keeps its suffix and its accepted ballot, regardless of the
+//! stamps: either the slots agree, or the suffix contradicts what is decided and its owner cannot win before it is
 //! replaced.
 //!
-//! Left out: the optimizations that the paper ports. The price: the coverage rule, and the least practical experience
-//! of the four protocols.
+//! Not implemented: the optimizations that the paper ports. The cost: the coverage rule, and the least practical
+//! experience of the four protocols.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ pub(super) fn grant(me: &LogView<'_>, claim: &Claim) -> Grant {
     if is_current { suffix_after(me.log, claim.last.index) } else { Grant::Refuse }
 }
 
-/// The own log, and behind it slot by slot the entry of the voter that accepted last.
+/// The candidate's log, extended slot by slot with the entry of the voter that accepted last.
 pub(super) fn build_log(me: &LogView<'_>, votes: &BTreeMap<ReplicaId, &Vote>, ballot: Ballot) -> LogPlan {
     let first = me.log.last().next();
     let newest = |index: Index| {
@@ -64,8 +64,8 @@ pub(super) fn accept(me: &LogView<'_>, append: &AppendView<'_>) -> AcceptPlan {
     let prev = append.prev;
     let last = me.log.last();
     let is_prefix = me.accepted == append.ballot;
-    // What this leader sent needs no comparison. Nor could it bear one after a restart: decided entries keep the stamps
-    // they had, and how far the log is decided may be forgotten.
+    // Entries from this leader need no comparison. After a restart one could even fail: committed entries keep their
+    // old stamps, and the commit index may have been lost.
     let is_known = prev.index <= me.commit || (is_prefix && prev.index <= last);
     if !is_known && me.log.stamp(prev.index) != Some(prev.stamp) {
         return AcceptPlan::Reject { hint: hint(me, append) };
@@ -81,8 +81,8 @@ pub(super) fn accept(me: &LogView<'_>, append: &AppendView<'_>) -> AcceptPlan {
     }
     let same = |(index, stamp)| index <= me.commit || me.log.stamp(index) == Some(stamp);
     let skip = append.entries.iter().take_while(|entry| same((entry.index, entry.stamp))).count();
-    // What differs goes, and so does what is left past the append: it lies past the log that the leader was elected
-    // with, where nothing older can be chosen.
+    // Truncate conflicting entries, and any past the append: those are beyond the log that the leader was elected with,
+    // where nothing older can be chosen.
     let kept_to = Index(prev.index.0 + skip as u64).max(me.commit);
     let truncate_from = (kept_to < last).then(|| kept_to.next());
     AcceptPlan::Write { truncate_from, skip, restamp: None, accepted: Some(append.ballot), matched: end }

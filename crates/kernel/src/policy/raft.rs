@@ -1,7 +1,7 @@
-//! Raft's answers (Ongaro and Ousterhout 2014; thesis chapter 3), with (round, node) pairs as terms.
+//! The Raft policy (Ongaro and Ousterhout 2014; thesis chapter 3), with (round, node) pairs as terms.
 //!
-//! Invariant: two logs that agree on the stamp of an index agree on everything up to it (Log Matching). It rests on
-//! stamps being origins, on [`accept`] comparing the stamp before it writes, and on cutting at the first conflict.
+//! Invariant: two logs that agree on the stamp of an index agree on everything up to it (Log Matching). It depends on
+//! stamps being origins, on [`accept`] comparing the stamp before it writes, and on truncating at the first conflict.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +30,8 @@ pub(super) fn build_log(me: &LogView<'_>, _votes: &BTreeMap<ReplicaId, &Vote>, _
 }
 
 /// Thesis 3.5, with two refinements. Entries up to the commit index agree with every leader's by Leader Completeness,
-/// so `prev` may lie below a compacted prefix whose stamps are gone. And only a *conflict* cuts the log: a message that
-/// was overtaken by a later one must not take back what that one wrote.
+/// so `prev` may lie below a compacted prefix whose stamps are gone. And only a *conflict* truncates the log: a message
+/// that was overtaken by a later one must not undo what that one wrote.
 pub(super) fn accept(me: &LogView<'_>, append: &AppendView<'_>) -> AcceptPlan {
     let prev = append.prev;
     match me.log.stamp(prev.index) {
@@ -113,8 +113,8 @@ mod tests {
         }
     }
 
-    /// Figure 7 of the Raft paper: followers (a) to (f) of a leader with 1 1 1 4 4 5 5 6 6 6, and what an append after
-    /// its last entry gets for an answer.
+    /// Figure 7 of the Raft paper: followers (a) to (f) of a leader with 1 1 1 4 4 5 5 6 6 6, and their responses to an
+    /// append after its last entry.
     #[test]
     fn the_followers_of_figure_7_say_where_to_try_next() {
         for (name, follower, expected) in [

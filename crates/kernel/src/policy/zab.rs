@@ -1,13 +1,13 @@
 //! Zab, ZooKeeper's atomic broadcast (Junqueira, Reed, Serafini, "Zab: high-performance broadcast for primary-backup
-//! systems", 2011), in the shape of a log.
+//! systems", 2011), over a log.
 //!
-//! Its phases, in our words. *Discovery*: a prospective leader asks a quorum for the highest epoch each has promised
-//! and takes the next one. The question is the pre-vote, whose answers carry promises. A replica that is asked to lead
-//! does not repeat the question, since the replica that asked it had a quorum's promises. Then `Elect` is NEWEPOCH and
-//! a vote is the acknowledgement with the voter's history, told by its end. *Synchronization*: the leader makes the
-//! best history of a quorum its own ([`build_log`]) and brings a quorum to it; its epoch start is NEWLEADER, and
-//! acknowledging the epoch start acknowledges the history. *Broadcast*: only when the epoch start is committed are
-//! proposals taken ([`accepts_proposals`]).
+//! Its phases map to the kernel as follows. *Discovery*: a prospective leader asks a quorum for the highest epoch each
+//! has promised and takes the next one. The request is the pre-vote, whose responses carry promises. A replica that is
+//! asked to lead does not repeat it, since the replica that asked it had a quorum's promises. Then `Elect` is NEWEPOCH
+//! and a vote is the acknowledgement with the voter's history, identified by its last position. *Synchronization*: the
+//! leader makes the best history of a quorum its own ([`build_log`]) and brings a quorum to it; its epoch start is
+//! NEWLEADER, and acknowledging the epoch start acknowledges the history. *Broadcast*: only when the epoch start is
+//! committed are proposals accepted ([`accepts_proposals`]).
 //!
 //! The best history is that of the greatest (last stamp, last index). If another voter has it, that voter is asked to
 //! lead at once. If it cannot, because it does not reach a quorum or its disk hangs, the candidate fetches the history
@@ -18,16 +18,15 @@
 //! member's contains it, by induction over epochs: it is Raft's argument with the comparison made by the candidate
 //! instead of by the voters.
 //!
-//! The paper keeps two numbers, the promised epoch and the current epoch, and real bugs came from writing the current
-//! epoch down before the history it stands for (ZOOKEEPER-3911, 4643, 4646, 4685). Here the current epoch is the
-//! epoch-start entry in the log and the log has one order on disk, so that mistake cannot be written down without a
-//! number of its own; with `Defect::EpochApart` planted it gets one. Epoch and counter are 64 bits each and are not
-//! packed (ZOOKEEPER-1277).
+//! The paper keeps two numbers, the promised epoch and the current epoch, and real bugs came from persisting the
+//! current epoch before the history that it describes (ZOOKEEPER-3911, 4643, 4646, 4685). Here the current epoch is the
+//! epoch-start entry in the log and the log has one order on disk, so that mistake is impossible without a separate
+//! number, which `Defect::EpochApart` adds. Epoch and counter are 64 bits each and are not packed (ZOOKEEPER-1277).
 //!
-//! Left out: ZooKeeper's separate election protocol (pre-vote and hand-over do its work), its DIFF, TRUNC and SNAP
-//! messages (the shared append and snapshot paths do), and observers (learners).
+//! Not implemented: ZooKeeper's separate election protocol (pre-vote and hand-over do its work), its DIFF, TRUNC and
+//! SNAP messages (the shared append and snapshot paths do), and observers (learners).
 //!
-//! The price is the slowest failover of the four: possibly a hand-over, and no write before a quorum is synchronized.
+//! The cost is the slowest failover of the four: possibly a hand-over, and no write before a quorum is synchronized.
 
 use std::collections::BTreeMap;
 

@@ -32,7 +32,7 @@ pub(crate) struct Invariants {
     chosen: BTreeMap<Index, Chosen>,
     /// A ballot in which, or before which, the entry was decided.
     chosen_by: BTreeMap<Index, Ballot>,
-    /// Reads under way: the highest index decided when they were asked.
+    /// Reads in progress: the highest index decided when they were asked.
     reads: BTreeMap<(u64, ReadId), Index>,
     pub(crate) members_ever: BTreeSet<ReplicaId>,
     pub(crate) counts: Counts,
@@ -70,7 +70,7 @@ impl Invariants {
         self.reads.insert((host, id), decided);
     }
 
-    /// Not taken: no answer will come.
+    /// Not taken: no response will come.
     pub(crate) fn read_refused(&mut self, host: u64, id: ReadId) {
         self.reads.remove(&(host, id));
     }
@@ -117,7 +117,7 @@ impl Invariants {
         }
         for (number, host) in &world.hosts {
             if let Some(replica) = &host.replica {
-                assert!(replica.status().suspicious == 0, "{number} met a message that cannot be");
+                assert!(replica.status().suspicious == 0, "{number} received an impossible message");
             }
         }
     }
@@ -163,7 +163,7 @@ impl Invariants {
             self.counts.chosen += 1;
             self.chosen.insert(index, new);
             let ballot = world.replica(host).map(|replica| replica.status().ballot);
-            self.chosen_by.insert(index, ballot.expect("who hands out is up"));
+            self.chosen_by.insert(index, ballot.expect("a replica that commits is running"));
         }
         let Some(leader) = world.replica(host).filter(|replica| replica.is_leader()) else { return };
         let keeps_stamps = keeps_stamps(world.protocol);

@@ -1,11 +1,11 @@
 //! Golden traces. A script under `testscripts/` is a sequence of blocks: commands, a line `---`, and the trace they
-//! must leave. `REWRITE_TRACES=1 cargo test -p kernel` writes the traces anew; commit a changed one only when you can
+//! must leave. `REWRITE_TRACES=1 cargo test -p kernel` rewrites the traces; commit a changed one only when you can
 //! explain it.
 //!
-//! The directory says which protocol runs the script: one by its name, or `all` of them. Where their traces differ, a
-//! block has several: `--- raft zab` begins the one that these two must leave.
+//! The directory determines which protocol runs the script: one by its name, or `all` of them. Where their traces
+//! differ, a block has several: `--- raft zab` begins the one that these two must leave.
 //!
-//! Every block runs against one cluster with a perfect disk and a network that delivers nothing unasked. Commands are
+//! Every block runs against one cluster with a perfect disk and a network that delivers only on command. Commands are
 //! listed in [`Script::command`].
 
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ impl Script {
         }
     }
 
-    /// Takes out of the network what `from` sent `to`; everything, if they are not named.
+    /// Removes the messages from `from` to `to` from the network, or all messages if none are named.
     fn take(&mut self, words: &[&str]) -> Vec<Message> {
         let wanted = |message: &Message| match words {
             [] => true,
@@ -74,7 +74,7 @@ impl Script {
 
     fn refusal<T>(out: &mut String, result: Result<T, Refusal>) {
         if let Err(refusal) = result {
-            writeln!(out, "refused: {refusal:?}").expect("a string grows");
+            writeln!(out, "refused: {refusal:?}").expect("writing to a string cannot fail");
         }
     }
 
@@ -95,7 +95,7 @@ impl Script {
                 let all: Vec<Member> = (1..=number(count)).map(member).collect();
                 (1..=number(count)).for_each(|one| world.add(one, Membership::initial(&all)));
             }
-            // A replica that nobody told anything.
+            // A new replica without a membership.
             ["join", one] => world.add(host(one), Membership::default()),
             // Disks, or state machines, answer only on command.
             ["manual", "sync"] => world.auto_sync = false,
@@ -117,7 +117,7 @@ impl Script {
             ["timeout", one] => world.timeout(host(one)),
             ["wait", ms] => world.now = world.now + Duration::from_millis(number(ms)),
             ["tick", one] => world.input(host(one), |replica, now| replica.tick(now)),
-            // Everyone else goes on until the deadline of one, who then notices it.
+            // Everyone else continues until the deadline of one, who then notices it.
             ["run-to", one] => {
                 let deadline = world.replica(host(one)).expect("is up").next_deadline();
                 let until = base::Instant(deadline.0 - 1);
@@ -141,7 +141,7 @@ impl Script {
             ["drop", rest @ ..] => {
                 for message in self.take(rest) {
                     if !self.quiet {
-                        writeln!(out, "lost: {}", trace::message(&message)).expect("a string grows");
+                        writeln!(out, "lost: {}", trace::message(&message)).expect("writing to a string cannot fail");
                     }
                 }
             }
@@ -151,7 +151,7 @@ impl Script {
                 self.world.net.extend(messages);
             }
             ["reverse"] => world.net.reverse(),
-            // Appends on their way carry so many entries and no more.
+            // Appends in flight carry so many entries and no more.
             ["shorten", from, to, count] => {
                 let (from, to) = (ReplicaId(host(from)), ReplicaId(host(to)));
                 for message in world.net.iter_mut().filter(|message| (message.from, message.to) == (from, to)) {
@@ -229,12 +229,12 @@ impl Script {
             ["compact", one, to] => {
                 let to = Index(number(to));
                 if !world.input(host(one), |replica, _| replica.compact(to)) {
-                    writeln!(out, "refused").expect("a string grows");
+                    writeln!(out, "refused").expect("writing to a string cannot fail");
                 }
             }
             ["snapshot", from, to] => {
                 if !world.transfer_snapshot(host(from), host(to)) {
-                    writeln!(out, "not wanted").expect("a string grows");
+                    writeln!(out, "not wanted").expect("writing to a string cannot fail");
                 }
             }
             ["snapshot-failed", from, to] => {
@@ -248,7 +248,7 @@ impl Script {
             ["replay-snapshot", name, to] => {
                 let (ballot, machine) = self.snapshots[*name].clone();
                 if !world.install(host(to), ballot, machine) {
-                    writeln!(out, "not wanted").expect("a string grows");
+                    writeln!(out, "not wanted").expect("writing to a string cannot fail");
                 }
             }
             ["status"] => self.status(out),
@@ -261,7 +261,7 @@ impl Script {
             ["state", one] => {
                 let commands = world.hosts[&host(one)].machine.commands.iter();
                 let words: Vec<_> = commands.map(|(_, value)| String::from_utf8_lossy(value).into_owned()).collect();
-                writeln!(out, "n{} holds {}", host(one), words.join(" ")).expect("a string grows");
+                writeln!(out, "n{} holds {}", host(one), words.join(" ")).expect("writing to a string cannot fail");
             }
             _ => panic!("unknown command: {line}"),
         }
@@ -276,7 +276,7 @@ impl Script {
                 _ => true,
             };
             if shown && !self.quiet {
-                writeln!(out, "{}", trace::event(event)).expect("a string grows");
+                writeln!(out, "{}", trace::event(event)).expect("writing to a string cannot fail");
             }
         }
         self.invariants.observe(&mut self.world);
@@ -286,7 +286,7 @@ impl Script {
     fn status(&self, out: &mut String) {
         for (number, host) in &self.world.hosts {
             let Some(replica) = &host.replica else {
-                writeln!(out, "n{number} is down").expect("a string grows");
+                writeln!(out, "n{number} is down").expect("writing to a string cannot fail");
                 continue;
             };
             let status = replica.status();
@@ -302,7 +302,7 @@ impl Script {
                 status.applied,
                 trace::membership(&status.membership)
             )
-            .expect("a string grows");
+            .expect("writing to a string cannot fail");
         }
     }
 }

@@ -55,7 +55,7 @@ struct Walk {
     next_read: u64,
     next_value: u64,
     next_host: u64,
-    /// Snapshots on their way.
+    /// Snapshots in flight.
     late: Vec<(u64, Ballot, Machine)>,
     retired: BTreeSet<u64>,
     /// Everyone that was ever part of a change.
@@ -221,7 +221,7 @@ impl Walk {
                 let mut others = others.filter(|voter| *voter != message.from && *voter != message.to);
                 return others.next().map(|from| Message { from, ..message.clone() });
             }
-            // Up to what the leader has at all, else the answer is refused as impossible.
+            // Up to what the leader has at all, else the response is refused as impossible.
             (Defect::UnverifiedSuffix, Body::Append { prev, entries, .. })
                 if entries.is_empty()
                     && message.ballot >= status.ballot
@@ -352,9 +352,9 @@ impl Walk {
         self.retired.insert(host);
         // Whoever decided it may have crashed since, so that none of those that run holds it any more.
         let index = self.world.replica(host).and_then(|replica| replica.status().removed).expect("is removed");
-        assert!(self.invariants.is_decided_membership(index), "{host} believes to be removed by {index}");
+        assert!(self.invariants.is_decided_membership(index), "{host} considers itself removed by {index}");
         let outdated = newest.index < index;
-        assert!(outdated || !newest.contains(ReplicaId(host)), "{host} believes to be removed from {newest:?}");
+        assert!(outdated || !newest.contains(ReplicaId(host)), "{host} considers itself removed from {newest:?}");
         self.invariants.counts.removed += 1;
         self.invariants.forget_reads(host);
         self.world.hosts.remove(&host);
@@ -407,7 +407,7 @@ impl Walk {
         }
     }
 
-    /// I15: with everything up and connected, the group elects, decides, answers every read and becomes equal.
+    /// I15: with everything up and connected, the group elects, decides, serves every read and converges.
     fn heal(&mut self) {
         self.world.auto_sync = true;
         self.world.auto_apply = true;
@@ -420,7 +420,7 @@ impl Walk {
             self.world.apply(host);
             self.world.settle(host);
         }
-        // No snapshot is on its way any more.
+        // No snapshot is in flight any more.
         for leader in self.world.leaders() {
             for to in self.world.hosts.keys().copied().collect::<Vec<_>>() {
                 self.world.input(leader, |replica, _| replica.snapshot_failed(ReplicaId(to)));
@@ -485,7 +485,10 @@ fn walk(profile: Profile, seeds: std::ops::Range<u64>) -> (Counts, Duration) {
 const STEPS: usize = 4000;
 
 fn assert_rich(counts: &Counts, changes: bool) {
-    assert!(counts.leaders > 50 && counts.chosen > 500 && counts.reads > 50, "a walk that goes nowhere: {counts:?}");
+    assert!(
+        counts.leaders > 50 && counts.chosen > 500 && counts.reads > 50,
+        "the walk made too little progress: {counts:?}"
+    );
     assert!(counts.snapshots > 5 && counts.restarts > 50 && counts.refused_reads > 5, "nothing happened: {counts:?}");
     assert!(!changes || counts.configs > 20, "no membership changed: {counts:?}");
 }

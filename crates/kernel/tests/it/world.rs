@@ -1,5 +1,5 @@
-//! A cluster of real replicas with a test's disk, network and clock. One input at a time; after each the replica's
-//! turn is ended and checked.
+//! A cluster of real replicas with a simulated disk, network and clock. Inputs are given one at a time, and after each
+//! the replica's turn is ended and checked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(crate) struct Host {
     role: Role,
 }
 
-/// What a turn brought to light, for traces and invariants.
+/// The output of a turn, for traces and invariants.
 pub(crate) enum Event {
     Sent(Message),
     Role(u64, Role),
@@ -153,7 +153,7 @@ impl World {
     /// Ends turns until the replica wants nothing more.
     fn turn(&mut self, number: u64) {
         for round in 0.. {
-            assert!(round < 1000, "replica {number} never comes to rest");
+            assert!(round < 1000, "replica {number} never becomes idle");
             let now = self.now;
             let host = self.host(number);
             let replica = host.replica.as_mut().expect("the replica runs");
@@ -294,16 +294,16 @@ impl World {
         true
     }
 
-    /// Who leads, among those that say so of themselves.
+    /// The replicas that consider themselves leaders.
     pub(crate) fn leaders(&self) -> Vec<u64> {
         let leads = |host: &Host| host.replica.as_ref().is_some_and(Replica::is_leader);
         self.hosts.iter().filter(|(_, host)| leads(host)).map(|(number, _)| *number).collect()
     }
 
-    /// Delivers everything, in order, until nobody has anything more to say.
+    /// Delivers all messages in order until the network is empty.
     pub(crate) fn deliver_all(&mut self) {
         for round in 0.. {
-            assert!(round < 100_000, "the network never comes to rest");
+            assert!(round < 100_000, "the network never becomes idle");
             if self.net.is_empty() {
                 return;
             }
@@ -312,7 +312,7 @@ impl World {
         }
     }
 
-    /// Lets the time of `number` come, and only that replica notice.
+    /// Advances to the next deadline of `number`, and ticks only that replica.
     pub(crate) fn timeout(&mut self, number: u64) {
         let deadline = self.replica(number).expect("is up").next_deadline();
         self.now = self.now.max(deadline);
@@ -333,7 +333,7 @@ impl World {
         self.now = end;
     }
 
-    /// What everyone that runs says of itself.
+    /// The status of every running replica.
     pub(crate) fn status(&self) -> Vec<kernel::Status> {
         self.hosts.values().filter_map(|host| Some(host.replica.as_ref()?.status())).collect()
     }
