@@ -39,7 +39,7 @@ pub(crate) struct Candidacy {
     /// The replicas that were asked.
     asked: BTreeSet<ReplicaId>,
     /// Votes of others.
-    votes: BTreeMap<ReplicaId, Vote>,
+    pub(crate) votes: BTreeMap<ReplicaId, Vote>,
 }
 
 impl Replica {
@@ -104,16 +104,6 @@ impl Replica {
         }
     }
 
-    /// Planted: takes willingness for votes.
-    fn count_pre_votes(&mut self, granted: BTreeSet<ReplicaId>) {
-        let own = self.id();
-        let last = Position::default();
-        let nothing = Vote { accepted: Ballot::ZERO, last, suffix_from: Index(1), suffix: Vec::new() };
-        if let RoleState::Candidate(candidacy) = &mut self.role {
-            candidacy.votes.extend(granted.into_iter().filter(|voter| *voter != own).map(|v| (v, nothing.clone())));
-        }
-    }
-
     /// Starts an election. The requests are sent only once the promise is durable. Otherwise a restarted replica could
     /// reuse the ballot with another log while old votes are still in flight.
     fn campaign(&mut self, forced: bool) {
@@ -136,9 +126,9 @@ impl Replica {
             let body = Body::Elect { last, accepted, commit, forced, membership };
             if planted(Defect::BallotReused) {
                 self.send(to, self.promised, body);
-                continue;
+            } else {
+                self.send_when_durable(to, self.promised, body);
             }
-            self.send_when_durable(to, self.promised, body);
         }
     }
 

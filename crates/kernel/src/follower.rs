@@ -76,8 +76,7 @@ impl Replica {
             is_sync: append.prev.index < append.sync_index,
         };
         if planted(Defect::EpochApart) {
-            self.accepted = append.ballot;
-            self.record_hard();
+            self.record_epoch_early(append.ballot);
         }
         if let Err(hint) = self.join_staged(&mut append) {
             return self.reject_append(&append, hint);
@@ -102,9 +101,10 @@ impl Replica {
                 if let Some(accepted) = accepted.filter(|accepted| *accepted != self.accepted) {
                     self.accept_in(accepted);
                 }
-                let rest = Some(matched.next()).filter(|from| *from > self.commit && *from <= self.log.last());
-                if let Some(from) = truncate_from.or(rest.filter(|_| planted(Defect::TruncateMatching))) {
+                if let Some(from) = truncate_from {
                     self.cut_log(from);
+                } else if planted(Defect::TruncateMatching) {
+                    self.truncate_matching(matched);
                 }
                 let mut entries = append.entries;
                 entries.skip_front(skip);

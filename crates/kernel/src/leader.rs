@@ -276,11 +276,8 @@ impl Replica {
         if !may_be_quorum(membership, ahead + usize::from(persisted > self.commit)) {
             return;
         }
-        // Planted: a leader that is being removed counts itself in the place of the first of those that stay.
-        let usurped = membership.voters.first().filter(|_| planted(Defect::RemovedCounts));
-        let usurped = usurped.filter(|_| !membership.voters.contains(&own));
         let matched = |replica: ReplicaId| {
-            if replica == own || usurped == Some(&replica) {
+            if replica == own || planted(Defect::RemovedCounts) && self.stands_in_for(replica) {
                 return persisted;
             }
             leadership.peers.get(replica).map_or(Index(0), |peer| peer.matched)

@@ -36,6 +36,7 @@ mod leader;
 mod log;
 mod output;
 mod peers;
+mod planted;
 mod policy;
 mod progress;
 mod quiescence;

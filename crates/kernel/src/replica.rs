@@ -131,8 +131,7 @@ impl Replica {
             return Err(Fault::Corrupt { place: "log".into(), detail });
         }
         let seen = mark.position.stamp.max(mark.max_origin);
-        let forgetful = planted(Defect::ForgottenVote);
-        let promised = if forgetful { log.last_position().stamp } else { recovered.promised };
+        let promised = if planted(Defect::ForgottenVote) { log.last_position().stamp } else { recovered.promised };
         let commit = recovered.commit.min(log.last()).max(mark.position.index);
         let timeline = Timeline::new(mark, log.iter_from(log.applied().next()));
         let mut replica = Self {

@@ -32,6 +32,7 @@ use crate::log::Log;
 
 mod multi_paxos;
 mod paxos_raft;
+mod planted;
 mod raft;
 mod zab;
 
@@ -244,10 +245,8 @@ impl Protocol {
     pub(crate) fn electorate(self) -> Electorate {
         match self {
             Self::Raft => Electorate::Latest,
-            Self::MultiPaxos | Self::Zab | Self::PaxosRaft => match planted(Defect::NoFixpoint) {
-                true => Electorate::Latest,
-                false => Electorate::AllUncommitted,
-            },
+            Self::MultiPaxos | Self::Zab | Self::PaxosRaft if planted(Defect::NoFixpoint) => Electorate::Latest,
+            Self::MultiPaxos | Self::Zab | Self::PaxosRaft => Electorate::AllUncommitted,
         }
     }
 

@@ -31,10 +31,9 @@ use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
 use base::{Ballot, Index, ReplicaId};
-use bytes::Bytes;
 
 use super::{AcceptPlan, AppendView, Claim, Grant, LogPlan, LogView, Vote, suffix_after};
-use crate::entry::{Entry, Position};
+use crate::entry::Position;
 
 /// Votes for any candidate above the promise, if the entries that it lacks can be sent.
 pub(super) fn grant(me: &LogView<'_>, claim: &Claim) -> Grant {
@@ -45,7 +44,7 @@ pub(super) fn grant(me: &LogView<'_>, claim: &Claim) -> Grant {
 /// count like a vote. Logs have no holes, so the log ends before the first slot that no voter has.
 pub(super) fn build_log(me: &LogView<'_>, votes: &BTreeMap<ReplicaId, &Vote>, ballot: Ballot) -> LogPlan {
     if planted(Defect::PaxosWholeLog) {
-        return whole_log(me, votes);
+        return super::planted::whole_log(me, votes);
     }
     let first = me.commit.next();
     let mut own = me.log.iter_from(first);
@@ -56,11 +55,11 @@ pub(super) fn build_log(me: &LogView<'_>, votes: &BTreeMap<ReplicaId, &Vote>, ba
         // Equal stamps mean equal entries: which of them is taken does not matter.
         let highest = known.max_by_key(|entry| match planted(Defect::IgnoreHighestStamp) {
             false => entry.stamp,
-            true => Ballot::new(u64::MAX - entry.stamp.round, entry.stamp.node),
+            true => super::planted::inverted(entry.stamp),
         });
         let Some(mut highest) = highest.cloned() else { break };
         if planted(Defect::NoOpFill) && mine.is_none() {
-            (highest.origin, highest.payload) = (ballot, Bytes::new());
+            super::planted::make_no_op(&mut highest, ballot);
         }
         adopt.push(highest);
     }
@@ -87,15 +86,4 @@ pub(super) fn accept(me: &LogView<'_>, append: &AppendView<'_>) -> AcceptPlan {
         truncate_from = Some(verified.max(prev).next());
     }
     AcceptPlan::Write { truncate_from, skip, restamp: Some(append.ballot), accepted: None, matched }
-}
-
-/// The plan of [`Defect::PaxosWholeLog`]: the one log whose last entry has the highest stamp, and all of it.
-fn whole_log(me: &LogView<'_>, votes: &BTreeMap<ReplicaId, &Vote>) -> LogPlan {
-    let first = me.commit.next();
-    let own: Vec<Entry> = me.log.iter_from(first).cloned().collect();
-    let part = |vote: &&Vote| vote.suffix.iter().filter(|entry| entry.index >= first).cloned().collect();
-    let logs = std::iter::once(own).chain(votes.values().map(part));
-    let best = logs.max_by_key(|log: &Vec<Entry>| log.last().map(|entry| (entry.stamp, entry.index.0)));
-    let adopt = best.unwrap_or_default();
-    LogPlan { keep_to: me.commit, adopt, restamp_from: Some(first), accepted: None, fetch_from: None }
 }
