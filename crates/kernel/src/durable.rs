@@ -69,7 +69,7 @@ impl Durability {
         self.unbound > 0
     }
 
-    /// Ends the turn: what was held in it waits for everything issued so far, or leaves if nothing is in progress.
+    /// Ends the turn: what was held in it waits for everything issued so far, or leaves if nothing is in flight.
     pub(crate) fn bind(&mut self, messages: &mut Vec<Message>) {
         let unbound = std::mem::take(&mut self.unbound);
         if unbound == 0 {

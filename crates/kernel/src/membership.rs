@@ -175,7 +175,7 @@ impl Timeline {
         self.later.back().unwrap_or(&self.mark.membership)
     }
 
-    /// The membership in effect at `index`, which must not are before the mark.
+    /// The membership in effect at `index`, which must not precede the mark.
     pub(crate) fn at(&self, index: Index) -> &Membership {
         self.later.iter().rev().find(|membership| membership.index <= index).unwrap_or(&self.mark.membership)
     }

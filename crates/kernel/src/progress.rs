@@ -154,7 +154,7 @@ impl Progress {
         self.restart(Mode::Snapshot, self.next);
     }
 
-    /// Starts over in `mode` at `next`, with nothing in progress.
+    /// Starts over in `mode` at `next`, with nothing in flight.
     pub(crate) fn restart(&mut self, mode: Mode, next: Index) {
         self.mode = mode;
         self.inflight.clear();

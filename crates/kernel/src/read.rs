@@ -51,7 +51,7 @@ impl ReadRounds {
         self.queued.len() + self.round.as_ref().map_or(0, |round| round.readers.len())
     }
 
-    /// Whether somebody waits for a confirmation.
+    /// Whether a read is waiting for a confirmation.
     pub(crate) fn are_under_way(&self) -> bool {
         self.round.is_some()
     }
