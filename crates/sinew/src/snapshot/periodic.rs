@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use connect::signals::stop;
 use connect::{Failure, Settings};
+use jiff::Timestamp;
 use tokio::time::sleep;
 
 use super::download::{self, Part};
@@ -35,9 +36,8 @@ struct Name {
 
 impl std::fmt::Display for Name {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (year, month, day) = date(self.time_s / DAY_S);
-        let (hour, minute, second) = (self.time_s / 3600 % 24, self.time_s / 60 % 60, self.time_s % 60);
-        write!(out, "sinew-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")?;
+        let time = Timestamp::from_second(self.time_s.cast_signed()).unwrap_or(Timestamp::MAX);
+        write!(out, "sinew-{}", time.strftime("%Y%m%dT%H%M%SZ"))?;
         write!(out, "-r{}-{:016x}.snap", self.revision, self.cluster)
     }
 }
@@ -47,35 +47,11 @@ impl Name {
     fn read(text: &str) -> Option<Self> {
         let mut parts = text.strip_prefix("sinew-")?.strip_suffix(".snap")?.split('-');
         let (time, revision, cluster) = (parts.next()?, parts.next()?.strip_prefix('r')?, parts.next()?);
-        let number = |from: usize, to: usize| time.get(from..to)?.parse::<u64>().ok();
-        let days = days(number(0, 4)?, number(4, 6)?, number(6, 8)?)?;
-        let time_s = days * DAY_S + number(9, 11)? * 3600 + number(11, 13)? * 60 + number(13, 15)?;
+        let time_s = u64::try_from(time.parse::<Timestamp>().ok()?.as_second()).ok()?;
         let cluster = u64::from_str_radix(cluster, 16).ok()?;
         let name = Self { time_s, revision: revision.parse().ok()?, cluster };
         (name.to_string() == text).then_some(name)
     }
-}
-
-/// Year, month and day of a day since 1970, in years that begin in March: so the odd day is the last.
-fn date(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    (era * 400 + year + next, month, day)
-}
-
-/// The day since 1970 of a date; none before that, or if there is no such month.
-fn days(year: u64, month: u64, day: u64) -> Option<u64> {
-    if !(1..=12).contains(&month) {
-        return None;
-    }
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year.checked_sub(1)?, month + 9) };
-    let before = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5;
-    (before + day).checked_sub(719_469)
 }
 
 /// How long to wait for the next snapshot. `now` is the time since 1970.
@@ -216,8 +192,8 @@ mod tests {
             assert_eq!(Name::read(text), Some(name(time_s)));
         }
         for day in 0..200_000 {
-            let (year, month, in_month) = date(day);
-            assert_eq!(days(year, month, in_month), Some(day), "{year}-{month}-{in_month}");
+            let name = name(day * DAY_S);
+            assert_eq!(Name::read(&name.to_string()), Some(name), "{name}");
         }
     }
 
@@ -230,6 +206,8 @@ mod tests {
             "copy-sinew-20000229T000000Z-r7-00000000000000ab.snap",
             "sinew-20000229T000000Z-r07-00000000000000ab.snap",
             "sinew-20000230T000000Z-r7-00000000000000ab.snap",
+            "sinew-19691231T235959Z-r7-00000000000000ab.snap",
+            "sinew-20000229T000060Z-r7-00000000000000ab.snap",
             "sinew-20001329T000000Z-r7-00000000000000ab.snap",
             "sinew-20000229T000000Z-r7-ab.snap",
             "sinew-20000229T000000Z-r7-00000000000000ab-x.snap",
