@@ -4,12 +4,13 @@
 //! phase, because a service forgets those that nobody has used for a while.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use connect::client::NOBODY_IS_ASKED;
 use connect::identity::Identity;
 use http::HeaderValue;
+use parking_lot::RwLock;
 use prost::Message as _;
 
 use super::{Call, CallError, Caller, Channel, Endpoint, framed};
@@ -26,11 +27,11 @@ impl fmt::Debug for Token {
 
 impl Token {
     pub(crate) fn get(&self) -> Option<HeaderValue> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     pub(crate) fn set(&self, token: Option<HeaderValue>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = token;
+        *self.0.write() = token;
     }
 }
 

@@ -9,12 +9,13 @@ pub(crate) mod progress;
 pub(crate) mod watchers;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use self::pacer::{Pacer, Schedule};
@@ -173,13 +174,6 @@ struct Shared {
     deliveries: Option<Deliveries>,
 }
 
-impl Shared {
-    fn phase(&self) -> MutexGuard<'_, Phase> {
-        // Poisoned only if a client panicked, which ends the phase anyway when that client is joined.
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Runs one phase and gives the generator back.
 ///
 /// # Errors
@@ -219,7 +213,7 @@ pub(crate) async fn run(
     }
     let shared = Arc::into_inner(shared).expect("all clients are joined");
     let schedule = shared.pacer.as_ref().map(|pacer| *pacer.schedule());
-    Ok(shared.phase.into_inner().unwrap_or_else(PoisonError::into_inner).end(schedule.as_ref()))
+    Ok(shared.phase.into_inner().end(schedule.as_ref()))
 }
 
 /// One client: one operation after the other.
@@ -231,7 +225,7 @@ async fn client(shared: Arc<Shared>, mut caller: Caller) {
             break;
         }
         let now = Instant::now();
-        let Some((operation, number)) = shared.phase().begin(now) else { break };
+        let Some((operation, number)) = shared.phase.lock().begin(now) else { break };
         let since = shared.pacer.as_ref().map_or(now, |pacer| pacer.schedule().due_at(number));
         if let Some(deliveries) = &shared.deliveries {
             deliveries.sent(operation.stamp, since);
@@ -239,7 +233,7 @@ async fn client(shared: Arc<Shared>, mut caller: Caller) {
         let calls = perform(&mut caller, &operation);
         let result = tokio::time::timeout(shared.timeout, calls).await.unwrap_or(Err(CallError::TimedOut));
         let is_disconnected = matches!(&result, Err(error) if error.is_connection());
-        let succeeded = shared.phase().finish(&operation, since, result);
+        let succeeded = shared.phase.lock().finish(&operation, since, result);
         if let Some(deliveries) = shared.deliveries.as_ref().filter(|_| !succeeded) {
             deliveries.forget(operation.stamp);
         }
@@ -271,7 +265,7 @@ async fn supervise(
     loop {
         tokio::time::sleep(TICK).await;
         let (started, is_over, done) = {
-            let mut phase = shared.phase();
+            let mut phase = shared.phase.lock();
             if interrupted.load(Ordering::Relaxed) {
                 phase.deadline = phase.deadline.min(Instant::now());
             }

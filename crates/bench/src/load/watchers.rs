@@ -7,12 +7,13 @@
 //! Used by [`crate::side`].
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request};
 use hdrhistogram::Histogram;
 use mvcc::end_of_prefix;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::task::JoinSet;
 
@@ -43,25 +44,20 @@ impl Deliveries {
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Poisoned only if a watcher's task panicked, which shows as deliveries that do not come.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A put is being sent that counts from `since`.
     pub(crate) fn sent(&self, stamp: u64, since: Instant) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let watchers = inner.watchers;
         inner.open.insert(stamp, (since, watchers));
     }
 
     /// The put did not succeed: nobody can say whether it will be seen.
     pub(crate) fn forget(&self, stamp: u64) {
-        self.lock().open.remove(&stamp);
+        self.0.lock().open.remove(&stamp);
     }
 
     fn arrived(&self, stamp: u64, now: Instant) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let Some((since, missing)) = inner.open.get_mut(&stamp) else { return };
         let waited = now.saturating_duration_since(*since);
         *missing -= 1;
@@ -74,10 +70,10 @@ impl Deliveries {
     /// Waits for what is under way, and turns an outcome that counts puts into one that counts deliveries.
     pub(crate) async fn settle(&self, puts: Outcome, timeout: Duration) -> Outcome {
         let until = Instant::now() + timeout;
-        while Instant::now() < until && !self.lock().open.is_empty() {
+        while Instant::now() < until && !self.0.lock().open.is_empty() {
             tokio::time::sleep(TICK).await;
         }
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let missing = inner.open.drain().map(|(_, (_, watchers))| watchers).sum::<u64>();
         let latency_ns = std::mem::replace(&mut inner.latency_ns, latency_histogram());
         let arrived = latency_ns.len();
@@ -138,7 +134,7 @@ async fn follow(mut messages: Messages, deliveries: Deliveries) {
             deliveries.arrived(stamp, now);
         }
     };
-    deliveries.lock().lost.get_or_insert(error);
+    deliveries.0.lock().lost.get_or_insert(error);
 }
 
 fn create_request(prefix: &str) -> WatchRequest {

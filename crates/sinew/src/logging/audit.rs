@@ -2,7 +2,9 @@
 
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::Rotation;
 use super::file::LogFile;
@@ -18,22 +20,18 @@ impl AuditFile {
 
     /// Goes on in the file that has the name now.
     pub(crate) fn reopen(&self) {
-        if let Err(error) = self.lock().reopen() {
+        if let Err(error) = self.0.lock().reopen() {
             tracing::warn!(%error, "cannot open the audit log again, the old file goes on");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LogFile> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Write for AuditFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.lock().write(line)
+        self.0.lock().write(line)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.lock().flush()
+        self.0.lock().flush()
     }
 }

@@ -6,9 +6,9 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime as _;
@@ -183,7 +183,7 @@ impl Backups {
     fn tidy(&self, rotation: Rotation) -> io::Result<()> {
         // When files fill up fast, the next one is moved away before the last is compressed.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = ONE_AT_A_TIME.lock();
         for (number, path) in self.list()?.into_iter().enumerate() {
             let age = || Ok::<_, io::Error>(SystemTime::now().duration_since(path.metadata()?.modified()?).ok());
             let too_many = rotation.files_max.is_some_and(|most| number >= most);

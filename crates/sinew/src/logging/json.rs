@@ -68,7 +68,9 @@ impl Visit for Message {
 #[cfg(test)]
 mod tests {
     use std::io::{self, Write};
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -77,7 +79,7 @@ mod tests {
 
     impl Write for &Lines {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().expect("no panic").write(bytes)
+            self.0.lock().write(bytes)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -91,7 +93,7 @@ mod tests {
         let builder = tracing_subscriber::fmt().json().map_event_format(WithEtcdKeys::new);
         let subscriber = builder.with_writer(Arc::clone(&lines)).finish();
         tracing::subscriber::with_default(subscriber, || tracing::warn!(size = 3, "a \"quoted\" {}", "word"));
-        let text = String::from_utf8(lines.0.lock().expect("no panic").clone()).expect("text");
+        let text = String::from_utf8(lines.0.lock().clone()).expect("text");
         assert_eq!(text.lines().count(), 1, "{text}");
         let line: serde_json::Value = serde_json::from_str(&text).expect("JSON");
         assert_eq!(line["msg"], "a \"quoted\" word");

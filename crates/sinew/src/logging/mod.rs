@@ -7,9 +7,10 @@ mod json;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use connect::Failure;
+use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 
 pub(crate) use audit::AuditFile;
@@ -120,7 +121,7 @@ impl Outputs {
     /// Opens the files under their names again, since somebody has moved them away.
     pub(crate) fn reopen(&self) {
         let mut outcomes = Vec::new();
-        for output in self.all.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+        for output in self.all.lock().iter_mut() {
             if let Output::File(file) = output {
                 outcomes.push((file.path().display().to_string(), file.reopen()));
             }
@@ -138,7 +139,7 @@ impl Outputs {
     /// is reported only after all had their turn.
     fn each(&self, mut act: impl FnMut(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let mut result = Ok(());
-        for output in self.all.lock().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+        for output in self.all.lock().iter_mut() {
             let outcome = act(output.writer());
             if result.is_ok() {
                 result = outcome;
