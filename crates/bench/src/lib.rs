@@ -6,7 +6,7 @@
 //! ```text
 //! args -> Plan -> Side (one or two) -> load: clients, Pacer -> workload: Operation -> client: Channel -> server
 //!                   |                                                                                       |
-//!                   +-> procfs: processor time, memory            Outcome <- settle <- answer <-------------+
+//!                   +-> processes: processor time, memory         Outcome <- settle <- answer <-------------+
 //!                   +-> Measurement -> compare: medians, ratios -> report
 //! ```
 
@@ -14,7 +14,7 @@ mod args;
 mod client;
 mod keys;
 mod load;
-mod procfs;
+mod processes;
 mod report;
 mod side;
 mod template;

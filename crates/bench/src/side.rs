@@ -12,7 +12,7 @@ use crate::client::{Caller, Channel, Endpoint, token};
 use crate::load::progress::Progress;
 use crate::load::watchers::{Deliveries, Watchers};
 use crate::load::{self, Drive, Outcome};
-use crate::procfs::{Servers, own_cpu_time};
+use crate::processes::{Servers, own_cpu_time};
 use crate::report::{Measurement, SideReport};
 use crate::workload::{Generator, Workload};
 
