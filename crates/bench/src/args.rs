@@ -52,18 +52,18 @@ Examples:
   sinew bench --workload watch --watchers 500 --rate 100
   sinew bench --endpoints 127.0.0.1:2379 --compare-with 127.0.0.1:12379 --workload put,get --prefill";
 
-/// Put load on any server that speaks the etcd v3 API, and measure it
+/// Benchmark any server that implements the etcd v3 API
 ///
-/// By default 64 clients write random keys as fast as they are answered, for ten seconds ("closed loop"). With --rate
-/// operations are sent at fixed times instead ("open loop"), and latency counts from the time an operation was due: a
-/// server that stalls cannot hide it by slowing the generator down.
+/// By default, 64 clients write random keys for 10 seconds. Each client sends its next request as soon as it receives a
+/// response (closed loop). With --rate, requests are sent on a fixed schedule instead (open loop). Latency is then
+/// measured from the scheduled time, so it includes any time that the server stalls.
 ///
-/// The processor time and memory of servers on this machine are measured too. Keys stay in the store afterwards; they
-/// all begin with --prefix. Ends by itself; Ctrl-C ends it early with the figures so far.
+/// The CPU time and memory use of servers on this machine are also measured. All keys start with --prefix and remain in
+/// the store after the run. Press Ctrl-C to stop early and print the results so far.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct BenchArgs {
-    /// Servers under load, host:port; connections are spread over them in turn
+    /// Servers to benchmark; connections are distributed among them round-robin
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379", value_name = "HOST:PORT")]
     endpoints: Vec<Endpoint>,
 
@@ -73,111 +73,114 @@ pub struct BenchArgs {
     #[command(flatten)]
     user: IdentityArgs,
 
-    /// Sent with each request to --endpoints, and not to --compare-with; for example sinew-consistency=bounded=1s
+    /// gRPC metadata to send with each request, for example sinew-consistency=bounded=1s. It is not sent to the
+    /// --compare-with servers
     #[arg(long, value_parser = parse_metadata, value_name = "KEY=VALUE")]
     metadata: Vec<(HeaderName, HeaderValue)>,
 
-    /// Kinds of load; several run one after the other
+    /// Workloads to run, one after another
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put")]
     workload: Vec<Workload>,
 
-    /// TCP connections; never more than --clients
+    /// Number of TCP connections; at most one per client is used
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=CONNECTIONS_MAX))]
     connections: u64,
 
-    /// Clients, each with one operation in flight
+    /// Number of clients, each with one operation in flight
     #[arg(long, default_value_t = 64, value_parser = value_parser!(u64).range(1..=CLIENTS_MAX))]
     clients: u64,
 
-    /// Bytes in each key, prefix included
+    /// Key size in bytes, including the prefix
     #[arg(long, default_value_t = 32, value_parser = value_parser!(u64).range(MARKER_BYTES_MIN as u64..=KEY_BYTES_MAX))]
     key_size: u64,
 
-    /// Bytes in each value
+    /// Value size in bytes
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u64).range(0..=VALUE_BYTES_MAX))]
     value_size: u64,
 
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u64).range(1..=KEYS_MAX))]
     keys: u64,
 
-    /// Order in which keys are used
+    /// Order in which keys are accessed
     #[arg(long, value_enum, default_value = "random")]
     key_pattern: KeyPattern,
 
-    /// How much --key-pattern zipf prefers its popular keys: 0.01 hardly, 0.99 gives one of a thousand 13 % of the load
+    /// Skew of --key-pattern zipf, from 0.01 (nearly uniform) to 0.99 (the most popular of 1000 keys receives 13% of
+    /// the load)
     #[arg(long, default_value_t = ZIPF_SKEW, value_parser = parse_skew, value_name = "SKEW")]
     zipf_skew: f64,
 
-    /// What every key begins with
+    /// Prefix of all keys
     #[arg(long, default_value = "bench/")]
     prefix: String,
 
-    /// Spread the keys over this many directories, so that they lie in several partitions
+    /// Number of key directories to spread the keys over, so that they fall into several partitions
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..=1000))]
     directories: u64,
 
-    /// Keys read by one range operation
+    /// Number of keys read by each range operation
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(1..=RANGE_KEYS_MAX))]
     range_keys: u64,
 
-    /// Watchers of all keys in the watch workload
+    /// Number of watchers in the watch workload; each watches all keys
     #[arg(long, default_value_t = 50, value_parser = value_parser!(u64).range(1..=CLIENTS_MAX))]
     watchers: u64,
 
-    /// Share of reads in the mixed workload, from 0 to 1
+    /// Fraction of reads in the mixed workload, from 0 to 1
     #[arg(long, default_value_t = 0.9, value_parser = parse_ratio)]
     read_ratio: f64,
 
-    /// Write every key once before the first workload, so that reads find something
+    /// Write every key once before the first workload, so that reads find data
     #[arg(long)]
     prefill: bool,
 
-    /// Length of the measured phase of each workload, for example 500ms, 10s, 2m [default: 10s]
+    /// Time to measure each workload for, such as 500ms, 10s or 2m [default: 10s, or 10m with --total]
     #[arg(long, value_parser = parse_duration)]
     duration: Option<Duration>,
 
-    /// Load without measurement before each measured phase; 0 for none
+    /// Warm-up time before each measurement; 0 disables the warm-up
     #[arg(long, default_value = "2s", value_parser = parse_pause)]
     warmup: Duration,
 
-    /// Stop each workload after this many operations, or at --duration (then 10m by default)
+    /// Stop each workload after this many operations, unless --duration elapses first
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     total: Option<u64>,
 
-    /// Send this many operations per second at fixed times (open loop)
+    /// Send this many operations per second on a fixed schedule (open loop)
     #[arg(long, value_parser = parse_rate)]
     rate: Option<f64>,
 
-    /// Longest time one operation may take
+    /// Timeout for each operation
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     timeout: Duration,
 
-    /// Processes to measure, if not those that listen at --endpoints
+    /// IDs of the server processes to measure [default: the processes that listen on --endpoints]
     #[arg(long, value_delimiter = ',', value_name = "PID")]
     server_pids: Vec<u32>,
 
-    /// A second service to measure in turn with the first; both are shown, and their ratios
+    /// Endpoints of a second cluster to compare with. The clusters are measured alternately, and the report shows both
+    /// results and their ratios
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
     compare_with: Vec<Endpoint>,
 
-    /// Rounds of a comparison; the figures are medians over the rounds
+    /// Number of rounds with --compare-with; the report shows the median of the rounds
     #[arg(long, default_value_t = 3, requires = "compare_with", value_parser = value_parser!(u64).range(1..=ROUNDS_MAX))]
     rounds: u64,
 
-    /// Start of the random numbers
+    /// Seed for the random number generator
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
-    /// Form of the report
+    /// Output format
     #[arg(short = 'w', long = "write-out", value_enum, default_value = "simple")]
     write_out: WriteOut,
 }
 
-/// Form of the report.
+/// Output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum WriteOut {
-    /// A table to read.
+    /// A human-readable table.
     Simple,
     /// One JSON object.
     Json,

@@ -16,11 +16,11 @@ const ZETA_TERMS_EXACT: u64 = 10_000;
 /// The order in which keys are visited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum KeyPattern {
-    /// One after the other, starting again at the end.
+    /// In ascending order, wrapping around at the end.
     Sequential,
-    /// All keys equally often, in random order.
+    /// Uniformly at random.
     Random,
-    /// A few keys very often, most keys rarely (Zipf, see --zipf-skew); the popular ones lie scattered.
+    /// Zipf distribution (see --zipf-skew): a few hot keys, scattered over the key space.
     Zipf,
 }
 

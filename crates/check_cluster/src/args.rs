@@ -11,11 +11,15 @@ use clap::{ArgAction, Args, Subcommand, ValueEnum, value_parser};
 use connect::flags::{go_bool, go_duration};
 
 const EXAMPLES: &str = "\
-A history is what clients asked and were told, one JSON object per line; docs/formats/history.md
-says how. Judged: can an order of all operations explain every answer, by revisions and without
-trusting them; are transactions free of cycles; are sums kept; do reads never go back; do watches
-deliver everything once and in order; do leases live as long as was promised; has a lock one holder
-at a time, and is nothing done under a token that is over.
+A history records client requests and their responses, one JSON object per line.
+The format is described in docs/formats/history.md. The command checks that:
+  - some order of the operations explains every response, both with and without
+    relying on the reported revisions
+  - transactions have no dependency cycles, and transfers preserve totals
+  - reads never go back in time
+  - watches deliver every event exactly once and in order
+  - leases last as long as promised
+  - a lock has one holder at a time, and no write succeeds with a stale token
 
 Examples:
   sinew check history.jsonl
@@ -23,50 +27,67 @@ Examples:
   sinew check cluster --endpoints 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 
 Exit codes:
-  0    possible: a correct store could have given these answers
-  1    impossible, or undecided
-  2    no verdict: wrong usage, not a history, no cluster that answers";
+  0    Possible: a correct store could have returned these responses
+  1    Impossible (a guarantee was violated), or undecided
+  2    No verdict: invalid usage, invalid history, or unreachable cluster";
 
 const CLUSTER_EXAMPLES: &str = "\
-Clients read, write, delete, compare-and-swap, append to lists, move money, watch, hold leases and
-take locks under keys of their own, and every answer is recorded. Break what you like meanwhile:
-kill -9 a node and start it again, freeze one with kill -STOP and wake it with kill -CONT, cut the
-network. Then the answers are judged. The keys are deleted afterwards; other keys are never
-touched. Works with any etcd endpoint, of etcd itself too.
+Runs clients that read, write, delete, compare-and-swap, append to lists,
+transfer money between accounts, watch keys, hold leases and take locks. Every
+response is recorded, and the history is checked at the end.
+
+You can inject any fault during the run. For example, kill a member with kill -9
+and restart it, pause one with kill -STOP and resume it with kill -CONT, or
+partition the network.
+
+The clients use their own keys and delete them afterwards. Other keys are never
+touched. The command works with any etcd v3 endpoint, including etcd itself.
 
 Examples:
-  sinew demo                      in one terminal, and in another:
   sinew check cluster --endpoints 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
+      Check a running cluster. To try this, start `sinew demo` in another
+      terminal and use the endpoints that it prints.
   sinew check cluster --duration 5m --clients 16 --record history.jsonl
   sinew check cluster --transactions
-      money moves between accounts in several partitions, and no sum may ever be off
+      Transfer money across partitions and check that the total never changes.
   sinew check cluster --nemesis-hook ./chaos.sh --nemesis-interval 10s
-      runs `./chaos.sh break` and `./chaos.sh heal` in turn, and `heal` at the end
+      Run `./chaos.sh break` and `./chaos.sh heal` alternately, ending with heal.
 
-Exit codes: as `sinew check`; 0 possible, 1 impossible or undecided, 2 no verdict.";
+Exit codes:
+  0    Possible: a correct store could have returned these responses
+  1    Impossible (a guarantee was violated), or undecided
+  2    No verdict: invalid usage or unreachable cluster";
 
 const PERF_EXAMPLES: &str = "\
-Each write is a new key of 256 bytes with a value of 1 KiB; they are deleted afterwards. The cluster
-passes if nothing failed, at least 90 % of the rate was reached, no write took longer than 500 ms
-and the standard deviation is below 100 ms. For anything finer there is `sinew bench`.
+Each write creates a 256-byte key with a 1 KiB value. The keys are deleted
+afterwards. The cluster passes if:
+  - no write fails
+  - the throughput reaches 90% of the target rate
+  - no write takes longer than 500 ms
+  - the standard deviation of the latency is below 100 ms
+
+For more detailed measurements, use `sinew bench`.
 
 Examples:
   sinew check perf
   sinew check perf --load m --auto-compact --endpoints 127.0.0.1:2379,127.0.0.1:22379
 
-Exit codes: 0 if the cluster passes, 1 if it fails or cannot be asked, 2 for wrong usage.";
+Exit codes:
+  0    The cluster passed
+  1    The cluster failed the check or was unreachable
+  2    Invalid usage";
 
-/// Judge recorded answers, or those of a cluster under load: could a correct store have given them?
+/// Check the consistency of a recorded history or a running cluster
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, arg_required_else_help = true)]
 pub struct CheckArgs {
-    /// File with a history; - for standard input
+    /// History file to check, or - for standard input
     #[arg(value_name = "HISTORY")]
     pub(crate) history: Option<PathBuf>,
-    /// How revisions are numbered, if not as the history says
+    /// Revision numbering to assume, overriding the one recorded in the history
     #[arg(long, value_enum)]
     numbering: Option<NumberingArg>,
-    /// Steps a search may take before it is undecided [default: 5000000]
+    /// Maximum number of search steps before the verdict is undecided [default: 5000000]
     #[arg(long, value_parser = value_parser!(u64).range(1..), value_name = "N")]
     search_steps: Option<u64>,
     #[command(subcommand)]
@@ -75,19 +96,19 @@ pub struct CheckArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum NumberingArg {
-    /// They rise, with gaps.
+    /// Revisions increase and may have gaps.
     Rising,
-    /// Each write takes the next one, and all writes are in the history.
+    /// Revisions are consecutive, and the history contains all writes.
     Dense,
-    /// They rise, with gaps, and all writes are in the history.
+    /// Revisions increase and may have gaps, and the history contains all writes.
     Sparse,
 }
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum Command {
-    /// Drive load against a running cluster, let it be broken meanwhile, and judge every answer
+    /// Put a running cluster under load, optionally with faults, and check every response
     Cluster(ClusterArgs),
-    /// Does the cluster carry a load of writes? As etcdctl asks
+    /// Check whether the cluster sustains a write load, like `etcdctl check perf`
     Perf(PerfArgs),
 }
 
@@ -95,22 +116,22 @@ pub(crate) enum Command {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = PERF_EXAMPLES)]
 pub(crate) struct PerfArgs {
-    /// The load: s(mall), m(edium), l(arge) or x(tra)l(arge)
+    /// Size of the load: s (small), m (medium), l (large) or xl (extra large)
     #[arg(long, value_enum, default_value = "s", value_name = "LOAD")]
     pub(crate) load: Load,
-    /// Where to write; nothing may be there
+    /// Key prefix to write under; no existing key may have this prefix
     #[arg(long, default_value = "/etcdctl-check-perf/", value_name = "PREFIX",
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) prefix: String,
-    /// Compact the history when done
+    /// Compact the history after the check
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true",
         action = ArgAction::Set, value_parser = go_bool)]
     pub(crate) auto_compact: bool,
-    /// Defragment the endpoints when done
+    /// Defragment the endpoints after the check
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true",
         action = ArgAction::Set, value_parser = go_bool)]
     pub(crate) auto_defrag: bool,
-    /// How long; etcdctl always takes a minute
+    /// Duration of the check; etcdctl always uses one minute
     #[arg(long, default_value = "60s", value_parser = go_duration, value_name = "DURATION")]
     pub(crate) duration: Duration,
 }
@@ -118,16 +139,16 @@ pub(crate) struct PerfArgs {
 /// How much `check perf` writes.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Load {
-    /// 150 writes a second by 50 clients
+    /// 150 writes per second from 50 clients
     #[value(name = "s", alias = "small")]
     Small,
-    /// 1000 writes a second by 200 clients
+    /// 1000 writes per second from 200 clients
     #[value(name = "m", alias = "medium")]
     Medium,
-    /// 8000 writes a second by 500 clients
+    /// 8000 writes per second from 500 clients
     #[value(name = "l", alias = "large")]
     Large,
-    /// 15000 writes a second by 1000 clients
+    /// 15000 writes per second from 1000 clients
     #[value(name = "xl", alias = "xLarge")]
     ExtraLarge,
 }
@@ -136,40 +157,42 @@ pub(crate) enum Load {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = CLUSTER_EXAMPLES)]
 pub(crate) struct ClusterArgs {
-    /// How long to drive load
+    /// Duration of the load
     #[arg(long, default_value = "30s", value_parser = go_duration, value_name = "DURATION")]
     pub(crate) duration: Duration,
-    /// Clients, each with one request in flight
+    /// Number of clients, each with one request in flight
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=256), value_name = "N")]
     pub(crate) clients: u64,
-    /// Clients that watch: from now on or from the past, and on at another endpoint when one fails
+    /// Number of additional clients that watch keys. They start from the current or a past revision, and resume at
+    /// another endpoint after a failure
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(0..=64), value_name = "N")]
     pub(crate) watchers: u64,
-    /// Clients that hold leases with keys: renewed, revoked, or left to end
+    /// Number of additional clients that attach keys to leases, and then renew the leases, revoke them or let them
+    /// expire
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(0..=64), value_name = "N")]
     pub(crate) lease_holders: u64,
-    /// Clients that take locks and write under their tokens, also when they have lost them
+    /// Number of additional clients that take locks and write with their fencing tokens, even after losing the lock
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(0..=64), value_name = "N")]
     pub(crate) lock_holders: u64,
-    /// Plain keys that all clients share; fewer keys, more conflicts
+    /// Number of plain keys shared by all clients; fewer keys cause more conflicts
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=10_000), value_name = "N")]
     pub(crate) keys: u64,
-    /// Most operations per second, all clients together; a verdict needs memory for all of them
+    /// Maximum total number of operations per second; the whole history must fit in memory to be checked
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u64).range(1..=100_000), value_name = "N")]
     pub(crate) rate: u64,
-    /// Mostly transactions over several keys, which lie in several partitions if the cluster has any
+    /// Send mostly multi-key transactions, which span partitions if the cluster has several
     #[arg(long)]
     pub(crate) transactions: bool,
-    /// Command that breaks and heals the cluster, run with `break` and `heal` in turn
+    /// Shell command that injects and heals faults; it is run with the arguments `break` and `heal` alternately
     #[arg(long, value_name = "CMD")]
     pub(crate) nemesis_hook: Option<String>,
-    /// Time between two runs of the hook
+    /// Interval between runs of --nemesis-hook
     #[arg(long, default_value = "5s", value_parser = go_duration, value_name = "DURATION")]
     pub(crate) nemesis_interval: Duration,
-    /// Keep the history in this file; it must not exist
+    /// Save the history to this file, which must not already exist
     #[arg(long, value_name = "FILE")]
     pub(crate) record: Option<PathBuf>,
-    /// Start of the random numbers
+    /// Seed for the random number generator
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
 }

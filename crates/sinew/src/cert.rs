@@ -19,30 +19,34 @@ const THIS_MACHINE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// Arguments of `cert`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Makes in the folder, and uses again if they are there:
-  ca.crt, ca.key           the authority; whoever has ca.key can sign
-and new each time:
-  server.crt, server.key   for members, towards clients and other members
-  client.crt, client.key   for clients; others with --client NAME
+Writes these files to FOLDER:
+  ca.crt, ca.key           The certificate authority (CA), reused if it exists.
+                           Anyone who can read ca.key can sign certificates.
+  server.crt, server.key   For members, on both client and peer connections.
+  client.crt, client.key   For clients. Use --client NAME to add more.
 
-Members read replaced files without a restart, so the same command renews them.
-For a production cluster, use the authority of your organisation instead.
+Run the command again to renew the server and client certificates. Members
+reload the new files without a restart. In production, use your organisation's
+CA instead.
 
 Examples:
-  sinew cert                                        for a cluster on this machine
-  sinew cert --host 10.0.0.1,10.0.0.2,one.example   for members on others
-  sinew cert --client alice                         one more client, called alice")]
+  sinew cert
+      Generate certificates for a cluster on this machine.
+  sinew cert --host 10.0.0.1,10.0.0.2,one.example
+      Generate certificates for members on other hosts.
+  sinew cert --client alice
+      Add a client certificate for alice.")]
 pub(crate) struct CertArgs {
-    /// Folder of the certificates
+    /// Directory to write the certificates to
     #[arg(default_value = "certs", value_name = "FOLDER")]
     folder: PathBuf,
-    /// Hosts and IP addresses of members, beside this machine
+    /// Host names and IP addresses of the members; localhost is always included
     #[arg(long, value_delimiter = ',', value_name = "HOST,...")]
     host: Vec<String>,
-    /// Make only certificates for these clients; a client is known by its name
+    /// Generate only client certificates, one for each name; the name identifies the client
     #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
     client: Vec<String>,
-    /// For how many days they are valid
+    /// Validity period of the certificates, in days
     #[arg(long, default_value_t = 365, value_name = "DAYS", value_parser = clap::value_parser!(i32).range(1..=3650))]
     days: i32,
 }

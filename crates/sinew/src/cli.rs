@@ -25,32 +25,32 @@ use crate::sim::SimArgs;
 use crate::sim::compare::CompareArgs;
 
 const EXAMPLES: &str = "\
-Try it:
-  sinew demo                               a cluster of three in this terminal
-  sinew put greeting hello
-  sinew get greeting
-  sinew status
-
-Run it:
+Examples:
+  sinew demo                   Start a local three-member cluster
+  sinew put greeting hello     Write a key
+  sinew get greeting           Read it back
+  sinew status                 Show the health of the cluster
   sinew serve --name one --data-dir /var/lib/sinew
+                               Run a member with its own data directory
 
-Any etcd client works unchanged. The verbs put, get, del, txn, watch, compaction, lease,
-lock, elect, endpoint, member, auth, user, role, alarm, defrag, move-leader, snapshot and
-version are etcdctl's; they also work as `sinew ctl VERB`, and when the program is called by the name
-etcdctl.
+Existing etcd clients work unchanged. These commands are compatible with
+etcdctl: put, get, del, txn, watch, compaction, lease, lock, elect, endpoint,
+member, auth, user, role, alarm, defrag, move-leader, snapshot and version.
+You can also run them as `sinew ctl COMMAND`, or through a link named etcdctl.
 
 Exit codes:
-  0    done
-  1    the cluster refused or could not be asked, or the server failed
-  2    wrong usage
-  3    txn begin, txn outcome: it is not known whether the transaction was committed
-  130  stopped by a second interrupt";
+  0    Success
+  1    The request was rejected, the cluster was unreachable, or the server
+       failed
+  2    Invalid usage
+  3    The outcome of the transaction is unknown (txn begin, txn outcome)
+  130  Terminated by a second interrupt";
 
 #[derive(Debug, Parser)]
 #[command(
     name = "sinew",
     version,
-    about = "An elastic, transactional, strongly consistent key-value store that speaks the etcd v3 API",
+    about = "An elastic, transactional, strongly consistent key-value store compatible with the etcd v3 API",
     after_help = EXAMPLES,
     subcommand_required = true,
     arg_required_else_help = true
@@ -62,39 +62,39 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Run one member of a cluster
+    /// Run a cluster member
     Serve(Box<ServeFlags>),
-    /// Run a whole cluster in this terminal, for trying out
+    /// Run a local test cluster in this terminal
     Demo(DemoArgs),
-    /// Make certificates for trying out
+    /// Generate TLS certificates for testing
     Cert(CertArgs),
-    /// How is the cluster? Available, how many failures from trouble, who leads, who lags
-    #[command(after_help = "Exit code 0 if the cluster is available, else 1.
+    /// Show cluster availability, fault tolerance, leadership and replication lag
+    #[command(after_help = "Exits with code 0 if the cluster is available, and 1 otherwise.
 
 Examples:
   sinew status
   sinew status -w json --endpoints 127.0.0.1:22379")]
     Status,
-    /// What is hot, what is large, who is connected? A live view
+    /// Show a live view of hot spots, data sizes and connected clients
     Top(TopArgs),
-    /// Make a new cluster out of the only member that is left of one
+    /// Create a new cluster from the data of one surviving member
     Recover(RecoverArgs),
-    /// Measure a cluster
+    /// Measure the throughput and latency of a cluster
     Bench(Box<BenchArgs>),
-    /// Run clusters in virtual time, with faults, and check everything they say
+    /// Simulate clusters with injected faults and check their correctness
     Sim(SimArgs),
-    /// What the consensus protocols do about the same faults, side by side
+    /// Compare how the consensus protocols handle the same simulated faults
     CompareProtocols(CompareArgs),
-    /// Judge recorded answers, or those of a cluster under load: could a correct store have given them?
+    /// Check the consistency of a recorded history or a running cluster
     Check(CheckArgs),
-    /// The client verbs under one roof, as etcdctl has them
+    /// Run an etcdctl-compatible client command
     Ctl {
         #[command(subcommand)]
         verb: CtlCommand,
     },
-    /// Print what a shell needs to complete these words
+    /// Print a shell completion script
     Completion(CompletionArgs),
-    /// Write the manual pages of all commands
+    /// Generate man pages for all commands
     Manual(ManualArgs),
     #[command(flatten)]
     Client(ctl::Command),
@@ -103,7 +103,7 @@ Examples:
 /// All that etcdctl has.
 #[derive(Debug, Subcommand)]
 enum CtlCommand {
-    /// Ask whether a cluster carries a load
+    /// Check the consistency or write performance of a cluster
     Check(CheckArgs),
     #[command(flatten)]
     Client(ctl::Command),
@@ -359,7 +359,8 @@ mod tests {
     #[test]
     fn help_says_what_each_verb_does() {
         let overview = command().render_help().to_string();
-        for about in ["Write a key", "Read a key", "Delete a key", "Compare, then act", "under one roof", "Measure"] {
+        for about in ["Write a key", "Read a key", "Delete a key", "Compare, then act", "etcdctl-compatible", "Measure"]
+        {
             assert!(overview.contains(about), "{about}: {overview}");
         }
         let mut command = command();

@@ -37,31 +37,32 @@ const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 /// Arguments of `demo`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  sinew demo                               three members, gone after Ctrl-C
+  sinew demo                     Run three members; Ctrl-C deletes their data
   sinew demo --nodes 5 --base-port 4000
-  sinew demo --consensus zab               another consensus protocol
-  sinew demo --partitions 16               the keys spread over 16 replicated partitions
-  sinew demo --data-dir ./demo             keeps the data; the same command continues
-  sinew demo --tls                         with certificates for everybody")]
+  sinew demo --consensus zab     Use a different consensus protocol
+  sinew demo --partitions 16     Spread the keys over 16 replicated partitions
+  sinew demo --data-dir ./demo   Keep the data; run it again to resume
+  sinew demo --tls               Use TLS for members and clients")]
 pub(crate) struct DemoArgs {
-    /// How many members
+    /// Number of members
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
-    /// Keep the data here instead of a temporary directory
+    /// Keep the data in this directory instead of a temporary one
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Use this port and the ones after it, two for each member [default: 2379, or free ones if taken]
+    /// First port to use; each member takes two consecutive ports
+    /// [default: 2379, or any free ports if those are in use]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=BASE_PORT_MAX))]
     base_port: Option<u16>,
-    /// raft, multi-paxos, zab or paxos-raft [default: raft, or what the data has]
+    /// Consensus protocol: raft, multi-paxos, zab or paxos-raft [default: the protocol of the existing data, or raft]
     #[arg(long, value_name = "PROTOCOL")]
     consensus: Option<Protocol>,
     #[command(flatten)]
     partitions: PartitionFlags,
-    /// Speak TLS, with clients as well; their certificates are made, and printed how to use them
+    /// Use TLS for peer and client connections; generates the certificates and prints how to use them
     #[arg(long)]
     tls: bool,
-    /// debug, info, warn or error
+    /// Log level: debug, info, warn or error
     #[arg(long, value_name = "LEVEL", default_value = "error")]
     log_level: String,
 }

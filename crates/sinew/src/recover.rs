@@ -22,22 +22,27 @@ them together would go on as the old cluster, beside this one: do not let them s
 
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
-#[command(after_help = "For a cluster that has lost the majority of its members for good. If some of them can come
-back with their data, start those instead: nothing is lost then.
+#[command(after_help = "\
+Use this command when a majority of the members is permanently lost. If enough
+of them can be restarted with their data, restart them instead: that loses no
+writes.
 
-Stop the member first. Of several that are left, take the one that reaches the highest
-revision. Everything in its data is kept, also what it did not yet know to be decided. What
-the lost members alone had is gone.
+Stop the surviving member first. If several members survive, recover the one
+with the highest revision. All of its data is kept, including writes that it
+did not yet know to be committed. Writes that only the lost members held are
+lost.
 
-  sinew recover --dry-run /var/lib/sinew     says what is there, changes nothing
-  sinew recover /var/lib/sinew")]
+Examples:
+  sinew recover --dry-run /var/lib/sinew   Show what would be recovered
+  sinew recover /var/lib/sinew             Recover the member")]
 pub(crate) struct RecoverArgs {
-    /// The data directory of the member that is left
+    /// Data directory of the surviving member
     data_dir: PathBuf,
-    /// Only say what there is to recover
+    /// Show what would be recovered, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// By how much the revision grows, at least one; more than the old cluster can have written since
+    /// Amount to add to the revision (0 counts as 1); it must exceed the number of revisions that this member may have
+    /// missed
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
 }

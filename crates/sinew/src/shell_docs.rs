@@ -14,20 +14,21 @@ use connect::Failure;
 /// Arguments of `completion`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  source <(sinew completion bash)          in this shell
+  source <(sinew completion bash)     Enable completion in the current shell
   sinew completion bash > ~/.local/share/bash-completion/completions/sinew
   sinew completion fish > ~/.config/fish/completions/sinew.fish")]
 pub(crate) struct CompletionArgs {
-    /// Which shell is to understand it
+    /// Shell to generate the script for
     shell: Shell,
 }
 
 /// Arguments of `manual`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  sinew manual ~/.local/share/man/man1     then `man sinew` and `man sinew-serve`")]
+  sinew manual ~/.local/share/man/man1
+      Install the pages, then read them with `man sinew` or `man sinew-serve`.")]
 pub(crate) struct ManualArgs {
-    /// The folder for the pages; it is created if it is missing
+    /// Directory to write the pages to; created if it does not exist
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }

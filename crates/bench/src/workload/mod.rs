@@ -28,21 +28,21 @@ const LEASE_TTL_SECONDS: i64 = 3600;
 pub(crate) enum Workload {
     /// Write one key.
     Put,
-    /// Read one key, linearizable.
+    /// Read one key (linearizable).
     Get,
-    /// Read one key, serializable: whatever the contacted server has.
+    /// Read one key from the contacted server's local state (serializable).
     StaleGet,
-    /// Read --range-keys neighbouring keys, linearizable.
+    /// Read --range-keys consecutive keys (linearizable).
     Range,
     /// Write two keys in one transaction.
     Txn,
-    /// Write one key if its revision is still the last one seen (compare-and-swap).
+    /// Write one key if its revision has not changed since it was last seen (compare-and-swap).
     Cas,
-    /// get and put mixed by --read-ratio.
+    /// Mix get and put according to --read-ratio.
     Mixed,
-    /// Grant a lease, then write one key that is attached to it.
+    /// Grant a lease, then write one key attached to it.
     Lease,
-    /// Write one key while --watchers watch all of them; what counts is when each watcher sees it.
+    /// Write one key and measure the time until each watcher receives the event (see --watchers).
     Watch,
 }
 

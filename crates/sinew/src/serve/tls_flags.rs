@@ -16,70 +16,72 @@ const DAYS_PER_YEAR: u32 = 365;
 
 /// Flags about certificates.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Certificates (PEM files; read again when they change)")]
+#[command(next_help_heading = "TLS (PEM files, reloaded when they change)")]
 pub(crate) struct TlsFlags {
-    /// Certificate for https:// URLs of clients
+    /// Server certificate for https:// client URLs
     #[arg(long, value_name = "FILE", value_parser = any_file())]
     pub(crate) cert_file: Option<PathBuf>,
-    /// Its key
+    /// Private key for --cert-file
     #[arg(long, value_name = "FILE", value_parser = any_file())]
     pub(crate) key_file: Option<PathBuf>,
-    /// Clients need a certificate
+    /// Require clients to present a certificate
     #[arg(long)]
     pub(crate) client_cert_auth: bool,
-    /// Whose signatures count for clients' certificates; clients need one then
+    /// CA certificates used to verify clients. If set, clients must present a certificate
     #[arg(long, value_name = "FILE", value_parser = any_file())]
     pub(crate) trusted_ca_file: Option<PathBuf>,
-    /// Clients' certificates that do not count any more (CRL)
+    /// Certificate revocation list (CRL) for client certificates
     #[arg(long, value_name = "FILE", value_parser = any_file())]
     pub(crate) client_crl_file: Option<PathBuf>,
-    /// Only certificates for one of these hosts
+    /// Accept only client certificates that are valid for one of these hosts
     #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
     pub(crate) client_cert_allowed_hostname: Vec<String>,
-    /// Make a certificate for clients that signs itself: the traffic is secret, but nobody can verify this member
+    /// Generate a self-signed certificate for client connections. Traffic is encrypted, but clients cannot verify this
+    /// member
     #[arg(long)]
     pub(crate) auto_tls: bool,
 
-    /// Certificate for https:// URLs of members
+    /// Certificate for https:// peer URLs
     #[arg(long, value_name = "FILE", value_parser = any_file())]
     pub(crate) peer_cert_file: Option<PathBuf>,
-    /// Its key
+    /// Private key for --peer-cert-file
     #[arg(long, value_name = "FILE", value_parser = any_file())]
     pub(crate) peer_key_file: Option<PathBuf>,
-    /// Members need a certificate
+    /// Require other members to present a certificate
     #[arg(long)]
     pub(crate) peer_client_cert_auth: bool,
-    /// Whose signatures count for members' certificates; members need one then
+    /// CA certificates used to verify other members. If set, they must present a certificate
     #[arg(long, value_name = "FILE", value_parser = any_file())]
     pub(crate) peer_trusted_ca_file: Option<PathBuf>,
-    /// Members' certificates that do not count any more (CRL)
+    /// Certificate revocation list (CRL) for peer certificates
     #[arg(long, value_name = "FILE", value_parser = any_file())]
     pub(crate) peer_crl_file: Option<PathBuf>,
-    /// Only members whose certificate has one of these common names
+    /// Accept only peer certificates with one of these common names
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub(crate) peer_cert_allowed_cn: Vec<String>,
-    /// Only members whose certificate is for one of these hosts
+    /// Accept only peer certificates that are valid for one of these hosts
     #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
     pub(crate) peer_cert_allowed_hostname: Vec<String>,
-    /// Make a certificate for members that signs itself: the traffic is secret, but members cannot verify each other
+    /// Generate a self-signed certificate for peer connections. Traffic is encrypted, but members cannot verify each
+    /// other
     #[arg(long)]
     pub(crate) peer_auto_tls: bool,
-    /// Certificate shown when connecting to other members, if it is not the same
+    /// Certificate for outgoing peer connections, if different from --peer-cert-file
     #[arg(long, value_name = "FILE", value_parser = any_file(), hide = true)]
     pub(crate) peer_client_cert_file: Option<PathBuf>,
     #[arg(long, value_name = "FILE", value_parser = any_file(), hide = true)]
     pub(crate) peer_client_key_file: Option<PathBuf>,
 
-    /// Lowest version: TLS1.2 or TLS1.3
+    /// Minimum TLS version: TLS1.2 or TLS1.3
     #[arg(long, value_name = "VERSION", default_value = "TLS1.2")]
     pub(crate) tls_min_version: String,
-    /// Highest version [default: the newest]
+    /// Maximum TLS version [default: the newest supported]
     #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true)]
     pub(crate) tls_max_version: String,
-    /// Cipher suites for TLS 1.2, under Go's names [default: all that are safe]
+    /// Cipher suites to allow with TLS 1.2, named as in Go's crypto/tls [default: all secure suites]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub(crate) cipher_suites: Vec<String>,
-    /// For how many years --auto-tls and --peer-auto-tls make certificates
+    /// Validity period of the certificates generated by --auto-tls and --peer-auto-tls, in years
     #[arg(long, value_name = "YEARS", default_value_t = 1)]
     pub(crate) self_signed_cert_validity: u32,
 }

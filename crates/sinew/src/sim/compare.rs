@@ -16,22 +16,22 @@ use super::{commit, page};
 #[derive(Debug, Args)]
 #[command(after_help = help())]
 pub(crate) struct CompareArgs {
-    /// Which scripts [default: all]
+    /// Fault scripts to run, from the list below [default: all]
     #[arg(long, value_name = "SCRIPT,...", value_delimiter = ',', value_parser = parse_script)]
     faults: Vec<Script>,
-    /// How many seeds for each
+    /// Number of runs of each script and protocol, with consecutive seeds
     #[arg(long, default_value_t = 15, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     seeds: u64,
-    /// The first seed
+    /// Seed of the first run
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
     seed: u64,
-    /// Write a page with the timelines of the first seed side by side
+    /// Write an HTML report that shows the timelines of the first seed side by side
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Compare how transactions over several partitions are committed, with faults of their own
+    /// Compare the commit protocols for cross-partition transactions instead, using a separate set of faults
     #[arg(long, conflicts_with_all = ["faults", "report"])]
     commit: bool,
-    /// simple or json
+    /// Output format
     #[arg(long, short = 'w', default_value = "simple", value_name = "FORMAT", value_parser = ["simple", "json"])]
     write_out: String,
 }
@@ -41,21 +41,25 @@ fn help() -> String {
     let scripts: String = Script::ALL.iter().map(script).collect();
     format!(
         "\
-Each script is played in the simulator, in virtual time, with the code of the
-server: a quiet cluster under load, a fault of 8 seconds after 12, and what each
-protocol does about it. Times are medians over the seeds, counts are means.
-Messages and bytes are those between nodes until the first write is accepted
-again, or until the healing.
-Nothing here says which protocol is faster when all is well: there they are the
-same by construction.
+Each script runs the real server logic in the simulator, once per protocol and
+seed. A healthy cluster runs under load for 12 seconds, and then a fault is
+injected for 8 seconds.
+
+Times are medians over the seeds, and counts are means. Messages and bytes count
+the traffic between nodes until a write succeeds again or the fault is healed.
+
+The results do not show which protocol is faster without faults: in that case
+all protocols behave identically by design.
 
 Scripts:
 {scripts}
 Examples:
   sinew compare-protocols
   sinew compare-protocols --faults leader-crash,one-way-cut --seeds 50
-  sinew compare-protocols --report protocols.html      the timelines side by side
-  sinew compare-protocols --commit         parallel, two-phase and three-phase"
+  sinew compare-protocols --report protocols.html
+      Show the timelines side by side.
+  sinew compare-protocols --commit
+      Compare parallel, two-phase and three-phase commit."
     )
 }
 

@@ -23,58 +23,61 @@ use sim::{Config, Counter, Profile, Report, Tally};
 /// Arguments of `sim`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A run is decided by its seed: which faults there are and when, what clients ask,
-how long every message and every write to a disk takes. What decides inside the
-nodes is the code of the server. Every promise that leaves a node is checked
-against what is synced on its disk, all replicas against each other, and all
-answers against what a correct store could have said.
+The simulator runs the real server logic in virtual time. A seed determines the
+whole run: the faults and their timing, the client requests, and the latency of
+every message and disk write.
 
-Exit codes:
-  0    every check held in every run
-  1    a check failed: the seed and the shortest run that shows it are printed
-  2    wrong usage
+Each run checks that:
+  - every promise that a node sends is backed by data synced to its disk
+  - all replicas agree with each other
+  - a correct store could have returned every response
 
 Examples:
-  sinew sim                                one run of 60 simulated seconds
-  sinew sim --seed 7 --trace               every event, one line each
+  sinew sim                              Simulate one run of 60 seconds
+  sinew sim --seed 7 --trace             Print every event, one per line
   sinew sim --seeds 200 --nodes 5 --protocol zab
-  sinew sim --seed 7 --report run.html     who led, what was cut, what overlapped")]
+  sinew sim --seed 7 --report run.html   Write a timeline of leaders and faults
+
+Exit codes:
+  0    All checks passed in all runs
+  1    A check failed; the seed and the shortest failing run found are printed
+  2    Invalid usage")]
 pub(crate) struct SimArgs {
-    /// The first seed
+    /// Seed of the first run
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
     seed: u64,
-    /// How many seeds, one after the other
+    /// Number of runs, with consecutive seeds
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// How many nodes [default: three or five, as the seed decides]
+    /// Number of nodes [default: 3 or 5, depending on the seed]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: Option<u64>,
-    /// raft, multi-paxos, zab or paxos-raft
+    /// Consensus protocol: raft, multi-paxos, zab or paxos-raft
     #[arg(long, default_value_t = Protocol::Raft, value_name = "PROTOCOL")]
     protocol: Protocol,
-    /// calm, network, disk, crash, clock, wild-clock, members, swarm (all of them) or over-the-limit (more than can be
-    /// survived)
+    /// Faults to inject: calm, network, disk, crash, clock, wild-clock, members, swarm (all of these) or over-the-limit
+    /// (more than a cluster can tolerate)
     #[arg(long, default_value = "swarm", value_name = "NAME", value_parser = parse_profile)]
     profile: Profile,
-    /// Simulated time until everything heals
+    /// Simulated time after which all faults are healed
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
     duration: Duration,
     /// Print every event
     #[arg(long)]
     trace: bool,
-    /// Write a page with the timeline of the run; of the first that failed, or else of the last
+    /// Write an HTML timeline of the first failed run, or of the last run if all pass
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Write what the clients asked and were told, for `sinew check`
+    /// Write the clients' requests and responses to this file, as input for `sinew check`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Do not look for a shorter run when a check fails
+    /// Do not search for a shorter failing run when a check fails
     #[arg(long)]
     no_shrink: bool,
-    /// Plant a defect in the code under test, by its id; only in builds with the feature `planted`
+    /// Enable the deliberate defect with this ID, to test the checks; requires a build with the `planted` feature
     #[arg(long, value_name = "ID", value_parser = parse_defect)]
     plant: Option<Defect>,
-    /// simple or json
+    /// Output format
     #[arg(long, short = 'w', default_value = "simple", value_name = "FORMAT", value_parser = ["simple", "json"])]
     write_out: String,
 }
