@@ -226,17 +226,19 @@ impl Plan {
         let keys = KeySpace::spread(&args.prefix, fitting(args.key_size), args.keys, args.directories)?;
         let has = |workload| args.workload.contains(&workload);
         if has(Workload::Range) && args.range_keys > args.keys {
-            return Err(format!("--range-keys {} is more than the {} keys there are", args.range_keys, args.keys));
+            return Err(format!("--range-keys {} exceeds the number of keys ({})", args.range_keys, args.keys));
         }
         if has(Workload::Txn) && args.keys < 2 {
             return Err("--workload txn writes two keys: --keys must be at least 2".to_owned());
         }
         if has(Workload::Cas) && args.keys > KEYS_REMEMBERED_MAX {
-            return Err(format!("--workload cas remembers every key: --keys may be at most {KEYS_REMEMBERED_MAX}"));
+            return Err(format!(
+                "--workload cas tracks the revision of every key: --keys must be at most {KEYS_REMEMBERED_MAX}"
+            ));
         }
         if has(Workload::Watch) && fitting(args.value_size) < MARKER_BYTES_MIN {
             return Err(format!(
-                "--workload watch tells events apart by their values: --value-size must be at least {MARKER_BYTES_MIN}"
+                "--workload watch identifies events by their values: --value-size must be at least {MARKER_BYTES_MIN}"
             ));
         }
         let duration = args.duration.unwrap_or(if args.total.is_some() { DURATION_WITH_TOTAL } else { DURATION });
@@ -292,7 +294,7 @@ fn fitting(bounded: u64) -> usize {
 
 fn parse_metadata(text: &str) -> Result<(HeaderName, HeaderValue), String> {
     let pair = text.split_once('=').and_then(|(key, value)| Some((key.parse().ok()?, value.parse().ok()?)));
-    pair.ok_or_else(|| "write KEY=VALUE in printable characters, for example sinew-ack=all".to_owned())
+    pair.ok_or_else(|| "expected KEY=VALUE in printable characters, for example sinew-ack=all".to_owned())
 }
 
 /// A length of time above zero.
@@ -315,7 +317,7 @@ fn parse_pause(text: &str) -> Result<Duration, String> {
         "h" => 3600.0,
         _ => return Err(format!("unknown unit '{unit}'; use ms, s, m or h, as in 500ms or 10s")),
     };
-    let number: f64 = number.parse().map_err(|_| "not a length of time; use for example 500ms, 10s, 2m".to_owned())?;
+    let number: f64 = number.parse().map_err(|_| "not a duration; use for example 500ms, 10s or 2m".to_owned())?;
     let duration = Duration::try_from_secs_f64(number * seconds_per_unit).ok().filter(|long| *long <= DURATION_MAX);
     duration.ok_or_else(|| "must be between 0 and 24h".to_owned())
 }
@@ -401,7 +403,7 @@ mod tests {
         refused("--duration 0", "longer than zero");
         refused("--workload sing", "invalid value 'sing'");
         refused("--key-size 16 --prefix a-very-long-prefix/", "too small");
-        refused("--workload range --keys 50", "more than the 50 keys");
+        refused("--workload range --keys 50", "exceeds the number of keys (50)");
         refused("--workload txn --keys 1", "at least 2");
         refused("--workload watch --value-size 8", "at least 16");
         refused("--watchers 0", "0 is not in 1..=10000");

@@ -79,7 +79,7 @@ impl KeySpace {
         let prefix = prefix.trim_end_matches('/');
         let shorter = key_bytes.saturating_sub(DIRECTORY_BYTES);
         let space = Self::new(prefix, shorter, count)
-            .map_err(|error| format!("{error}, and the directory {DIRECTORY_BYTES} more"))?;
+            .map_err(|error| format!("{error}, plus {DIRECTORY_BYTES} for the directory"))?;
         Ok(Self { each: Some(count.div_ceil(directories)), ..space })
     }
 
@@ -145,7 +145,7 @@ pub(crate) struct Picker {
 impl Picker {
     /// Numbers below `count`, which must not be zero. `skew` is that of [`KeyPattern::Zipf`], between 0 and 1.
     pub(crate) fn new(pattern: KeyPattern, count: u64, skew: f64) -> Self {
-        assert!(count > 0, "no number is below zero");
+        assert!(count > 0, "cannot pick from an empty range");
         Self { pattern, count, next: 0, zipf: Zipf::new(count, skew) }
     }
 
@@ -242,7 +242,7 @@ mod tests {
         let keys: Vec<_> = [0, 15, 16, 999, 1000].map(|number| String::from_utf8(spread.key(number)).unwrap()).into();
         assert_eq!(keys, ["k0000/0000000", "k0000/0000015", "k0001/0000016", "k0062/0000999", "k0062/0001000"]);
         assert!(keys.is_sorted() && spread.prefix() == "k");
-        assert!(KeySpace::spread("k/", 9, 1000, 64).unwrap_err().contains("the directory 5 more"));
+        assert!(KeySpace::spread("k/", 9, 1000, 64).unwrap_err().contains("plus 5 for the directory"));
         let reason = KeySpace::new("prefix/", 10, 1000).unwrap_err();
         assert!(reason.contains("need 11 bytes"), "{reason}");
         assert!(KeySpace::new("prefix/", 11, 1000).is_ok());

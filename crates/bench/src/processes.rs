@@ -51,7 +51,7 @@ impl Servers {
             }
             let found: BTreeSet<_> = inodes.iter().filter_map(|inode| sockets.get(inode)).flatten().copied().collect();
             if found.is_empty() {
-                return Err(format!("the process that listens at {address} belongs to somebody else"));
+                return Err(format!("the process that listens at {address} belongs to another user"));
             }
             pids.extend(found);
         }

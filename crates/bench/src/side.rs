@@ -61,7 +61,7 @@ impl Side {
             let channel = probe(endpoints, number % endpoints.len(), &mut generator);
             let channel = match tokio::time::timeout(plan.drive.timeout, channel).await {
                 Ok(channel) => channel?,
-                Err(_) => return Err(format!("{}: no answer within {:?}", endpoint.address(), plan.drive.timeout)),
+                Err(_) => return Err(format!("{}: no response within {:?}", endpoint.address(), plan.drive.timeout)),
             };
             channels.push(channel);
         }
@@ -105,7 +105,7 @@ impl Side {
         interrupted: &AtomicBool,
     ) -> Result<Measurement, String> {
         sign_in(&self.endpoints, plan).await?;
-        self.generator.as_mut().expect("there between phases").select(workload);
+        self.generator.as_mut().expect("present between phases").select(workload);
         let title = format!("{} {}", workload.name(), self.name);
         let watchers = match workload {
             Workload::Watch => {
@@ -131,7 +131,7 @@ impl Side {
     pub(crate) fn report(&self) -> SideReport {
         let servers = self.servers.resident_bytes();
         let is_lost = servers.is_none() && self.unmeasured_because.is_none();
-        let lost = is_lost.then(|| "one of them ended during the run".to_owned());
+        let lost = is_lost.then(|| "a server process exited during the run".to_owned());
         SideReport {
             name: self.name,
             endpoints: self.addresses(),
@@ -151,7 +151,7 @@ impl Side {
         progress: &Progress,
         interrupted: &AtomicBool,
     ) -> Result<Outcome, String> {
-        let generator = self.generator.take().expect("there between phases");
+        let generator = self.generator.take().expect("present between phases");
         let ran = load::run(drive, &self.channels, generator, deliveries, progress, interrupted).await;
         let (outcome, generator) = ran.map_err(|error| format!("cannot generate load: {error}"))?;
         self.generator = Some(generator);
@@ -166,7 +166,7 @@ impl Side {
 async fn sign_in(endpoints: &[Arc<Endpoint>], plan: &Plan) -> Result<(), String> {
     let timeout = plan.drive.timeout;
     let signed_in = tokio::time::timeout(timeout, token::sign_in(endpoints, &plan.identity)).await;
-    signed_in.unwrap_or_else(|_| Err(format!("signing in: no answer within {timeout:?}")))
+    signed_in.unwrap_or_else(|_| Err(format!("authentication: no response within {timeout:?}")))
 }
 
 /// Connects to the endpoint at `home` and reads one key there, because only an answer shows that it is a server of the

@@ -32,10 +32,12 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const CLEANUP_PATIENCE: Duration = Duration::from_secs(20);
 
 const HINTS: &str = "\
-The load is running. Break what you like, for example:
-  kill -9 a node, and start it again              kill -STOP a node, and kill -CONT it later
-  kill the leader (`sinew status` says who)       cut the network between two nodes
-Ctrl-C ends the load early; the verdict comes all the same.";
+The load is running. You can inject faults now, for example:
+  - kill a member with kill -9, then restart it
+  - pause a member with kill -STOP, then resume it with kill -CONT
+  - kill the leader (shown by `sinew status`)
+  - partition the network between two members
+Press Ctrl-C to stop the load early and check the history so far.";
 
 /// Drives load, records, judges.
 pub(crate) fn run(arguments: &ClusterArgs, settings: &Settings, options: &Options) -> Result<Report, Failure> {
@@ -68,7 +70,7 @@ fn create(record: Option<&Path>) -> Result<(PathBuf, File), Failure> {
     let path = record.map_or_else(temporary, Path::to_path_buf);
     let file = private_files::options().create_new(true).open(&path);
     let file = file.map_err(|error| {
-        Failure::Usage(format!("{}: {error}; name a file that does not exist with --record", path.display()))
+        Failure::Usage(format!("{}: {error}; set --record to a file that does not exist", path.display()))
     })?;
     Ok((path, file))
 }
@@ -91,7 +93,7 @@ async fn drive(arguments: &ClusterArgs, settings: &Settings, file: File) -> Resu
     let own = own_keys(&prefix);
     let before = client.range(convert::range(&own)).await?;
     if before.count != 0 {
-        return Err(Failure::Request(format!("keys with the prefix {prefix} exist already; try again")));
+        return Err(Failure::Request(format!("keys with the prefix {prefix} already exist; try again")));
     }
     let start_revision = before.header.map_or(0, |header| header.revision);
     let header = load::header(&settings.endpoints, &names, start_revision);
@@ -102,7 +104,8 @@ async fn drive(arguments: &ClusterArgs, settings: &Settings, file: File) -> Resu
     let mut run = result?;
     run.left_behind = (!is_clean).then(|| prefix.clone());
     let shared = Rc::into_inner(shared).expect("all clients have ended");
-    run.counts = shared.recorder.finish().map_err(|error| Failure::Request(format!("writing the history: {error}")))?;
+    run.counts =
+        shared.recorder.finish().map_err(|error| Failure::Request(format!("cannot write the history: {error}")))?;
     Ok(run)
 }
 

@@ -166,7 +166,7 @@ impl Connection {
             return Err(Status::unimplemented("a fence guards one put"));
         };
         let CompareTarget::Create(token) = compare.target else {
-            return Err(Status::unimplemented("a fence is about a create revision"));
+            return Err(Status::unimplemented("a fence must compare a create revision"));
         };
         let mut request = self.framed(convert::put(put))?;
         let fence = [&compare.key[..], b"=", token.to_string().as_bytes()].concat();
@@ -234,7 +234,7 @@ impl Connection {
                 let answer = client.lease_time_to_live(request).await?.into_inner();
                 (answer.header, told(answer.id, answer.ttl))
             }
-            Lease::Expire { .. } => return Err(Status::unimplemented("nobody can ask for this")),
+            Lease::Expire { .. } => return Err(Status::unimplemented("lease expiry cannot be requested")),
         })
     }
 
@@ -243,7 +243,7 @@ impl Connection {
         let (requests, outgoing) = mpsc::channel(4);
         let create = RequestUnion::CreateRequest(convert::watch(watch));
         let first = requests.try_send(WatchRequest { request_union: Some(create) });
-        first.map_err(|_| Status::internal("no room for the first request"))?;
+        first.map_err(|_| Status::internal("cannot queue the first watch request"))?;
         let mut request = self.unbounded(ReceiverStream::new(outgoing))?;
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let mut client = WatchClient::new(self.channel.clone()).max_decoding_message_size(self.receive_bytes_max);
@@ -299,7 +299,7 @@ impl Service<Uri> for Once {
     fn call(&mut self, uri: Uri) -> Self::Future {
         match std::mem::replace(&mut self.is_used, true) {
             false => self.dialler.call(uri),
-            true => Box::pin(std::future::ready(Err(io::Error::other("the connection is gone")))),
+            true => Box::pin(std::future::ready(Err(io::Error::other("the connection is closed")))),
         }
     }
 }

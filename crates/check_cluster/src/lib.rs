@@ -54,15 +54,15 @@ fn verdict(arguments: CheckArgs, settings: &Settings) -> Result<Report, Failure>
         Format::Simple => false,
         Format::Json => true,
         Format::Fields | Format::Table | Format::Protobuf => {
-            return Err(Failure::Usage("a verdict is printed as simple or json: write -w json".to_owned()));
+            return Err(Failure::Usage("unsupported output format for a verdict: use -w simple or -w json".to_owned()));
         }
     };
     let options = arguments.options();
     let report = match (arguments.verb, arguments.history) {
-        (Some(Command::Perf(_)), _) => unreachable!("has run already"),
+        (Some(Command::Perf(_)), _) => unreachable!("`run` handles `check perf`"),
         (Some(Command::Cluster(arguments)), _) => cluster::run(&arguments, settings, &options)?,
         (None, Some(path)) => Report { judged: judge(read(&path)?, &options), run: None },
-        (None, None) => return Err(Failure::Usage("name a file with a history, or write `check cluster`".to_owned())),
+        (None, None) => return Err(Failure::Usage("specify a history file, or use `check cluster`".to_owned())),
     };
     let text = if is_json { report.json() } else { report.text() };
     let mut out = io::stdout().lock();
@@ -92,7 +92,7 @@ fn read(path: &Path) -> Result<History, Failure> {
     };
     let history = history::read(input).map_err(|error| named(error.to_string()))?;
     if history.operations.is_empty() {
-        return Err(named("holds no operations, so nothing can be judged".to_owned()));
+        return Err(named("contains no operations to check".to_owned()));
     }
     Ok(history)
 }

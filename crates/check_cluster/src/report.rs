@@ -126,12 +126,12 @@ impl Report {
         }
         text.push_str(&reasons);
         let meaning = match self.overall() {
-            Overall::Possible => "a correct store could have given all these answers",
+            Overall::Possible => "A correct store could have returned all of these responses",
             Overall::Undecided if self.is_tested() => {
-                "nobody knows, which is not good enough; raise --search-steps, or record less"
+                "The history could not be verified; increase --search-steps or record a shorter history"
             }
-            Overall::Undecided => "the history holds nothing that any property speaks of",
-            Overall::Impossible => "no correct store can have given all these answers",
+            Overall::Undecided => "No property applies to any operation in the history",
+            Overall::Impossible => "No correct store could have returned all of these responses",
         };
         let _ = writeln!(text, "\nVerdict: {}. {meaning}.", self.overall().name());
         text
@@ -184,16 +184,18 @@ impl Run {
         let Counts { watches, events, leases, locks, .. } = counts;
         let _ = writeln!(
             text,
-            "{watches} watches delivered {events} events; {leases} leases were granted, and locks {locks} times"
+            "{watches} watches delivered {events} events; {leases} leases and {locks} locks were granted"
         );
         if let Some(faults) = self.faults {
-            let _ = writeln!(text, "the nemesis broke something {faults} times");
+            let _ = writeln!(text, "the nemesis injected {faults} faults");
         }
         if !self.came_back {
-            text.push_str("the cluster did not answer at the end, so writes lost after their last read do not show\n");
+            text.push_str(
+                "the cluster did not respond at the end, so writes lost after their last read go undetected\n",
+            );
         }
         if let Some(prefix) = &self.left_behind {
-            let _ = writeln!(text, "keys are left behind; delete them with: sinew del --prefix {prefix}");
+            let _ = writeln!(text, "some keys could not be deleted; delete them with: sinew del --prefix {prefix}");
         }
         if let Some(history) = &self.history {
             let _ = writeln!(text, "the history is in {history}");

@@ -71,7 +71,7 @@ pub(crate) fn run(arguments: &CertArgs, out: &mut dyn Write) -> Result<(), Failu
         arguments.client.iter().find(|name| name.contains('/') || ["", "ca", "server"].contains(&&***name))
     {
         return Err(Failure::Usage(format!(
-            "--client: '{name}' cannot be the name of a file beside ca.crt and server.crt"
+            "--client: '{name}' is not a valid client name; it must not be empty, 'ca' or 'server', or contain '/'"
         )));
     }
     if !arguments.client.is_empty() {
@@ -129,7 +129,7 @@ fn instructions(made: &Made, ends: &str) -> String {
     let (ca, server, client) = (made.ca.display(), &made.server, &made.client);
     let (certificate, key) = (server.certificate.display(), server.key.display());
     format!(
-        "Valid until {ends}. The same command renews them.\n\n\
+        "Valid until {ends}. Run the same command again to renew the certificates.\n\n\
          For each member, with https:// instead of http:// in its URLs:\n\n  \
          --cert-file={certificate} --key-file={key} --trusted-ca-file={ca} \\\n  \
          --peer-cert-file={certificate} --peer-key-file={key} --peer-trusted-ca-file={ca}\n\n\

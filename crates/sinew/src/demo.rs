@@ -98,7 +98,7 @@ pub(crate) fn run(arguments: &DemoArgs) -> Result<(), Failure> {
     let readiness = members.iter().map(Member::readiness).collect();
     when_ready(readiness, move || {
         if let Err(error) = say(&text) {
-            tracing::error!(?error, "cannot print where the cluster listens");
+            tracing::error!(?error, "cannot print the endpoints of the cluster");
         }
     })?;
     for (number, member) in members.iter().enumerate() {
@@ -119,8 +119,8 @@ fn certificates(place: &Path, is_wanted: bool) -> Result<Option<Made>, Failure> 
     if place.join(name_of(0)).exists() && folder.exists() != is_wanted {
         let place = place.display();
         return Err(Failure::Usage(match is_wanted {
-            true => format!("the cluster in {place} was made without --tls; leave it out, or take another --data-dir"),
-            false => format!("the cluster in {place} speaks TLS; add --tls"),
+            true => format!("the cluster in {place} was created without --tls; omit --tls or use another --data-dir"),
+            false => format!("the cluster in {place} uses TLS; add --tls"),
         }));
     }
     is_wanted.then(|| cert::make(&folder, &[], CERTIFICATE_DAYS).map_err(Failure::Request)).transpose()
@@ -167,12 +167,12 @@ fn pick_ports(arguments: &DemoArgs) -> Result<Vec<Ports>, String> {
     let taken = wanted.iter().flat_map(|ports| [ports.client, ports.peer]).find(|port| !is_free(*port));
     let Some(taken) = taken else { return Ok(wanted) };
     if arguments.base_port.is_some() {
-        return Err(format!("port {taken} is taken; choose another --base-port"));
+        return Err(format!("port {taken} is in use; choose another --base-port"));
     }
     if arguments.data_dir.is_some() {
         return Err(format!(
-            "port {taken} is taken, and a cluster that keeps its data needs the same ports each time; choose a free \
-             --base-port and stay with it"
+            "port {taken} is in use, and a cluster with --data-dir needs the same ports on every run; choose a free \
+             --base-port and use it every time"
         ));
     }
     free_ports(arguments.nodes).map_err(|error| format!("no free ports: {error}"))
@@ -281,7 +281,7 @@ fn welcome(ports: &[Ports], place: &Place, arguments: &DemoArgs, certificates: O
     let sinew = std::env::args().next().unwrap_or_else(|| "sinew".to_owned());
     let certificates = certificates.map(|made| format!("{}\n", cert::for_clients(&made.ca, &made.client)));
     let certificates = certificates.unwrap_or_default();
-    let fate = if arguments.data_dir.is_some() { "kept" } else { "gone after Ctrl-C" };
+    let fate = if arguments.data_dir.is_some() { "kept" } else { "deleted after Ctrl-C" };
     text.push_str(&format!(
         "\nData: {} ({fate})\n\nIn another terminal:\n\n  export ETCDCTL_ENDPOINTS={endpoints}\n{certificates}  \
          {sinew} put greeting hello\n  {sinew} get greeting\n  \
@@ -322,7 +322,7 @@ mod tests {
         let held = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let port = held.local_addr().expect("an address").port();
         let error = pick_ports(&arguments(Some(port), None)).expect_err("taken");
-        assert!(error.contains(&format!("port {port} is taken")), "{error}");
+        assert!(error.contains(&format!("port {port} is in use")), "{error}");
     }
 
     #[test]

@@ -14,10 +14,10 @@ const BUMP_REVISION: i64 = 1_000_000_000;
 const NEXT: &str = "
 Next:
   1. Start this member as before.
-  2. For each other member: sinew member add NAME --peer-urls=URL, then start it with an
-     empty data directory and --initial-cluster-state existing.
-A member of the old cluster that comes back with its data is refused. But a majority of
-them together would go on as the old cluster, beside this one: do not let them start.
+  2. For each other member, run `sinew member add NAME --peer-urls=URL`, then start it
+     with an empty data directory and --initial-cluster-state existing.
+Do not restart the old members with their data. The new cluster rejects them, but a
+majority of them would continue as the old cluster, alongside this one.
 ";
 
 /// Arguments of `recover`.
@@ -63,22 +63,23 @@ fn report(arguments: &RecoverArgs, recovered: &Recovered) -> String {
     let data_dir = arguments.data_dir.display();
     let mut lines = vec![
         format!("Member {:x} ({name}) holds {keys} keys, up to revision {revision}.", member.0),
-        format!("Writes after revision {revision} may be missing: those that only the lost members had."),
+        format!("Writes after revision {revision} may be missing if only the lost members held them."),
     ];
     let Some(before) = before else {
-        lines.push(format!("Nothing was changed. To go on with this alone, at revision {continues_at}:"));
+        lines.push(format!("Nothing was changed. To continue with only this member, at revision {continues_at}, run:"));
         lines.push(format!("  sinew recover {data_dir}"));
         return lines.join("\n") + "\n";
     };
     lines.extend([
-        format!("Recovered: {data_dir} is a new cluster of one now, at revision {continues_at}:"),
-        "so much higher that no client takes an old value for a new one.".to_owned(),
-        format!("The data as it was is in {}: remove it when all is well.", before.display()),
+        format!("Recovered: {data_dir} is now a new single-member cluster at revision {continues_at}."),
+        "The revision was increased so that clients cannot mistake an old value for a new one.".to_owned(),
+        format!("The original data is in {}. Remove it once you have verified the recovery.", before.display()),
     ]);
     if let Some(place) = log_was_in {
         lines.extend([
-            format!("Its log stays in {}. The new log is in {data_dir}/wal:", place.display()),
-            "start without --wal-dir, or name an empty directory and do what the start says.".to_owned(),
+            format!("Its log stays in {}. The new log is in {data_dir}/wal.", place.display()),
+            "Start without --wal-dir, or set it to an empty directory and follow the instructions printed at startup."
+                .to_owned(),
         ]);
     }
     lines.push(NEXT.to_owned());

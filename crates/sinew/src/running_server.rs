@@ -55,7 +55,7 @@ impl Member {
 /// to be asked.
 fn refuse_huge_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!(target: LOG_TARGET, %error, "the kernel may back memory with huge pages");
+        tracing::debug!(target: LOG_TARGET, %error, "cannot disable transparent huge pages");
     }
 }
 
@@ -67,7 +67,7 @@ const PURGE_DELAY_MS: i64 = 100;
 ///
 /// By default the allocator keeps it for a second. A member that answers many large reads at a time is resident with
 /// two or three times what it holds then; with no delay at all a put would pay for pages that come and go.
-#[expect(unsafe_code, reason = "the allocator has no other way to be told; this is its documented call")]
+#[expect(unsafe_code, reason = "this documented call is the only way to set the allocator's option")]
 fn give_memory_back_soon() {
     // SAFETY: it stores a number in the allocator's table of options, which may be done at any time.
     unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) }
@@ -78,11 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(unsafe_code, reason = "as above")]
+    #[expect(unsafe_code, reason = "the allocator's options can only be read through FFI")]
     fn the_option_that_is_set_is_the_one_that_is_meant() {
         // SAFETY: it reads a number from the allocator's table of options.
         let delay = || unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
-        assert!([1000, PURGE_DELAY_MS].contains(&delay()), "another option has this number now: {}", delay());
+        assert!([1000, PURGE_DELAY_MS].contains(&delay()), "the number refers to a different option: {}", delay());
         give_memory_back_soon();
         assert_eq!(delay(), PURGE_DELAY_MS);
     }

@@ -73,7 +73,7 @@ impl Signals {
             }
         };
         let spawned = thread::Builder::new().name("watch".to_owned()).spawn(watch);
-        spawned.map(drop).map_err(|error| Failure::Request(format!("cannot watch the member: {error}")))
+        spawned.map(drop).map_err(|error| Failure::Request(format!("cannot monitor the member: {error}")))
     }
 
     /// Blocks until there is a reason to stop.

@@ -109,12 +109,12 @@ impl fmt::Display for CallError {
             Self::Connect(reason) => write!(out, "cannot connect: {reason}"),
             Self::Lost(reason) => write!(out, "connection lost: {reason}"),
             Self::Status(code, message) => write!(out, "{}: {message}", code_name(*code)),
-            Self::Protocol(reason) => write!(out, "not a gRPC answer: {reason}"),
+            Self::Protocol(reason) => write!(out, "invalid gRPC response: {reason}"),
             Self::Full(max) => write!(
                 out,
-                "the server takes {max} calls at a time on one connection: give more --connections, and as many --clients"
+                "the server allows {max} concurrent calls per connection: increase --connections, and --clients to match"
             ),
-            Self::TimedOut => write!(out, "no answer in time"),
+            Self::TimedOut => write!(out, "request timed out"),
         }
     }
 }
@@ -437,7 +437,7 @@ struct Assembler {
 impl Assembler {
     fn push(&mut self, chunk: Bytes) -> Result<(), CallError> {
         if self.first.len() + self.all.len() + chunk.len() > ANSWER_BYTES_MAX {
-            return Err(CallError::Protocol(format!("an answer of more than {ANSWER_BYTES_MAX} bytes")));
+            return Err(CallError::Protocol(format!("a response of more than {ANSWER_BYTES_MAX} bytes")));
         }
         if self.first.is_empty() && self.all.is_empty() {
             self.first = chunk;
@@ -452,11 +452,11 @@ impl Assembler {
     fn finish(self) -> Result<Bytes, CallError> {
         let mut framed = if self.all.is_empty() { self.first } else { self.all.freeze() };
         if framed.len() < FRAME_HEADER_BYTES {
-            return Err(CallError::Protocol(format!("{} bytes where a message was due", framed.len())));
+            return Err(CallError::Protocol(format!("{} bytes where a message was expected", framed.len())));
         }
         let (compressed, length) = (framed.get_u8(), framed.get_u32());
         if compressed != 0 {
-            return Err(CallError::Protocol("a compressed message nobody asked for".to_owned()));
+            return Err(CallError::Protocol("unexpected compressed message".to_owned()));
         }
         if usize::try_from(length).ok() != Some(framed.len()) {
             return Err(CallError::Protocol(format!("a message of {length} bytes in a body of {}", framed.len())));

@@ -160,7 +160,7 @@ impl Phase {
         self.outcome.elapsed = finished.saturating_duration_since(self.started);
         self.outcome.unsent = schedule.map_or(0, |schedule| schedule.due(self.deadline).saturating_sub(self.issued));
         let outcome = self.outcome;
-        assert_eq!(outcome.succeeded + outcome.failed, self.issued, "every operation ended one way or the other");
+        assert_eq!(outcome.succeeded + outcome.failed, self.issued, "every issued operation succeeded or failed");
         (outcome, self.generator)
     }
 }

@@ -201,7 +201,7 @@ impl Report {
             }
         }
         if self.is_interrupted {
-            page.push_str("Interrupted: the figures cover only the time until then.\n");
+            page.push_str("Interrupted: the results cover only the time before the interrupt.\n");
         }
         page
     }
@@ -240,7 +240,7 @@ impl Report {
                 | Workload::Txn
                 | Workload::Mixed
                 | Workload::Lease
-                | Workload::Watch => "reads found less than the key space holds (--prefill writes it)",
+                | Workload::Watch => "reads found fewer keys than requested (use --prefill to write them first)",
             };
             line(&mut text, format_args!("{name}: {} {what}", grouped(measurement.missed)));
         }
@@ -248,7 +248,7 @@ impl Report {
             let unsent = grouped(measurement.unsent);
             line(
                 &mut text,
-                format_args!("{name}: {unsent} operations were due but could not be sent before time was up"),
+                format_args!("{name}: {unsent} operations were due but could not be sent before the run ended"),
             );
         }
         text

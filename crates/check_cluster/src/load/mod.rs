@@ -179,7 +179,7 @@ pub(crate) async fn start(shared: &Rc<Shared>, arguments: &ClusterArgs) -> Resul
     let deadline = Instant::now() + PATIENCE;
     while !first.open_bank().await {
         if Instant::now() > deadline {
-            return Err("no endpoint carries out a write; is this a cluster that works?".to_owned());
+            return Err("no endpoint accepts writes; check that the cluster is healthy".to_owned());
         }
     }
     let mut worker = |client| Worker::new(Rc::clone(shared), client, prng.next_u64());

@@ -21,7 +21,7 @@ impl AuditFile {
     /// Goes on in the file that has the name now.
     pub(crate) fn reopen(&self) {
         if let Err(error) = self.0.lock().reopen() {
-            tracing::warn!(%error, "cannot open the audit log again, the old file goes on");
+            tracing::warn!(%error, "cannot reopen the audit log; continuing with the old file");
         }
     }
 }

@@ -45,7 +45,7 @@ impl Rotation {
         }
         let wrong = |error: serde_json::Error| {
             format!(
-                "--log-rotation-config-json: {error} in '{text}'; write for example \
+                "--log-rotation-config-json: {error} in '{text}'; use for example \
                  {{\"maxsize\": 100, \"maxbackups\": 5}}"
             )
         };

@@ -32,7 +32,7 @@ pub(crate) fn install(
     let is_json = match format.to_lowercase().as_str() {
         "console" => false,
         "json" => true,
-        _ => return Err(Failure::Usage(format!("--log-format: '{format}' is unknown; write console or json"))),
+        _ => return Err(Failure::Usage(format!("--log-format: unknown format '{format}'; use console or json"))),
     };
     let outputs = Arc::new(Outputs::open(outputs, rotation).map_err(Failure::Usage)?);
     let builder = tracing_subscriber::fmt()
@@ -41,7 +41,7 @@ pub(crate) fn install(
         .with_writer(Arc::clone(&outputs));
     let installed =
         if is_json { builder.json().map_event_format(json::WithEtcdKeys::new).try_init() } else { builder.try_init() };
-    installed.map_err(|error| Failure::Request(format!("cannot start the log: {error}")))?;
+    installed.map_err(|error| Failure::Request(format!("cannot initialise logging: {error}")))?;
     Ok(outputs)
 }
 
@@ -53,7 +53,7 @@ fn parse_level(text: &str) -> Result<LevelFilter, String> {
         "info" => Ok(LevelFilter::INFO),
         "warn" | "warning" => Ok(LevelFilter::WARN),
         "error" | "dpanic" | "panic" | "fatal" => Ok(LevelFilter::ERROR),
-        _ => Err(format!("--log-level: '{text}' is unknown; write debug, info, warn or error")),
+        _ => Err(format!("--log-level: unknown level '{text}'; use debug, info, warn or error")),
     }
 }
 
@@ -109,7 +109,7 @@ impl Outputs {
             }
         }
         if all.is_empty() {
-            return Err("--log-outputs is empty; write stderr".to_owned());
+            return Err("--log-outputs is empty; use stderr, stdout or a file path".to_owned());
         }
         Ok(Self { all: Mutex::new(all), only_terminal })
     }
@@ -129,8 +129,8 @@ impl Outputs {
         // Said only now, when the outputs are free to take it.
         for (file, outcome) in outcomes {
             match outcome {
-                Ok(()) => tracing::info!(file, "opened the log file again"),
-                Err(error) => tracing::warn!(file, %error, "cannot open the log file again, the old one goes on"),
+                Ok(()) => tracing::info!(file, "reopened the log file"),
+                Err(error) => tracing::warn!(file, %error, "cannot reopen the log file; continuing with the old file"),
             }
         }
     }

@@ -28,15 +28,16 @@ enum Fate {
 }
 use Fate::{Advise, Refuse, Warn};
 
-const PEER_PORTS: &str = "members speak to each other at their peer ports, with --peer-cert-file";
+const PEER_PORTS: &str = "members communicate only through their peer ports; use --peer-cert-file";
 const NO_DISCOVERY: &str = "discovery is not available; list the members with --initial-cluster";
-const NO_PROXY: &str = "the v2 proxy is gone, and this would start a member; point clients at the members";
+const NO_PROXY: &str =
+    "the v2 proxy is not supported, and this command would start a member; point clients at the members";
 const NO_WHITELIST: &str =
     "host names are not checked in this version; remove the flag and restrict access by firewall";
-const NO_V2: &str = "the v2 API is gone; clients use the v3 API";
-const NO_JSON: &str = "requests in JSON are not served yet; use gRPC";
-const ALWAYS_STRICT: &str = "a change of the members that could cost the majority is always refused";
-const CHECKSUMS: &str = "checksums find damaged files without it; --corrupt-check-time compares what the members hold";
+const NO_V2: &str = "the v2 API is not supported; use the v3 API";
+const NO_JSON: &str = "the JSON gateway is not supported; use gRPC";
+const ALWAYS_STRICT: &str = "membership changes that could cause a loss of quorum are always rejected";
+const CHECKSUMS: &str = "checksums always detect corrupt files; use --corrupt-check-time to compare the members' data";
 
 /// Flag, what it takes, what happens, and the values that describe what Sinew does anyway.
 type Row = (&'static str, Takes, Fate, &'static [&'static str]);
@@ -129,7 +130,7 @@ const TABLE: &[Row] = &[
     ("metrics", Value, Warn, &["basic"]),
     ("enable-pprof", Switch, Warn, OFF),
     ("logger", Value, Warn, &["zap"]),
-    ("log-package-levels", Value, Advise("--log-level is for all"), NONE),
+    ("log-package-levels", Value, Advise("use --log-level, which applies to all components"), NONE),
     ("warning-apply-duration", Value, Warn, NONE),
     ("experimental-warning-apply-duration", Value, Warn, NONE),
     ("enable-distributed-tracing", Switch, Warn, OFF),

@@ -46,7 +46,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         if let Some(Listen { address: peer, .. }) = listen_peer.iter().find(|peer| urls::collide(*client, peer.address))
         {
             return Err(format!(
-                "--listen-client-urls and --listen-peer-urls both want {client} ({peer}); give one of them another port"
+                "--listen-client-urls and --listen-peer-urls conflict at {client} ({peer}); give one of them another port"
             ));
         }
     }
@@ -56,7 +56,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     let (advertise_peer, cluster) = match initial_cluster(flags, peer_urls.clone()) {
         Ok(told) => told,
         Err(problem) if server::knows_its_cluster(&data_dir) => {
-            tracing::warn!(%problem, "not used: the data directory knows its cluster");
+            tracing::warn!(%problem, "ignoring the initial cluster flags: the data directory already belongs to a cluster");
             Default::default()
         }
         Err(problem) => return Err(problem),
@@ -121,7 +121,7 @@ fn access(flags: &ServeFlags) -> Result<AccessConfig, String> {
         flags.bcrypt_cost
     } else {
         let (given, used) = (flags.bcrypt_cost, defaults.bcrypt_cost);
-        tracing::warn!("--bcrypt-cost: {given} is not from 4 to 31; {used} is used");
+        tracing::warn!("--bcrypt-cost: {given} is not between 4 and 31; using {used}");
         used
     };
     // As in etcd, 0 is the default.
@@ -159,7 +159,7 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>
         ("periodic", None) => match go_duration(retention).map_err(|advice| format!("--{FLAG}: {advice}"))? {
             Duration::ZERO => Ok(None),
             shortest if shortest < AUTO_COMPACTION_MIN => {
-                Err(format!("--{FLAG}: {retention} leaves watches and snapshots no time; write at least 1s"))
+                Err(format!("--{FLAG}: {retention} is too short for watches and snapshots; use at least 1s"))
             }
             retention => Ok(Some(AutoCompaction::Periodic(retention))),
         },
@@ -180,16 +180,16 @@ fn check_name(name: &str) -> Result<(), String> {
 fn check_limits(flags: &ServeFlags) -> Result<(), String> {
     if flags.max_request_bytes == 0 || flags.max_request_bytes > limits::REQUEST_BYTES_CEILING {
         return Err(format!(
-            "--max-request-bytes: {} is not from 1 to {}; what is larger is better kept as several keys",
+            "--max-request-bytes: {} is not between 1 and {}; split larger values across several keys",
             flags.max_request_bytes,
             limits::REQUEST_BYTES_CEILING
         ));
     }
     if flags.max_txn_ops == 0 {
-        return Err("--max-txn-ops: 0 would allow no transaction; write 128 or leave the flag out".to_owned());
+        return Err("--max-txn-ops: 0 would allow no transactions; use 128 or omit the flag".to_owned());
     }
     if flags.max_concurrent_streams == 0 {
-        return Err("--max-concurrent-streams: 0 would allow no request; leave the flag out".to_owned());
+        return Err("--max-concurrent-streams: 0 would allow no requests; omit the flag".to_owned());
     }
     Ok(())
 }
@@ -198,13 +198,13 @@ fn check_limits(flags: &ServeFlags) -> Result<(), String> {
 fn timing(flags: &ServeFlags) -> Result<(Duration, Duration), String> {
     let (heartbeat, election) = (flags.heartbeat_interval, flags.election_timeout);
     if heartbeat == 0 {
-        return Err("--heartbeat-interval: 0 would flood the network; write 100".to_owned());
+        return Err("--heartbeat-interval: 0 would flood the network; use 100".to_owned());
     }
     // One lost or late heartbeat must not be enough to unseat a leader.
     let election_min = heartbeat.saturating_mul(5);
     if election < election_min {
         return Err(format!(
-            "--election-timeout: {election} ms is less than 5 times --heartbeat-interval ({heartbeat} ms); write at \
+            "--election-timeout: {election} ms is less than 5 times --heartbeat-interval ({heartbeat} ms); use at \
              least {election_min}"
         ));
     }
@@ -212,7 +212,7 @@ fn timing(flags: &ServeFlags) -> Result<(Duration, Duration), String> {
     let election = Duration::from_millis(election);
     if election > election_max {
         return Err(format!(
-            "--election-timeout: {} ms is above the limit; write at most {}",
+            "--election-timeout: {} ms exceeds the limit; use at most {}",
             election.as_millis(),
             election_max.as_millis()
         ));
@@ -249,7 +249,7 @@ fn cluster_state(text: &str) -> Result<ClusterState, String> {
     match text {
         "new" => Ok(ClusterState::New),
         "existing" => Ok(ClusterState::Existing),
-        other => Err(format!("--initial-cluster-state: '{other}' is unknown; write new or existing")),
+        other => Err(format!("--initial-cluster-state: unknown state '{other}'; use new or existing")),
     }
 }
 
@@ -260,7 +260,7 @@ fn http_urls(flags: &ServeFlags) -> Vec<(&'static str, Vec<Url>)> {
         let url = urls::parse(flag, text).and_then(|url| {
             if url.is_secure() && !flags.tls.has_client_port_certificate() {
                 return Err(format!(
-                    "--{flag}: {url} needs a certificate: give --cert-file and --key-file, or --auto-tls"
+                    "--{flag}: {url} needs a certificate: set --cert-file and --key-file, or --auto-tls"
                 ));
             }
             Ok(url)
@@ -302,9 +302,11 @@ fn advertised_client_urls(flags: &ServeFlags, listened: Vec<Url>) -> Result<Vec<
         return Ok(urls);
     }
     if listened.iter().any(Url::is_wildcard) {
-        return Err("--listen-client-urls listens everywhere, so --advertise-client-urls must say where clients can \
-                    reach this member, for example http://10.0.0.1:2379"
-            .to_owned());
+        return Err(
+            "--listen-client-urls has a wildcard address, so --advertise-client-urls must specify where clients \
+                    can reach this member, for example http://10.0.0.1:2379"
+                .to_owned(),
+        );
     }
     Ok(listened)
 }
@@ -326,7 +328,7 @@ fn advertised_peer_urls(flags: &ServeFlags, cluster: Option<&Cluster>, listened:
     if listened.iter().any(Url::is_only_to_listen) {
         // Alone it needs no address that others can reach, and etcd's default makes the same member each time.
         let own = urls::localhost(PEER_PORT);
-        tracing::warn!("other members could not reach this one at {own}: set --{FLAG} if there are to be any");
+        tracing::warn!("other members cannot reach this member at {own}; set --{FLAG} before adding any");
         return Ok(vec![own]);
     }
     Ok(listened)
@@ -335,7 +337,7 @@ fn advertised_peer_urls(flags: &ServeFlags, cluster: Option<&Cluster>, listened:
 /// Says which URLs nobody on another machine can connect to. A member that runs alone works with them all the same.
 fn warn_of_useless<'a>(flag: &str, urls: impl Iterator<Item = &'a Url>) {
     for url in urls {
-        tracing::warn!("--{flag}: nobody else can connect to {url}; write an address like {}", urls::example(flag));
+        tracing::warn!("--{flag}: other machines cannot connect to {url}; use an address like {}", urls::example(flag));
     }
 }
 
@@ -346,23 +348,23 @@ fn parse_cluster(text: &str) -> Result<Cluster, String> {
     let mut owners: BTreeMap<Url, String> = BTreeMap::new();
     for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
         let Some((name, url)) = item.split_once('=') else {
-            return Err(format!("--{FLAG}: '{item}' has no name; write for example one={item}"));
+            return Err(format!("--{FLAG}: '{item}' has no name; use for example one={item}"));
         };
         if name.is_empty() {
-            return Err(format!("--{FLAG}: '{item}' has an empty name; write for example one{item}"));
+            return Err(format!("--{FLAG}: '{item}' has an empty name; use for example one{item}"));
         }
         let url = urls::parse(FLAG, url)?;
         if let Some(owner) = owners.insert(url.clone(), name.to_owned()) {
-            return Err(format!("--{FLAG}: {url} belongs to both {owner} and {name}; every member needs its own"));
+            return Err(format!("--{FLAG}: {url} belongs to both {owner} and {name}; every member needs its own URL"));
         }
         cluster.entry(name.to_owned()).or_default().push(url);
     }
     if cluster.is_empty() {
-        return Err(format!("--{FLAG} is empty; write for example one=http://10.0.0.1:2380"));
+        return Err(format!("--{FLAG} is empty; use for example one=http://10.0.0.1:2380"));
     }
     if cluster.len() > 1 {
         if let Some(url) = owners.keys().find(|url| url.has_any_port()) {
-            return Err(format!("--{FLAG}: {url} has port 0, which the other members cannot know; write the real one"));
+            return Err(format!("--{FLAG}: {url} has port 0, which other members cannot connect to; use a fixed port"));
         }
         warn_of_useless(FLAG, owners.keys().filter(|url| url.is_wildcard()));
     }
@@ -384,7 +386,7 @@ fn check_own_entry(name: &str, cluster: &Cluster, advertised: &[Url]) -> Result<
         return Ok(());
     }
     Err(format!(
-        "--initial-cluster says {name}={}, but --initial-advertise-peer-urls says {}; make them equal",
+        "--initial-cluster has {name}={}, but --initial-advertise-peer-urls is {}; they must match",
         texts(listed).join(","),
         texts(advertised).join(",")
     ))
@@ -505,7 +507,7 @@ mod tests {
     fn timing_must_leave_room_for_a_lost_heartbeat() {
         convert(&["--heartbeat-interval=200"]).expect("exactly five times");
         refused(&["--heartbeat-interval=201"], "at least 1005");
-        refused(&["--heartbeat-interval=0"], "write 100");
+        refused(&["--heartbeat-interval=0"], "use 100");
         refused(&["--election-timeout=50001"], "at most 50000");
         convert(&["--election-timeout=50000"]).expect("exactly the limit");
     }
@@ -537,7 +539,7 @@ mod tests {
 
     #[test]
     fn addresses_that_cannot_work_are_refused() {
-        refused(&["--listen-client-urls=http://0.0.0.0:2379"], "--advertise-client-urls must say");
+        refused(&["--listen-client-urls=http://0.0.0.0:2379"], "--advertise-client-urls must specify");
         refused(&["--initial-cluster=default=http://127.0.0.1:0,b=http://127.0.0.1:1"], "port 0");
         refused(&["--listen-peer-urls=http://127.0.0.1:2379"], "another port");
         refused(&["--listen-client-urls=https://127.0.0.1:2379"], "needs a certificate");
@@ -554,7 +556,7 @@ mod tests {
         refused(&["--initial-cluster==http://127.0.0.1:2380"], "empty name");
         refused(&["--initial-cluster="], "is empty");
         let other = "--initial-advertise-peer-urls=http://127.0.0.1:2";
-        refused(&["--initial-cluster=default=http://127.0.0.1:1", other], "make them equal");
+        refused(&["--initial-cluster=default=http://127.0.0.1:1", other], "they must match");
         refused(&["--initial-cluster-state=old"], "new or existing");
     }
 
@@ -581,7 +583,7 @@ mod tests {
         assert_eq!(convert(&["--bcrypt-cost=99"]).expect("fine").access.bcrypt_cost, 10, "as in etcd");
         refused(&["--name="], "is empty");
         refused(&["--name=a=b"], "letters and digits");
-        refused(&["--max-request-bytes=0"], "not from 1");
+        refused(&["--max-request-bytes=0"], "not between 1");
         refused(&["--quota-backend-bytes=8GB"], "without a unit");
         assert_eq!(convert(&["--quota-backend-bytes=0x100000000"]).expect("fine").quota_backend_bytes, 1 << 32);
         refused(&["--max-txn-ops=0"], "no transaction");

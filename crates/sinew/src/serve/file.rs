@@ -65,7 +65,7 @@ pub(super) fn read(path: &Path, command: &Command) -> Result<Settings, String> {
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| complain(error.to_string()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(complain(format!("larger than {FILE_BYTES_MAX} bytes, this is no configuration")));
+        return Err(complain(format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes")));
     }
     parse(&decode(&bytes).map_err(&complain)?, command).map_err(complain)
 }
@@ -110,7 +110,7 @@ fn parse(text: &str, command: &Command) -> Result<Settings, String> {
                 }
             }
             None if is_security && !is_empty(value) => {
-                return Err(format!("'{key}' must hold indented settings like 'cert-file: server.crt'"));
+                return Err(format!("'{key}' must contain indented settings like 'cert-file: server.crt'"));
             }
             None => settings.add(command, key, key.to_owned(), value)?,
         }
@@ -120,14 +120,14 @@ fn parse(text: &str, command: &Command) -> Result<Settings, String> {
 
 fn unknown_security_key(section: &str, key: &str) -> String {
     let known: Vec<&str> = SECTIONS.iter().filter(|(name, ..)| *name == section).map(|(_, key, _)| *key).collect();
-    format!("'{section}' has the unknown key '{key}'; remove it, or write one of {}", known.join(", "))
+    format!("'{section}' has the unknown key '{key}'; remove it, or use one of {}", known.join(", "))
 }
 
 /// The entries of a mapping, with those of its merge key (`<<`). Its own keys win, then the earlier of those merged.
 fn entries<'a, 'y>(mapping: &'a Mapping<'y>) -> Result<Vec<(&'a str, &'a Yaml<'y>)>, String> {
     let (mut all, mut seen, mut merged) = (Vec::new(), BTreeSet::new(), Vec::new());
     for (key, value) in mapping {
-        let Yaml::Representation(key, style, _) = key else { return Err(format!("the key {key:?} is no text")) };
+        let Yaml::Representation(key, style, _) = key else { return Err(format!("the key {key:?} is not a string")) };
         match (&**key, style, value) {
             ("<<", ScalarStyle::Plain, Yaml::Sequence(sources)) => merged.extend(sources),
             ("<<", ScalarStyle::Plain, source) => merged.push(source),
@@ -160,7 +160,8 @@ impl Settings {
             }
             single => scalar(single, is_text),
         };
-        let mut text = text.ok_or_else(|| format!("'{key}' is neither a text, a number nor a list of them"))?;
+        let mut text =
+            text.ok_or_else(|| format!("'{key}' must be a string, a number, or a list of strings or numbers"))?;
         if matches!(argument.get_action(), ArgAction::SetTrue) || is_switch(argument) {
             // What older YAML calls a truth value.
             text = match text.to_lowercase().as_str() {
@@ -298,12 +299,12 @@ peer-transport-security:
             ("name: [", "not valid YAML"),
             ("--name=one", "not a list of settings"),
             ("name: {a: b}\nname: [[1]]", "not valid YAML"),
-            ("name: [[1]]", "'name' is neither"),
+            ("name: [[1]]", "'name' must be a string"),
             ("name: a\n'name': b", "given twice"),
             ("<<: tls", "must name a section"),
             ("client-transport-security: {client-cert-auht: true}", "unknown key 'client-cert-auht'"),
             ("peer-transport-security: {<<: {ca-file: ca}}", "unknown key 'ca-file'"),
-            ("client-transport-security: [client-cert-auth: true]", "must hold indented settings"),
+            ("client-transport-security: [client-cert-auth: true]", "must contain indented settings"),
         ] {
             let error = flags(text).expect_err(text);
             assert!(error.contains(expected), "{text}: {error}");

@@ -84,7 +84,7 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     let reason = signals.wait();
     manager.stopping();
     if reason == Reason::Signal {
-        tracing::info!("stopping; a second signal exits at once");
+        tracing::info!("stopping; a second signal exits immediately");
     }
     member.stop();
     match reason {
@@ -116,6 +116,6 @@ fn warn(sources: &Sources) {
     let command = with_compatibility(ServeFlags::augment_args(clap::Command::new("serve")));
     let unknown = unknown_variables(variables.iter().map(AsRef::as_ref), &command);
     if !unknown.is_empty() {
-        tracing::warn!("variables that name no setting, ignored: {}", unknown.join(", "));
+        tracing::warn!("ignoring unknown environment variables: {}", unknown.join(", "));
     }
 }

@@ -18,8 +18,8 @@ use super::systemd::ServiceManager;
 /// How often the service manager hears that the start makes progress, and how much time each word asks for.
 const PROGRESS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
 const READY: &str = "ready to serve client requests";
-const NO_LEADER: &str = "waits for a leader: a majority of the members must run and reach each other";
-const CATCHING_UP: &str = "gets what the other members have";
+const NO_LEADER: &str = "waiting for a leader: a majority of the members must be running and able to reach each other";
+const CATCHING_UP: &str = "catching up with the other members";
 
 /// Tells the log and the service manager how the start goes, from a thread of its own.
 ///
@@ -52,7 +52,7 @@ pub(crate) fn when_ready(
 }
 
 fn apart(work: impl Future<Output = ()> + Send + 'static) -> Result<(), Failure> {
-    let cannot = |error: std::io::Error| Failure::Request(format!("cannot follow the start: {error}"));
+    let cannot = |error: std::io::Error| Failure::Request(format!("cannot monitor readiness: {error}"));
     let runtime = Builder::new_current_thread().enable_time().build().map_err(cannot)?;
     thread::Builder::new().name("ready".to_owned()).spawn(move || runtime.block_on(work)).map_err(cannot)?;
     Ok(())
@@ -69,7 +69,10 @@ async fn follow(mut readiness: watch::Receiver<Readiness>, clients: &[SocketAddr
                 return manager.ready(READY);
             }
             Readiness::ReadyToLearn => {
-                tracing::info!(?clients, "{READY}, as a learner: reads that are serializable or name a level");
+                tracing::info!(
+                    ?clients,
+                    "{READY}, as a learner: only reads that are serializable or specify a consistency level"
+                );
                 return manager.ready("ready, as a learner");
             }
             // As with etcd, for as long as the unit allows: whether to wait for the others is not ours to say.
@@ -109,7 +112,7 @@ mod tests {
         let manager = ServiceManager::at(path.as_os_str()).expect("an address");
         let (stages, readiness) = watch::channel(Readiness::NoLeader);
         announce(readiness, Vec::new(), Arc::new(manager)).expect("a thread");
-        assert!(!heard().contains("EXTEND_TIMEOUT_USEC"), "nobody knows how long that takes");
+        assert!(!heard().contains("EXTEND_TIMEOUT_USEC"), "waiting for a leader is not progress");
         stages.send_replace(Readiness::CatchingUp);
         assert!(heard().contains("\nEXTEND_TIMEOUT_USEC=30000000"));
         stages.send_replace(Readiness::Ready);

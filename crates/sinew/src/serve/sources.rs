@@ -84,13 +84,13 @@ pub(crate) fn gather(
     let settings = file::read(Path::new(&path), command)?;
     let ignored = others(&words[2..], &sources.written);
     if !ignored.is_empty() {
-        sources.notes.push(format!("{place} takes the place of all other settings; ignored: {}", ignored.join(", ")));
+        sources.notes.push(format!("{place} overrides all other settings; ignored: {}", ignored.join(", ")));
     }
     if !settings.unknown.is_empty() {
         sources.notes.push(format!("{place} has unknown keys, ignored: {}", settings.unknown.join(", ")));
     }
     if settings.flags.is_empty() {
-        sources.notes.push(format!("{place} sets nothing: everything has its default"));
+        sources.notes.push(format!("{place} contains no settings; using the defaults"));
     }
     gathered.truncate(2);
     sources.written.clear();
@@ -184,7 +184,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("temporary directory");
         let quoted = directory.path().join("\"data\"");
         std::fs::create_dir(&quoted).expect("a directory");
-        assert_eq!(plain(quoted.clone().into()), quoted, "data is found where it was");
+        assert_eq!(plain(quoted.clone().into()), quoted, "an existing path is left unchanged");
     }
 
     #[test]

@@ -23,7 +23,7 @@ impl ServiceManager {
         match Self::at(&place) {
             Ok(manager) => manager,
             Err(error) => {
-                tracing::warn!(?place, %error, "the service manager cannot be told about the start: NOTIFY_SOCKET");
+                tracing::warn!(?place, %error, "cannot use NOTIFY_SOCKET; the service manager will not be notified");
                 Self::default()
             }
         }
@@ -62,7 +62,7 @@ impl ServiceManager {
     fn tell(&self, words: &str) {
         let Some((socket, address)) = &self.0 else { return };
         if let Err(error) = socket.send_to_addr(words.as_bytes(), address) {
-            tracing::warn!(%error, words, "the service manager cannot be told: NOTIFY_SOCKET");
+            tracing::warn!(%error, words, "cannot notify the service manager at NOTIFY_SOCKET");
         }
     }
 }

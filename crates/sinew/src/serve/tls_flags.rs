@@ -133,12 +133,14 @@ pub(super) fn settings(
     };
     let common_names = names(&flags.peer_cert_allowed_cn);
     if !common_names.is_empty() && !names(&flags.peer_cert_allowed_hostname).is_empty() {
-        return Err("--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude each other; keep one".to_owned());
+        return Err(
+            "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive; set only one".to_owned()
+        );
     }
     let parsed = Suites::parse(&flags.tls_min_version, &flags.tls_max_version, &names(&flags.cipher_suites));
     let (suites, weak) = parsed.clone().unwrap_or_default();
     if !weak.is_empty() {
-        tracing::warn!("--cipher-suites: not offered, because they are weak: {}", weak.join(", "));
+        tracing::warn!("--cipher-suites: ignoring weak cipher suites: {}", weak.join(", "));
     }
     let client = Group {
         flag: "--",
@@ -193,15 +195,15 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
     let is_automatic = group.is_automatic && own.is_none();
     let plain = urls.iter().find(|url| !url.is_secure());
     if group.is_automatic && own.is_some() {
-        tracing::warn!("{flag}auto-tls has no effect, since {flag}cert-file is given");
+        tracing::warn!("{flag}auto-tls has no effect because {flag}cert-file is set");
     }
     if is_automatic && (group.asks_for_certificate || group.trusted.is_some()) {
         tracing::warn!(
-            "{flag}auto-tls lets in everybody: {flag}client-cert-auth and {flag}trusted-ca-file count with {flag}cert-file"
+            "{flag}auto-tls accepts any client: {flag}client-cert-auth and {flag}trusted-ca-file require {flag}cert-file"
         );
     }
     if let (Some(url), true) = (plain, own.is_some() || is_automatic || group.asks_for_certificate) {
-        tracing::warn!("{url} is served without TLS, in spite of the certificates: only https:// URLs speak it");
+        tracing::warn!("{url} is served without TLS despite the certificate flags: only https:// URLs use TLS");
     }
     let certificate = match own {
         Some(own) => Certificate::Files(own),
@@ -209,7 +211,7 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
         None => match urls.iter().find(|url| url.is_secure()) {
             Some(url) => {
                 return Err(format!(
-                    "{url} needs a certificate: give {flag}cert-file and {flag}key-file, or {flag}auto-tls"
+                    "{url} needs a certificate: set {flag}cert-file and {flag}key-file, or {flag}auto-tls"
                 ));
             }
             None => Certificate::None,
@@ -314,10 +316,10 @@ mod tests {
             assert_eq!(served(client_url, peer_url, words), expected, "{client_url} {peer_url} {words:?}");
         }
         for (client_url, words, expected) in [
-            (secure, &[][..], "give --cert-file and --key-file, or --auto-tls"),
+            (secure, &[][..], "set --cert-file and --key-file, or --auto-tls"),
             (plain, &["--cert-file=a"], "--cert-file needs --key-file"),
             (plain, &["--peer-key-file=a"], "--peer-key-file needs --peer-cert-file"),
-            (plain, &["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"], "exclude each other"),
+            (plain, &["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"], "mutually exclusive"),
             (secure, &["--auto-tls", "--tls-min-version=TLS1.0"], "--tls-min-version"),
         ] {
             let error = served(client_url, plain, words).expect_err(expected);

@@ -50,7 +50,7 @@ impl Url {
     pub(super) fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
         let found = self.authority().to_socket_addrs();
         let mut addresses: Vec<SocketAddr> =
-            found.map_err(|error| format!("{self}: the host name cannot be resolved: {error}"))?.collect();
+            found.map_err(|error| format!("{self}: cannot resolve the host name: {error}"))?.collect();
         addresses.sort_by_key(|address| (!address.is_ipv4(), *address));
         addresses.dedup();
         Ok(addresses)
@@ -72,16 +72,16 @@ pub(super) fn example(flag: &str) -> &'static str {
 /// Parses one URL of `flag`.
 pub(super) fn parse(flag: &str, text: &str) -> Result<Url, String> {
     let text = text.trim();
-    let wrong = |what: &str| format!("--{flag}: '{text}' {what}; write for example {}", example(flag));
+    let wrong = |what: &str| format!("--{flag}: '{text}' {what}; use for example {}", example(flag));
     if text.starts_with(['"', '\'']) || text.ends_with(['"', '\'']) {
-        return Err(wrong("stands in quotes that no shell took off; remove them"));
+        return Err(wrong("contains literal quotes; remove them"));
     }
     let scheme = text.split_once("://").map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest));
     let (is_secure, rest) = match scheme.as_ref().map(|(scheme, rest)| (&**scheme, *rest)) {
         Some(("http", rest)) => (false, rest),
         Some(("https", rest)) => (true, rest),
         Some(("unix" | "unixs", _)) => {
-            return Err(format!("--{flag}: unix sockets are not available; write http://host:port for '{text}'"));
+            return Err(format!("--{flag}: unix sockets are not supported; use http://host:port instead of '{text}'"));
         }
         Some(_) => return Err(wrong("has an unknown scheme")),
         None => return Err(wrong("has no scheme")),
@@ -91,16 +91,16 @@ pub(super) fn parse(flag: &str, text: &str) -> Result<Url, String> {
         return Err(wrong("must not contain a path"));
     }
     let (host, port) = rest.rsplit_once(':').ok_or_else(|| wrong("has no port"))?;
-    let port = port.parse::<u16>().map_err(|_| wrong("has no port number up to 65535"))?;
+    let port = port.parse::<u16>().map_err(|_| wrong("has an invalid port (expected a number up to 65535)"))?;
     if host.is_empty() {
         return Err(wrong("has no host"));
     }
     let bracketed = host.starts_with('[') && host.ends_with(']');
     if host.contains(':') && !bracketed {
-        return Err(format!("--{flag}: an IPv6 address stands in brackets: http://[::1]:2380 instead of '{text}'"));
+        return Err(format!("--{flag}: an IPv6 address needs brackets: use http://[::1]:2380 instead of '{text}'"));
     }
     if host.contains(['@', ' ', '?', '#']) {
-        return Err(wrong("is not scheme, host and port"));
+        return Err(wrong("must consist only of scheme, host and port"));
     }
     Ok(Url { host: host.to_lowercase(), port, is_secure })
 }
@@ -112,7 +112,7 @@ pub(super) fn parse_list(flag: &str, text: &str) -> Result<Vec<Url>, String> {
         urls.push(parse(flag, item)?);
     }
     if urls.is_empty() {
-        return Err(format!("--{flag} is empty; write for example {}", example(flag)));
+        return Err(format!("--{flag} is empty; use for example {}", example(flag)));
     }
     urls.sort();
     urls.dedup();

@@ -10,9 +10,9 @@ use txn::CommitProtocol;
 use super::compare::{aligned, progress};
 
 const LEGEND: &str = "\
-answer: what a client waits for a transaction over several partitions when all is well
-locked: how long the fault kept locks in partitions that were well, at worst; 12 s is as long as it lasted
-done, unknown: transactions of a run while the fault lasted
+answer: latency of a cross-partition transaction without faults
+locked: longest time that the fault held locks in healthy partitions; 12 s is the full duration of the fault
+done, unknown: transactions per run, during the fault, that completed or whose outcome is unknown
 ";
 
 /// Plays all faults under all protocols.

@@ -66,7 +66,7 @@ Examples:
 fn parse_script(name: &str) -> Result<Script, String> {
     Script::from_name(name).ok_or_else(|| {
         let names: Vec<_> = Script::ALL.iter().map(|script| script.name()).collect();
-        format!("no script is called '{name}': choose from {}", names.join(", "))
+        format!("unknown script '{name}': choose one of {}", names.join(", "))
     })
 }
 

@@ -85,7 +85,7 @@ pub(crate) struct SimArgs {
 fn parse_profile(name: &str) -> Result<Profile, String> {
     Profile::from_name(name).ok_or_else(|| {
         let names: Vec<_> = Profile::ALL.iter().map(|profile| profile.name()).collect();
-        format!("no profile is called '{name}': choose one of {}", names.join(", "))
+        format!("unknown profile '{name}': choose one of {}", names.join(", "))
     })
 }
 
@@ -95,7 +95,7 @@ fn parse_defect(id: &str) -> Result<Defect, String> {
     }
     Defect::from_id(id).ok_or_else(|| {
         let ids: Vec<_> = Defect::ALL.iter().map(|defect| defect.id()).collect();
-        format!("no defect is called '{id}': choose one of {}", ids.join(", "))
+        format!("unknown defect '{id}': choose one of {}", ids.join(", "))
     })
 }
 
@@ -253,8 +253,8 @@ fn shortest(config: &Config) -> String {
     let Some(shrunk) = sim::shrink(config, SHRINK_RUNS) else { return String::new() };
     let traced = sim::run(&Config { trace: true, ..shrunk.config.clone() });
     let from = traced.lines.len().saturating_sub(LINES_MAX);
-    let mut text = format!("\nthe shortest run found that fails as well: {}\n", shrunk.describe());
-    text.push_str(&format!("its last events, of {}:\n", traced.lines.len()));
+    let mut text = format!("\nshortest failing run found: {}\n", shrunk.describe());
+    text.push_str(&format!("last events (of {} in total):\n", traced.lines.len()));
     traced.lines[from..].iter().for_each(|line| text.push_str(&format!("{line}\n")));
     text
 }

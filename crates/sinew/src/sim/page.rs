@@ -25,11 +25,11 @@ const LEFT: f64 = 22.0;
 pub(super) fn comparison(rows: &[Row], plays: &[(Script, Protocol, Play)]) -> String {
     let mut page = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><title>Consensus protocols under faults</title>\
-         <style>{STYLE}</style><h1>Consensus protocols under faults</h1><p>Simulated clusters with the code of the \
-         server. The fault begins at the left mark and ends at the right one. Times are medians, counts are means. \
-         When nothing is wrong the protocols do the same.</p><p class=key><span style='background:var(--leads)'></span>\
-         leads<span style='background:var(--down)'></span>down<span style='background:var(--cut)'></span>cut off from \
-         somebody</p>"
+         <style>{STYLE}</style><h1>Consensus protocols under faults</h1><p>Simulated clusters that run the real \
+         server logic. The fault starts at the left mark and ends at the right mark. Times are medians, counts are means. \
+         Without faults, all protocols behave the same.</p><p class=key><span style='background:var(--leads)'></span>\
+         leader<span style='background:var(--down)'></span>down<span style='background:var(--cut)'></span>cut off from \
+         another node</p>"
     );
     for script in Script::ALL.iter().filter(|script| rows.iter().any(|row| row.script == **script)) {
         page.push_str(&format!("<h2>{}</h2><p>{}</p>", script.name(), script.story()));

@@ -79,7 +79,7 @@ async fn ask(client: &Client) -> Result<Member, String> {
         lack: None,
     };
     if status.leader == 0 {
-        member.lack = Some("it knows no leader".to_owned());
+        member.lack = Some("it has no leader".to_owned());
         return Ok(member);
     }
     // Any key will do: a member answers once it has applied all that was acknowledged before.
@@ -115,12 +115,14 @@ fn decide(asked: Vec<Asked>) -> Result<Plan, Failure> {
         }
     }
     let Some(first) = choices.first() else {
-        return Err(Failure::Request(format!("no member can be asked ({})", reasons.join("; "))));
+        return Err(Failure::Request(format!("cannot reach any member ({})", reasons.join("; "))));
     };
     let cluster = first.member.cluster;
     if let Some(other) = choices.iter().find(|choice| choice.member.cluster != cluster) {
         let (one, other) = (&first.endpoint, &other.endpoint);
-        return Err(Failure::Usage(format!("{one} and {other} belong to different clusters: name members of one")));
+        return Err(Failure::Usage(format!(
+            "{one} and {other} belong to different clusters: specify members of only one"
+        )));
     }
     if !is_alone {
         let furthest = choices.iter().max_by_key(|choice| choice.member.revision).cloned();
@@ -130,13 +132,13 @@ fn decide(asked: Vec<Asked>) -> Result<Plan, Failure> {
         choices.retain(|choice| choice.member.lack.is_none());
         if choices.is_empty() && reasons.iter().all(|reason| reason.contains(DENIED)) {
             return Err(Failure::Request(format!(
-                "a snapshot has everything, so it is root's ({})",
+                "a snapshot contains all data, so it requires the root role ({})",
                 reasons.join("; ")
             )));
         }
         if let (true, Some(Choice { endpoint, member })) = (choices.is_empty(), furthest) {
             return Err(Failure::Request(format!(
-                "no member is sure to have everything ({}); to save what there is up to revision {}, name one alone: \
+                "no member is known to be up to date ({}); to save the data up to revision {}, specify a single member: \
                  --endpoints {endpoint}",
                 reasons.join("; "),
                 member.revision,
@@ -166,7 +168,10 @@ impl Part {
     /// Gives the file its name.
     pub(super) fn complete(self, file: &Path) -> Result<(), Failure> {
         if file.exists() {
-            return Err(Failure::Usage(format!("{} exists: a snapshot is never written over", file.display())));
+            return Err(Failure::Usage(format!(
+                "{} already exists: a snapshot never overwrites a file",
+                file.display()
+            )));
         }
         std::fs::rename(&self.0, file)?;
         sync_name(file).map_err(|fault| Failure::Request(fault.to_string()))
@@ -207,7 +212,7 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result
         let summary = match receive(&client.only(endpoint), &part.0).await {
             // Behind one address there may be several members.
             Ok(summary) if summary.revision < member.revision => Err(Trouble::There(format!(
-                "its snapshot ends at revision {}, although it had answered at revision {}",
+                "its snapshot ends at revision {}, although it had already reported revision {}",
                 summary.revision, member.revision
             ))),
             other => other,
@@ -216,8 +221,8 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result
             (Ok(summary), lack) => {
                 warnings.extend(lack.as_ref().map(|lack| {
                     format!(
-                        "{endpoint} may lack something ({lack}): the snapshot ends at revision {}, and what other \
-                         members have written later is not in it",
+                        "{endpoint} may be out of date ({lack}): the snapshot ends at revision {} and does not include \
+                         later writes on other members",
                         summary.revision
                     )
                 }));

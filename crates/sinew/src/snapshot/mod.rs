@@ -127,11 +127,11 @@ async fn save(settings: &Settings, file: &Path, streams: &mut Streams<'_>) -> Re
     let shown = file.display();
     if file.is_dir() {
         return Err(Failure::Usage(format!(
-            "{shown} is a directory: name a file that is not there yet, or save regularly with --every 1h --keep 24"
+            "{shown} is a directory: specify a new file, or save periodically with --every 1h --keep 24"
         )));
     }
     if file.exists() {
-        return Err(Failure::Usage(format!("{shown} exists: a snapshot is never written over")));
+        return Err(Failure::Usage(format!("{shown} already exists: a snapshot never overwrites a file")));
     }
     let mut part = file.to_owned().into_os_string();
     part.push(".part");
@@ -143,7 +143,7 @@ async fn save(settings: &Settings, file: &Path, streams: &mut Streams<'_>) -> Re
     }
     writeln!(streams.out, "Snapshot saved at {shown}")?;
     if settings.endpoints.len() > 1 {
-        writeln!(streams.out, "It comes from {} and ends at revision {}", taken.origin(), taken.summary.revision)?;
+        writeln!(streams.out, "It was taken from {} and ends at revision {}", taken.origin(), taken.summary.revision)?;
     }
     Ok(())
 }

@@ -87,11 +87,11 @@ fn since_1970() -> Duration {
 /// Saves until somebody wants the program to stop.
 pub(super) async fn run(directory: &Path, every: Duration, keep: u32, settings: &Settings) -> Result<(), Failure> {
     if !(EVERY_MIN..=EVERY_MAX).contains(&every) {
-        return Err(Failure::Usage(format!("--every {every:?}: write at least 1s and at most 8784h, which is a year")));
+        return Err(Failure::Usage(format!("--every {every:?}: the interval must be between 1s and 8784h (one year)")));
     }
     if !directory.is_dir() {
         let place = directory.display();
-        return Err(Failure::Usage(format!("{place} is no directory: with --every, name one that exists")));
+        return Err(Failure::Usage(format!("{place} is not a directory: --every requires an existing directory")));
     }
     logging::install("info", "console", "stderr", None)?;
     let _lock = lock(directory)?;
@@ -129,11 +129,13 @@ fn lock(directory: &Path) -> Result<File, Failure> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let place = directory.display();
-            return Err(Failure::Request(format!("another `sinew snapshot save --every` works in {place}")));
+            return Err(Failure::Request(format!(
+                "another `sinew snapshot save --every` is already running in {place}"
+            )));
         }
         // Some network file systems have no locks.
         Err(TryLockError::Error(error)) => {
-            tracing::warn!(target: LOG_TARGET, %error, "the directory cannot be locked: use it only once")
+            tracing::warn!(target: LOG_TARGET, %error, "cannot lock the directory; make sure that no other process uses it")
         }
     }
     Ok(file)
