@@ -1,7 +1,6 @@
-//! What the user may ask of `sinew bench`, and the [`Plan`] it becomes.
+//! The arguments of `sinew bench`, and the validated [`Plan`] built from them.
 //!
-//! Invariant: a `Plan` can be run as it is; every combination that makes no sense was refused with a sentence. Used by
-//! [`crate::run`].
+//! Invariant: every `Plan` can be run; invalid combinations are rejected with an explanation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,19 +17,19 @@ use crate::load::Drive;
 use crate::template::MARKER_BYTES_MIN;
 use crate::workload::{Shape, Workload};
 
-/// Most clients: each needs a task and one request in memory.
+/// Maximum number of clients. Each needs a task and one request in memory.
 const CLIENTS_MAX: u64 = 10_000;
-/// Most TCP connections per side.
+/// Maximum number of TCP connections per side.
 const CONNECTIONS_MAX: u64 = 1_000;
 /// Longest key in bytes.
 const KEY_BYTES_MAX: u64 = 4_096;
 /// Longest value in bytes: two of them and their keys fit a request of the etcd limit.
 const VALUE_BYTES_MAX: u64 = 700 * 1024;
-/// Most keys; twelve digits.
+/// Maximum number of keys; twelve digits.
 const KEYS_MAX: u64 = 1_000_000_000_000;
-/// Most keys for compare-and-swap, which remembers eight bytes for each.
+/// Maximum number of keys for compare-and-swap, which remembers eight bytes for each.
 const KEYS_REMEMBERED_MAX: u64 = 1 << 24;
-/// Most keys in one range: an answer must fit in memory.
+/// Maximum number of keys in one range. A response must fit in memory.
 const RANGE_KEYS_MAX: u64 = 10_000;
 /// Highest rate of the open loop per second.
 const RATE_MAX: f64 = 1_000_000.0;
@@ -40,7 +39,7 @@ const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const DURATION: Duration = Duration::from_secs(10);
 /// Time limit if only a total is given.
 const DURATION_WITH_TOTAL: Duration = Duration::from_secs(10 * 60);
-/// Most rounds of a comparison.
+/// Maximum number of rounds of a comparison.
 const ROUNDS_MAX: u64 = 100;
 
 /// Command lines to start from.
@@ -186,14 +185,14 @@ pub(crate) enum WriteOut {
     Json,
 }
 
-/// A run that makes sense.
+/// A validated benchmark configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     /// The first side, "A".
     pub(crate) endpoints: Vec<Arc<Endpoint>>,
     /// The second side, "B"; empty if there is no comparison.
     pub(crate) compare_with: Vec<Arc<Endpoint>>,
-    /// Who asks, on both sides.
+    /// The credentials used on both sides.
     pub(crate) identity: Identity,
     /// Processes of side A, if given.
     pub(crate) server_pids: Vec<u32>,
@@ -203,27 +202,27 @@ pub(crate) struct Plan {
     pub(crate) watchers: usize,
     /// TCP connections per side.
     pub(crate) connections: usize,
-    /// What requests look like.
+    /// The shape of the requests.
     pub(crate) shape: Shape,
     /// The measured phase.
     pub(crate) drive: Drive,
-    /// Length of the phase before it; zero for none.
+    /// Length of the warm-up phase; zero disables it.
     pub(crate) warmup: Duration,
     /// Whether to write every key first.
     pub(crate) prefill: bool,
     /// Rounds of a comparison, 1 without.
     pub(crate) rounds: usize,
-    /// Form of the report.
+    /// Output format.
     pub(crate) write_out: WriteOut,
 }
 
 impl Plan {
-    /// Checks what the arguments only make sense of together.
+    /// Validates the combination of arguments.
     ///
     /// # Errors
-    /// A sentence for the user.
+    /// Returns a message for the user.
     pub(crate) fn new(args: BenchArgs) -> Result<Self, String> {
-        let keys = KeySpace::spread(&args.prefix, fitting(args.key_size), args.keys, args.directories)?;
+        let keys = KeySpace::spread(&args.prefix, to_usize(args.key_size), args.keys, args.directories)?;
         let has = |workload| args.workload.contains(&workload);
         if has(Workload::Range) && args.range_keys > args.keys {
             return Err(format!("--range-keys {} exceeds the number of keys ({})", args.range_keys, args.keys));
@@ -236,14 +235,14 @@ impl Plan {
                 "--workload cas tracks the revision of every key: --keys must be at most {KEYS_REMEMBERED_MAX}"
             ));
         }
-        if has(Workload::Watch) && fitting(args.value_size) < MARKER_BYTES_MIN {
+        if has(Workload::Watch) && to_usize(args.value_size) < MARKER_BYTES_MIN {
             return Err(format!(
                 "--workload watch identifies events by their values: --value-size must be at least {MARKER_BYTES_MIN}"
             ));
         }
         let duration = args.duration.unwrap_or(if args.total.is_some() { DURATION_WITH_TOTAL } else { DURATION });
         let drive = Drive {
-            clients: fitting(args.clients),
+            clients: to_usize(args.clients),
             duration,
             total: args.total,
             rate: args.rate,
@@ -253,7 +252,7 @@ impl Plan {
             keys,
             pattern: args.key_pattern,
             skew: args.zipf_skew,
-            value_bytes: fitting(args.value_size),
+            value_bytes: to_usize(args.value_size),
             range_keys: args.range_keys,
             read_ratio: args.read_ratio,
             seed: args.seed,
@@ -273,12 +272,12 @@ impl Plan {
         Ok(Self {
             identity,
             endpoints: secured(args.endpoints, &args.metadata)?,
-            rounds: if args.compare_with.is_empty() { 1 } else { fitting(args.rounds) },
+            rounds: if args.compare_with.is_empty() { 1 } else { to_usize(args.rounds) },
             compare_with: secured(args.compare_with, &[])?,
             server_pids: args.server_pids,
             workloads: args.workload,
-            watchers: fitting(args.watchers),
-            connections: fitting(args.connections.min(args.clients)),
+            watchers: to_usize(args.watchers),
+            connections: to_usize(args.connections.min(args.clients)),
             shape,
             drive,
             warmup: args.warmup,
@@ -288,7 +287,7 @@ impl Plan {
     }
 }
 
-fn fitting(bounded: u64) -> usize {
+fn to_usize(bounded: u64) -> usize {
     usize::try_from(bounded).expect("bounded by the argument's range")
 }
 
@@ -297,7 +296,7 @@ fn parse_metadata(text: &str) -> Result<(HeaderName, HeaderValue), String> {
     pair.ok_or_else(|| "expected KEY=VALUE in printable characters, for example sinew-ack=all".to_owned())
 }
 
-/// A length of time above zero.
+/// Parses a positive duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = parse_pause(text)?;
     if duration.is_zero() {
@@ -353,8 +352,8 @@ mod tests {
 
     /// The plan for a command line, or what is wrong with it.
     fn plan(line: &str) -> Result<Plan, String> {
-        let words = std::iter::once("bench").chain(line.split_whitespace());
-        let command = Command::try_parse_from(words).map_err(|error| error.to_string())?;
+        let args = std::iter::once("bench").chain(line.split_whitespace());
+        let command = Command::try_parse_from(args).map_err(|error| error.to_string())?;
         Plan::new(command.bench)
     }
 
@@ -388,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_a_reason() {
+    fn invalid_arguments_are_refused_with_a_reason() {
         refused("--clients 0", "0 is not in 1..=10000");
         refused("--connections 0", "0 is not in 1..=1000");
         refused("--clients many", "invalid digit");

@@ -1,7 +1,7 @@
-//! Which key the next operation touches: the shape of keys, and the order in which the key space is visited.
+//! The format of the keys, and the order in which operations access them.
 //!
-//! Invariant: every key of a run has the same length, and keys sort bytewise in the order of their numbers, so a range
-//! of numbers is a range of keys. Used by [`crate::workload`].
+//! Invariant: all keys of a run have the same length and sort bytewise in numeric order, so a range of numbers is a
+//! range of keys.
 
 use base::Prng;
 use clap::ValueEnum;
@@ -25,7 +25,7 @@ pub(crate) enum KeyPattern {
 }
 
 impl KeyPattern {
-    /// The word the user types for it.
+    /// The name used on the command line.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Sequential => "sequential",
@@ -53,7 +53,7 @@ impl KeySpace {
     /// Keys of `key_bytes` bytes numbered `0..count`.
     ///
     /// # Errors
-    /// A sentence for the user, if prefix and number do not fit.
+    /// Fails if prefix and number do not fit.
     pub(crate) fn new(prefix: &str, key_bytes: usize, count: u64) -> Result<Self, String> {
         assert!(count > 0, "an empty key space has no next key");
         // The end of a range over the last keys is the number `count` itself.
@@ -68,7 +68,7 @@ impl KeySpace {
         Ok(Self { prefix: prefix.to_owned(), digits: key_bytes - prefix.len(), count, each: None })
     }
 
-    /// The same number of keys in several directories: `bench0007/` instead of `bench/`.
+    /// Spreads `count` keys over several directories: `bench0007/` instead of `bench/`.
     ///
     /// # Errors
     /// As [`KeySpace::new`].
@@ -83,8 +83,7 @@ impl KeySpace {
         Ok(Self { each: Some(count.div_ceil(directories)), ..space })
     }
 
-    /// Number of keys.
-    /// What every key begins with.
+    /// The prefix of all keys.
     pub(crate) fn prefix(&self) -> &str {
         &self.prefix
     }

@@ -1,12 +1,14 @@
-//! `sinew bench`: a load generator for any server that speaks the etcd v3 API, this one or another.
+//! `sinew bench`: a load generator for any server that implements the etcd v3 API.
 //!
-//! It speaks HTTP/2 itself and runs on one thread, so that it costs a few microseconds per operation and the figures
-//! are the server's. Invariant: a run ends by itself, bounded in time and count. The way of an operation:
+//! It uses HTTP/2 directly and runs on one thread, so it costs only a few microseconds per operation and the results
+//! reflect the server.
+//!
+//! Invariant: every run is bounded in time and count. An operation takes this path:
 //!
 //! ```text
 //! args -> Plan -> Side (one or two) -> load: clients, Pacer -> workload: Operation -> client: Channel -> server
 //!                   |                                                                                       |
-//!                   +-> processes: processor time, memory         Outcome <- settle <- answer <-------------+
+//!                   +-> processes: processor time, memory         Outcome <- settle <- response <-----------+
 //!                   +-> Measurement -> compare: medians, ratios -> report
 //! ```
 
@@ -32,15 +34,15 @@ use args::{Plan, WriteOut};
 use report::{Report, Row, compare};
 use side::Side;
 
-/// Exit code for a command line that makes no sense.
+/// Exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 /// Exit code after Ctrl-C, as shells expect it.
 const EXIT_INTERRUPTED: u8 = 130;
 
 /// Runs the load and prints the report.
 ///
-/// Blocks; builds its own runtime. Exit codes: 0 measured, 1 no server or no operation succeeded, 2 the arguments make
-/// no sense, 130 interrupted.
+/// Blocks, using its own runtime. Exit codes: 0 on success, 1 if no server is reachable or no operation succeeded, 2
+/// for invalid arguments, 130 if interrupted.
 pub fn run(args: BenchArgs) -> ExitCode {
     let plan = match Plan::new(args) {
         Ok(plan) => plan,
@@ -85,10 +87,11 @@ async fn measure(plan: &Plan) -> Result<Report, String> {
     let mut rows = Vec::new();
     for workload in &plan.workloads {
         let mut rounds = vec![Vec::new(); sides.len()];
-        // In turn, so that whatever else the machine does meets both sides alike.
+        // Alternate, so that background activity on the machine affects both sides equally.
         for _ in 0..plan.rounds {
             for (side, measurements) in sides.iter_mut().zip(&mut rounds) {
-                // An interrupted run keeps what is complete; the first round is always there to be shown.
+                // An interrupted run keeps its completed rounds. The first round always runs, so there is something to
+                // report.
                 if !interrupted.load(Ordering::Relaxed) || measurements.is_empty() {
                     measurements.push(side.measure(*workload, plan, &interrupted).await?);
                 }
@@ -106,7 +109,7 @@ async fn measure(plan: &Plan) -> Result<Report, String> {
 
 /// The first Ctrl-C ends the load early, a second one the program.
 async fn watch_for_interrupt(interrupted: Arc<AtomicBool>) {
-    // Without a handler, Ctrl-C ends the program as it does by default, which is all that can be done about it.
+    // If the handler cannot be installed, Ctrl-C keeps its default action.
     if tokio::signal::ctrl_c().await.is_ok() {
         interrupted.store(true, Ordering::Relaxed);
         if tokio::signal::ctrl_c().await.is_ok() {
@@ -122,15 +125,15 @@ fn print(report: &Report, plan: &Plan) -> io::Result<()> {
     };
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        // The reader has seen enough.
+        // The reader closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
 }
 
 fn failed(reason: &str, code: u8) -> ExitCode {
-    // If standard error is closed too, the exit code is all that is left to say it with.
-    let _said = writeln!(io::stderr().lock(), "sinew bench: {reason}");
+    // If standard error is closed, the exit code still reports the failure.
+    let _ = writeln!(io::stderr().lock(), "sinew bench: {reason}");
     ExitCode::from(code)
 }
 

@@ -1,7 +1,7 @@
-//! Processor time and memory of the servers under load, as the kernel accounts them, when they run on this machine.
+//! CPU time and memory of the servers under load, read from `/proc` if they run on this machine.
 //!
-//! Invariant: a sum is given only if every server of the side was found and is still there; half a cluster's processor
-//! time would look like a fast cluster. Used by [`crate::side`].
+//! Invariant: a total is reported only if every server of the side was found and is still running. The CPU time of half
+//! a cluster would look like a fast cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
@@ -26,7 +26,7 @@ impl Servers {
     /// The processes given by the user.
     ///
     /// # Errors
-    /// A sentence for the user, if one does not exist.
+    /// Fails if one does not exist.
     pub(crate) fn given(pids: &[u32]) -> Result<Self, String> {
         let pids: BTreeSet<_> = pids.iter().copied().map(Pid).collect();
         for pid in &pids {
@@ -35,7 +35,7 @@ impl Servers {
         Ok(Self { pids })
     }
 
-    /// The processes that listen at `addresses` (`host:port`), or a sentence why they cannot be measured.
+    /// The processes that listen on `addresses` (`host:port`), or the reason why they cannot be measured.
     pub(crate) fn listening(addresses: &[&str]) -> Result<Self, String> {
         let unreadable = |error: ProcError| format!("cannot read /proc: {error}");
         let sockets = sockets_by_inode().map_err(unreadable)?;

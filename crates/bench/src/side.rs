@@ -1,7 +1,6 @@
-//! One service under load: its connections, its processes, and the measuring of one workload.
+//! One service under load: its connections, its processes, and the measurement of a workload.
 //!
-//! Invariant: processor time is read right before and right after the measured phase, so warm-up and idle time between
-//! phases do not count. Used by [`crate::run`].
+//! Invariant: CPU time is read immediately before and after the measured phase, so warm-up and idle time are excluded.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,9 +15,9 @@ use crate::processes::{Servers, own_cpu_time};
 use crate::report::{Measurement, SideReport};
 use crate::workload::{Generator, Workload};
 
-/// Fewest clients that write the first version of every key.
+/// Minimum number of clients for the prefill.
 const PREFILL_CLIENTS_MIN: usize = 64;
-/// Longest time that may take.
+/// Time limit of the prefill.
 const PREFILL_DURATION_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// A service, connected.
@@ -28,15 +27,15 @@ pub(crate) struct Side {
     channels: Vec<Arc<Channel>>,
     servers: Servers,
     unmeasured_because: Option<String>,
-    /// Always there between phases; a phase borrows it by taking it.
+    /// Taken during a phase and put back afterwards.
     generator: Option<Generator>,
 }
 
 impl Side {
-    /// Connects, and looks for the processes at the other end (`pids`, if not empty).
+    /// Connects, and finds the server processes unless `pids` specifies them.
     ///
     /// # Errors
-    /// A sentence for the user, if an endpoint does not answer or a process does not exist.
+    /// Fails if an endpoint does not respond or a process does not exist.
     pub(crate) async fn connect(
         name: &'static str,
         endpoints: &[Arc<Endpoint>],
@@ -52,10 +51,10 @@ impl Side {
         } else {
             (Servers::given(pids)?, None)
         };
-        sign_in(endpoints, plan).await?;
+        authenticate(endpoints, plan).await?;
         let mut generator = Generator::new(plan.shape.clone(), plan.workloads.contains(&Workload::Cas));
         let mut channels = Vec::new();
-        // At least one per endpoint, to know that all of them answer before any figure is taken.
+        // At least one per endpoint, to know that all of them response before any figure is taken.
         for number in 0..plan.connections.max(endpoints.len()) {
             let endpoint = &endpoints[number % endpoints.len()];
             let channel = probe(endpoints, number % endpoints.len(), &mut generator);
@@ -73,7 +72,7 @@ impl Side {
     /// Writes every key once.
     ///
     /// # Errors
-    /// A sentence for the user, if a write failed or time ran out.
+    /// Fails if a write failed or time ran out.
     pub(crate) async fn prefill(&mut self, plan: &Plan, interrupted: &AtomicBool) -> Result<(), String> {
         let keys = plan.shape.keys.count();
         let drive = Drive {
@@ -83,7 +82,7 @@ impl Side {
             rate: None,
             timeout: plan.drive.timeout,
         };
-        sign_in(&self.endpoints, plan).await?;
+        authenticate(&self.endpoints, plan).await?;
         let outcome = self.phase(&drive, None, &Progress::new(&format!("prefill {}", self.name)), interrupted).await?;
         if let Some((text, count)) = outcome.errors.first_key_value() {
             return Err(format!("prefill of {}: {count} writes failed: {text}", self.addresses().join(",")));
@@ -97,14 +96,14 @@ impl Side {
     /// Warms up and measures one workload.
     ///
     /// # Errors
-    /// A sentence for the user, if the load could not be generated; failed operations are part of the figures.
+    /// Fails if the load could not be generated; failed operations are part of the figures.
     pub(crate) async fn measure(
         &mut self,
         workload: Workload,
         plan: &Plan,
         interrupted: &AtomicBool,
     ) -> Result<Measurement, String> {
-        sign_in(&self.endpoints, plan).await?;
+        authenticate(&self.endpoints, plan).await?;
         self.generator.as_mut().expect("present between phases").select(workload);
         let title = format!("{} {}", workload.name(), self.name);
         let watchers = match workload {
@@ -127,7 +126,7 @@ impl Side {
         Ok(Measurement::new(&outcome, servers, own, resident))
     }
 
-    /// What the report says about this side; memory as of now.
+    /// Describes this side for the report, with its current memory use.
     pub(crate) fn report(&self) -> SideReport {
         let servers = self.servers.resident_bytes();
         let is_lost = servers.is_none() && self.unmeasured_because.is_none();
@@ -162,21 +161,20 @@ impl Side {
     }
 }
 
-/// From now on requests are those of the user, if one was given.
-async fn sign_in(endpoints: &[Arc<Endpoint>], plan: &Plan) -> Result<(), String> {
+/// Authenticates as the configured user, if any.
+async fn authenticate(endpoints: &[Arc<Endpoint>], plan: &Plan) -> Result<(), String> {
     let timeout = plan.drive.timeout;
-    let signed_in = tokio::time::timeout(timeout, token::sign_in(endpoints, &plan.identity)).await;
-    signed_in.unwrap_or_else(|_| Err(format!("authentication: no response within {timeout:?}")))
+    let result = tokio::time::timeout(timeout, token::authenticate(endpoints, &plan.identity)).await;
+    result.unwrap_or_else(|_| Err(format!("authentication: no response within {timeout:?}")))
 }
 
-/// Connects to the endpoint at `home` and reads one key there, because only an answer shows that it is a server of the
-/// right kind.
+/// Connects to the endpoint at `home` and reads one key, to verify that it serves the etcd API.
 async fn probe(endpoints: &[Arc<Endpoint>], home: usize, generator: &mut Generator) -> Result<Arc<Channel>, String> {
     let at_endpoint = |error| format!("{}: {error}", endpoints[home].address());
     let channel = Channel::connect(endpoints, home).await.map_err(|error| error.to_string())?;
     let operation = generator.probe();
-    let answer = Caller::new(&channel).call(operation.call, operation.framed.clone()).await;
-    let settled = answer.and_then(|answer| generator.settle(&operation, answer));
+    let response = Caller::new(&channel).call(operation.call, operation.framed.clone()).await;
+    let settled = response.and_then(|response| generator.settle(&operation, response));
     settled.map_err(at_endpoint)?;
     Ok(channel)
 }

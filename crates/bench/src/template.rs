@@ -1,8 +1,8 @@
-//! A request encoded once, with holes for what changes.
+//! A request that is encoded once, with slots for the parts that change.
 //!
-//! Invariant: filling a template changes no length, so the encoding around the holes stays valid. The holes are found
-//! by encoding a marker: a run of one byte >= 0xf0, which no length or tag in front of it can end with (the last byte
-//! of a varint is below 0x80), so the first such run of full length is the hole. Used by [`crate::workload`].
+//! Invariant: filling a template changes no length, so the encoding around the slots stays valid. A slot is located by
+//! encoding a marker: a run of one byte >= 0xf0. No preceding length or tag can end with that byte (the last byte of a
+//! varint is below 0x80), so the first such run of full length is the slot.
 
 use base::Prng;
 use bytes::Bytes;
@@ -60,13 +60,13 @@ impl Template {
     }
 }
 
-/// Stands for the key with this index until the template is filled.
+/// A placeholder for the key with this index.
 pub(crate) fn key_marker(index: usize, key_bytes: usize) -> Vec<u8> {
     assert!(key_bytes >= MARKER_BYTES_MIN, "a marker of {key_bytes} bytes could be part of a length");
     vec![KEY_MARKERS[index]; key_bytes]
 }
 
-/// Stands for `value` until the template is made. A value too short to be found again stands for itself.
+/// A placeholder for `value`. A value that is too short to be located reliably is used as is.
 pub(crate) fn value_marker(value: &[u8]) -> Vec<u8> {
     if value.len() < MARKER_BYTES_MIN { value.to_vec() } else { vec![VALUE_MARKER; value.len()] }
 }
@@ -77,7 +77,7 @@ pub(crate) fn random_value(value_bytes: usize, seed: u64) -> Vec<u8> {
     (0..value_bytes).map(|_| prng.next_u64().to_le_bytes()[0]).collect()
 }
 
-/// Makes this value differ from all others of the run; one too short to be found stays as it is.
+/// Makes the value unique within the run. A value shorter than a marker is left unchanged.
 pub(crate) fn stamp(value: &mut [u8], sequence: u64) {
     if value.len() >= MARKER_BYTES_MIN {
         value[..STAMP_BYTES].copy_from_slice(&sequence.to_be_bytes());

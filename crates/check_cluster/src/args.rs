@@ -1,6 +1,6 @@
-//! What the user may ask of `sinew check`.
+//! The arguments of `sinew check`.
 //!
-//! Invariant: every combination that makes no sense is refused by the grammar, before a request is sent.
+//! Invariant: invalid combinations are rejected during parsing, before any request is sent.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -91,7 +91,7 @@ pub struct CheckArgs {
     #[arg(long, value_parser = value_parser!(u64).range(1..), value_name = "N")]
     search_steps: Option<u64>,
     #[command(subcommand)]
-    pub(crate) verb: Option<Command>,
+    pub(crate) command: Option<Command>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -1,7 +1,7 @@
-//! `check cluster`: load on a running cluster while it is broken, then the verdict on every answer.
+//! `check cluster`: runs load against a cluster while faults are injected, then checks every response.
 //!
-//! Invariant: keys of other people are never touched. The run's own begin with a prefix that did not exist before, and
-//! are deleted at the end, also after the first Ctrl-C.
+//! Invariant: existing keys are never touched. The run's keys have a previously unused prefix, and are deleted at the
+//! end, even after the first Ctrl-C.
 
 use std::cell::{Cell, RefCell};
 use std::fs::File;
@@ -26,10 +26,10 @@ use crate::{convert, judge, read};
 
 /// Exit code after a second Ctrl-C, as shells report an interrupted program.
 const EXIT_INTERRUPTED: i32 = 130;
-/// Time between two looks at the cluster.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between polls of the cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to try to delete the keys of the run.
-const CLEANUP_PATIENCE: Duration = Duration::from_secs(20);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 const HINTS: &str = "\
 The load is running. You can inject faults now, for example:
@@ -39,7 +39,7 @@ The load is running. You can inject faults now, for example:
   - partition the network between two members
 Press Ctrl-C to stop the load early and check the history so far.";
 
-/// Drives load, records, judges.
+/// Runs the load, records the history and checks it.
 pub(crate) fn run(arguments: &ClusterArgs, settings: &Settings, options: &Options) -> Result<Report, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::Request(format!("cannot start the clients: {error}")))?;
@@ -51,19 +51,19 @@ pub(crate) fn run(arguments: &ClusterArgs, settings: &Settings, options: &Option
     let (judged, mut run) = match judged {
         Ok(both) => both,
         Err(failure) => {
-            forget(&path, is_kept);
+            remove_unless_kept(&path, is_kept);
             return Err(failure);
         }
     };
     let mut report = Report { judged, run: None };
-    // Whoever has to understand a bad verdict needs the history.
+    // Keep the history of a failed check, which is needed to investigate it.
     run.history = (is_kept || !report.is_possible()).then(|| path.display().to_string());
-    forget(&path, run.history.is_some());
+    remove_unless_kept(&path, run.history.is_some());
     report.run = Some(run);
     Ok(report)
 }
 
-/// The file of the history: a new one, where the user wants it or among the temporary ones.
+/// Creates the history file, at `record` or in the temporary directory.
 fn create(record: Option<&Path>) -> Result<(PathBuf, File), Failure> {
     let temporary =
         || std::env::temp_dir().join(format!("sinew-check-{}-{}.jsonl", unix_seconds(), std::process::id()));
@@ -75,7 +75,7 @@ fn create(record: Option<&Path>) -> Result<(PathBuf, File), Failure> {
     Ok((path, file))
 }
 
-fn forget(path: &Path, is_kept: bool) {
+fn remove_unless_kept(path: &Path, is_kept: bool) {
     if !is_kept {
         // A temporary file that cannot be removed does no harm.
         let _ = std::fs::remove_file(path);
@@ -120,33 +120,33 @@ async fn load_and_watch(arguments: &ClusterArgs, settings: &Settings, shared: &R
     let nemesis = match &arguments.nemesis_hook {
         Some(command) => Some(Nemesis::start(command, arguments.nemesis_interval)?),
         None => {
-            progress.say(HINTS);
+            progress.println(HINTS);
             None
         }
     };
     let interrupted = Rc::new(Cell::new(false));
     tokio::task::spawn_local(watch_for_interrupt(Rc::clone(&interrupted)));
     let leaders = Rc::new(Leaders::default());
-    let looking = tokio::task::spawn_local(look(settings.clone(), Rc::clone(&leaders)));
+    let polling = tokio::task::spawn_local(poll_leaders(settings.clone(), Rc::clone(&leaders)));
     let started = Instant::now();
     while started.elapsed() < arguments.duration && !interrupted.get() && !shared.recorder.has_failed() {
         let left = arguments.duration.saturating_sub(started.elapsed());
         tokio::time::sleep(left.min(Duration::from_millis(100))).await;
         let counts = *shared.recorder.counts.borrow();
         progress.show(started.elapsed(), arguments.duration, &counts, &leaders.name.borrow());
-        nemesis.iter().flat_map(Nemesis::said).for_each(|line| progress.say(&line));
+        nemesis.iter().flat_map(Nemesis::messages).for_each(|line| progress.println(&line));
     }
     let lasted = started.elapsed();
-    looking.abort();
+    polling.abort();
     let mut faults = None;
     if let Some(nemesis) = nemesis {
-        // The thread may be in the middle of a command; the clients go on meanwhile.
+        // The hook may still be running; the clients continue meanwhile.
         let finished = tokio::task::spawn_blocking(|| nemesis.finish()).await;
-        let (broken, said) = finished.map_err(|error| Failure::Request(format!("the nemesis failed: {error}")))?;
-        said.iter().for_each(|line| progress.say(line));
+        let (broken, messages) = finished.map_err(|error| Failure::Request(format!("the nemesis failed: {error}")))?;
+        messages.iter().for_each(|line| progress.println(line));
         faults = Some(broken);
     }
-    let answered = load::finish(shared, clients).await;
+    let responded = load::finish(shared, clients).await;
     let leader_changes = leaders.changes.get();
     Ok(Run {
         clients: arguments.clients,
@@ -155,7 +155,7 @@ async fn load_and_watch(arguments: &ClusterArgs, settings: &Settings, shared: &R
         counts: *shared.recorder.counts.borrow(),
         leader_changes,
         faults,
-        came_back: answered,
+        came_back: responded,
         left_behind: None,
         history: None,
     })
@@ -163,7 +163,7 @@ async fn load_and_watch(arguments: &ClusterArgs, settings: &Settings, shared: &R
 
 /// The first Ctrl-C ends the load early, a second one the program.
 async fn watch_for_interrupt(interrupted: Rc<Cell<bool>>) {
-    // Without a handler, Ctrl-C ends the program as it does by default, which is all that can be done about it.
+    // If the handler cannot be installed, Ctrl-C keeps its default action.
     if tokio::signal::ctrl_c().await.is_ok() {
         interrupted.set(true);
         if tokio::signal::ctrl_c().await.is_ok() {
@@ -172,7 +172,7 @@ async fn watch_for_interrupt(interrupted: Rc<Cell<bool>>) {
     }
 }
 
-/// Who leads, as far as anybody can be asked.
+/// The leader, as reported by the reachable members.
 #[derive(Default)]
 struct Leaders {
     /// The greatest term, and its leader.
@@ -181,15 +181,15 @@ struct Leaders {
     name: RefCell<String>,
 }
 
-/// Asks all endpoints again and again who leads.
-async fn look(settings: Settings, leaders: Rc<Leaders>) {
+/// Polls all endpoints for the current leader.
+async fn poll_leaders(settings: Settings, leaders: Rc<Leaders>) {
     let mut quick = settings.clone();
-    quick.dial_timeout = LOOK_INTERVAL;
-    quick.command_timeout = LOOK_INTERVAL;
+    quick.dial_timeout = POLL_INTERVAL;
+    quick.command_timeout = POLL_INTERVAL;
     let client = Client::new(&quick);
     loop {
         for endpoint in &settings.endpoints {
-            // Nodes that are down say nothing, which is what this run is about.
+            // Unreachable members are expected during this check.
             let Ok(status) = client.only(endpoint).status().await else { continue };
             let (term, leader) = leaders.last.get();
             if status.leader != 0 && (status.raft_term, status.leader) > (term, leader) && status.leader != leader {
@@ -198,26 +198,26 @@ async fn look(settings: Settings, leaders: Rc<Leaders>) {
                 *leaders.name.borrow_mut() = format!("{:x}", status.leader);
             }
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Deletes the keys of the run; says whether they are gone.
+/// Deletes the keys of the run and returns whether that succeeded.
 async fn clean_up(client: &Client, own: &Range) -> bool {
-    let deadline = Instant::now() + CLEANUP_PATIENCE;
+    let deadline = Instant::now() + CLEANUP_TIMEOUT;
     loop {
         let request: DeleteRangeRequest = convert::delete(&check::history::DeleteRange {
             key: own.key.clone(),
             range_end: own.range_end.clone(),
             prev_kv: false,
         });
-        // Twice does no harm: nobody else writes these keys.
+        // Retrying is safe, because nothing else writes these keys.
         if client.delete(request).await.is_ok() {
             return true;
         }
         if Instant::now() > deadline {
             return false;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,8 +1,9 @@
-//! One connection of one client to one endpoint, and what an answer on it means.
+//! One client's connection to one endpoint, and the classification of its responses.
 //!
-//! Invariant: a write counts as not done only if the server says so in its own words, before which it proposed nothing;
-//! anything else (a timeout, a broken connection, "leader changed") leaves it unknown. A connection that failed is not
-//! used again, nor made anew behind our back: a node that restarted may tell an older state on another connection.
+//! Invariant: a write counts as not applied only if the server rejects it with an error that it raises before
+//! proposing. Any other error (a timeout, a broken connection, "leader changed") leaves the outcome unknown. A failed
+//! connection is never reused or transparently re-established, because a restarted node may report an older state on a
+//! new connection.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -36,18 +37,18 @@ use tonic::{Code, Status, Streaming};
 
 use crate::convert;
 
-/// Metadata of a granted lock: its token. A server that tells it understands fences too.
+/// Metadata key for the token of a granted lock. A server that sends it also supports fences.
 const TOKEN: &str = "sinew-fence-token";
 /// Metadata of a write under a token.
 const FENCE: &str = "sinew-fence-bin";
-/// What a server says that does nothing because a fence does not hold.
+/// The server's message when it rejects a write because its fence does not hold.
 const FENCE_LOST: &str = "sinew: fence does not hold, nothing was done";
 
 /// A connection.
 pub(crate) struct Connection {
     channel: Channel,
-    /// Whether the server has told a token.
-    tells_tokens: Cell<bool>,
+    /// Whether the server has returned a lock token.
+    supports_fences: Cell<bool>,
     token: Option<String>,
     timeout: Duration,
     receive_bytes_max: usize,
@@ -60,30 +61,30 @@ pub(crate) struct WatchStream {
 }
 
 impl WatchStream {
-    /// Asks how far the watch is. Says nothing if the stream is at its end: whoever reads it will notice.
-    pub(crate) fn ask_progress(&self) {
+    /// Requests a progress notification. If the stream has ended, its reader detects that.
+    pub(crate) fn request_progress(&self) {
         let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let _ = self.requests.try_send(WatchRequest { request_union });
     }
 }
 
-/// The header and the answer; none that no server sends.
-type Told = (Option<ResponseHeader>, Option<Response>);
+/// The header and the response. The response is `None` if it is malformed.
+type Received = (Option<ResponseHeader>, Option<Response>);
 
-/// What came of a request.
-pub(crate) struct Answer {
+/// The result of a request.
+pub(crate) struct CallResult {
     pub(crate) outcome: Outcome,
-    /// Whether the connection is of no use any more.
+    /// Whether the connection must be discarded.
     pub(crate) is_broken: bool,
 }
 
 impl Connection {
-    /// Connects and shows who asks.
+    /// Connects and authenticates.
     pub(crate) async fn open(settings: &Settings, endpoint: &str) -> Result<Self, String> {
         let client = Client::new(settings).only(endpoint);
         let open = async {
             let (target, dialler) = client.target(endpoint)?;
-            let once = Once { dialler, is_used: false };
+            let once = ConnectOnce { dialler, is_used: false };
             let channel = target.connect_with_connector(once).await.map_err(|error| error.to_string())?;
             let token = client.token(channel.clone()).await.map_err(|status| status.message().to_owned())?;
             Ok((channel, token))
@@ -91,25 +92,25 @@ impl Connection {
         let opened = tokio::time::timeout(settings.command_timeout, open).await;
         let (channel, token) = opened.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))?;
         let (timeout, receive_bytes_max) = (settings.command_timeout, settings.receive_bytes_max);
-        Ok(Self { channel, tells_tokens: Cell::default(), token, timeout, receive_bytes_max })
+        Ok(Self { channel, supports_fences: Cell::default(), token, timeout, receive_bytes_max })
     }
 
     /// Sends `request` once.
-    pub(crate) async fn call(&self, request: &Request) -> Answer {
-        self.answer(request, self.send(request)).await
+    pub(crate) async fn call(&self, request: &Request) -> CallResult {
+        self.classify(request, self.send(request)).await
     }
 
-    /// Sends a write under one token as a put with a fence; to a server that does not know fences, as the transaction
-    /// that it is.
-    pub(crate) async fn call_fenced(&self, request: &Request, txn: &Txn) -> Answer {
-        match self.tells_tokens.get() {
-            true => self.answer(request, self.send_fenced(txn)).await,
+    /// Sends a token-guarded write as a fenced put, or as the equivalent transaction if the server does not support
+    /// fences.
+    pub(crate) async fn call_fenced(&self, request: &Request, txn: &Txn) -> CallResult {
+        match self.supports_fences.get() {
+            true => self.classify(request, self.send_fenced(txn)).await,
             false => self.call(request).await,
         }
     }
 
-    /// What came of sending `request`.
-    async fn answer(&self, request: &Request, sending: impl Future<Output = Result<Told, Status>>) -> Answer {
+    /// Awaits `sending` and classifies the result.
+    async fn classify(&self, request: &Request, sending: impl Future<Output = Result<Received, Status>>) -> CallResult {
         let result = match tokio::time::timeout(self.timeout, sending).await {
             Ok(result) => result,
             Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
@@ -117,20 +118,20 @@ impl Connection {
         match result {
             Ok((header, Some(response))) => {
                 let revision = header.map_or(0, |header| header.revision);
-                Answer { outcome: Outcome::Done { revision, response }, is_broken: false }
+                CallResult { outcome: Outcome::Done { revision, response }, is_broken: false }
             }
-            Ok((_, None)) => Answer { outcome: Outcome::Unknown, is_broken: true },
+            Ok((_, None)) => CallResult { outcome: Outcome::Unknown, is_broken: true },
             Err(status) => {
                 let is_refusal = is_refusal(&status);
                 let is_safe = is_refusal || !may_change(request);
                 let reason = status.message().to_owned();
                 let outcome = if is_safe { Outcome::Failed { reason } } else { Outcome::Unknown };
-                Answer { outcome, is_broken: !is_refusal }
+                CallResult { outcome, is_broken: !is_refusal }
             }
         }
     }
 
-    async fn send(&self, request: &Request) -> Result<Told, Status> {
+    async fn send(&self, request: &Request) -> Result<Received, Status> {
         let mut client = KvClient::new(self.channel.clone()).max_decoding_message_size(self.receive_bytes_max);
         Ok(match request {
             Request::Range(range) => {
@@ -138,20 +139,20 @@ impl Connection {
                 if let Some(level) = convert::level(range.level) {
                     name_level(&mut request, level);
                 }
-                let answer = client.range(request).await?.into_inner();
-                (answer.header, Some(convert::range_answer(answer)))
+                let response = client.range(request).await?.into_inner();
+                (response.header, Some(convert::range_response(response)))
             }
             Request::Put(put) => {
-                let answer = client.put(self.framed(convert::put(put))?).await?.into_inner();
-                (answer.header, Some(convert::put_answer(answer)))
+                let response = client.put(self.framed(convert::put(put))?).await?.into_inner();
+                (response.header, Some(convert::put_response(response)))
             }
             Request::DeleteRange(delete) => {
-                let answer = client.delete_range(self.framed(convert::delete(delete))?).await?.into_inner();
-                (answer.header, Some(convert::delete_answer(answer)))
+                let response = client.delete_range(self.framed(convert::delete(delete))?).await?.into_inner();
+                (response.header, Some(convert::delete_response(response)))
             }
             Request::Txn(txn) => {
-                let answer = client.txn(self.framed(convert::txn(txn))?).await?.into_inner();
-                (answer.header, convert::txn_answer(answer))
+                let response = client.txn(self.framed(convert::txn(txn))?).await?.into_inner();
+                (response.header, convert::txn_response(response))
             }
             Request::Lease(lease) => self.send_lease(lease).await?,
             Request::Lock(lock) => self.send_lock(lock).await?,
@@ -161,7 +162,7 @@ impl Connection {
         })
     }
 
-    async fn send_fenced(&self, txn: &Txn) -> Result<Told, Status> {
+    async fn send_fenced(&self, txn: &Txn) -> Result<Received, Status> {
         let ([compare], [Op::Put(put)], []) = (&txn.compares[..], &txn.success[..], &txn.failure[..]) else {
             return Err(Status::unimplemented("a fence guards one put"));
         };
@@ -172,36 +173,36 @@ impl Connection {
         let fence = [&compare.key[..], b"=", token.to_string().as_bytes()].concat();
         request.metadata_mut().append_bin(FENCE, MetadataValue::from_bytes(&fence));
         let mut client = KvClient::new(self.channel.clone());
-        let mut answer = client.put(request).await?.into_inner();
-        let header = answer.header.take();
-        Ok((header, Some(Response::Txn { succeeded: true, responses: vec![convert::put_answer(answer)] })))
+        let mut response = client.put(request).await?.into_inner();
+        let header = response.header.take();
+        Ok((header, Some(Response::Txn { succeeded: true, responses: vec![convert::put_response(response)] })))
     }
 
-    async fn send_lock(&self, lock: &Lock) -> Result<Told, Status> {
+    async fn send_lock(&self, lock: &Lock) -> Result<Received, Status> {
         let mut client = LockClient::new(self.channel.clone());
         Ok(match lock {
             Lock::Acquire { name, lease } => {
                 let request = LockRequest { name: bytes::Bytes::copy_from_slice(name), lease: *lease };
-                let answer = client.lock(self.framed(request)?).await?;
-                let told = answer.metadata().get(TOKEN).and_then(|token| token.to_str().ok()?.parse().ok());
-                self.tells_tokens.set(told.is_some());
-                let answer = answer.into_inner();
-                let key = Bytes::from(&answer.key[..]);
-                let token = match told {
+                let response = client.lock(self.framed(request)?).await?;
+                let returned = response.metadata().get(TOKEN).and_then(|token| token.to_str().ok()?.parse().ok());
+                self.supports_fences.set(returned.is_some());
+                let response = response.into_inner();
+                let key = Bytes::from(&response.key[..]);
+                let token = match returned {
                     Some(token) => token,
                     None => self.read_token(&key).await?,
                 };
-                (answer.header, Some(Response::Lock { key, token }))
+                (response.header, Some(Response::Lock { key, token }))
             }
             Lock::Release { key } => {
                 let request = UnlockRequest { key: bytes::Bytes::copy_from_slice(key) };
-                let answer = client.unlock(self.framed(request)?).await?.into_inner();
-                (answer.header, Some(Response::Lock { key: key.clone(), token: 0 }))
+                let response = client.unlock(self.framed(request)?).await?.into_inner();
+                (response.header, Some(Response::Lock { key: key.clone(), token: 0 }))
             }
         })
     }
 
-    /// The create revision of a holder's key, which etcd does not tell with the lock.
+    /// Reads the create revision of the holder's key, because etcd does not return it with the lock.
     async fn read_token(&self, key: &Bytes) -> Result<Revision, Status> {
         let range = convert::range(&Range { key: key.clone(), ..Range::default() });
         let found = KvClient::new(self.channel.clone()).range(self.framed(range)?).await?.into_inner();
@@ -209,36 +210,36 @@ impl Connection {
         Ok(pair.create_revision)
     }
 
-    async fn send_lease(&self, lease: &Lease) -> Result<Told, Status> {
+    async fn send_lease(&self, lease: &Lease) -> Result<Received, Status> {
         let mut client = LeaseClient::new(self.channel.clone());
-        let told = |id, ttl| Some(Response::Lease { id, ttl });
+        let lease_response = |id, ttl| Some(Response::Lease { id, ttl });
         Ok(match *lease {
             Lease::Grant { id, ttl } => {
-                let answer = client.lease_grant(self.framed(LeaseGrantRequest { id, ttl })?).await?.into_inner();
-                (answer.header, told(answer.id, answer.ttl))
+                let response = client.lease_grant(self.framed(LeaseGrantRequest { id, ttl })?).await?.into_inner();
+                (response.header, lease_response(response.id, response.ttl))
             }
             Lease::Revoke { id } => {
-                let answer = client.lease_revoke(self.framed(LeaseRevokeRequest { id })?).await?.into_inner();
-                (answer.header, told(id, 0))
+                let response = client.lease_revoke(self.framed(LeaseRevokeRequest { id })?).await?.into_inner();
+                (response.header, lease_response(id, 0))
             }
             Lease::KeepAlive { id } => {
                 let once = tokio_stream::once(LeaseKeepAliveRequest { id });
-                let mut answers = client.lease_keep_alive(self.framed(once)?).await?.into_inner();
-                match answers.message().await? {
-                    Some(answer) => (answer.header, told(answer.id, answer.ttl)),
+                let mut responses = client.lease_keep_alive(self.framed(once)?).await?.into_inner();
+                match responses.message().await? {
+                    Some(response) => (response.header, lease_response(response.id, response.ttl)),
                     None => (None, None),
                 }
             }
             Lease::TimeToLive { id } => {
                 let request = self.framed(LeaseTimeToLiveRequest { id, keys: false })?;
-                let answer = client.lease_time_to_live(request).await?.into_inner();
-                (answer.header, told(answer.id, answer.ttl))
+                let response = client.lease_time_to_live(request).await?.into_inner();
+                (response.header, lease_response(response.id, response.ttl))
             }
             Lease::Expire { .. } => return Err(Status::unimplemented("lease expiry cannot be requested")),
         })
     }
 
-    /// Starts a watch that is told now and then how far it is. A member without a leader ends it.
+    /// Starts a watch with progress notifications. A member without a leader cancels it.
     pub(crate) async fn watch(&self, watch: &Watch) -> Result<WatchStream, Status> {
         let (requests, outgoing) = mpsc::channel(4);
         let create = RequestUnion::CreateRequest(convert::watch(watch));
@@ -254,12 +255,12 @@ impl Connection {
 
     fn framed<M>(&self, message: M) -> Result<tonic::Request<M>, Status> {
         let mut request = self.unbounded(message)?;
-        // The server gives up when we do.
+        // Give the server the same deadline.
         request.set_timeout(self.timeout);
         Ok(request)
     }
 
-    /// A request that may take as long as it likes.
+    /// Builds a request without a deadline.
     fn unbounded<M>(&self, message: M) -> Result<tonic::Request<M>, Status> {
         let mut request = tonic::Request::new(message);
         if let Some(token) = &self.token {
@@ -271,7 +272,7 @@ impl Connection {
     }
 }
 
-/// Whether a request can change anything, so that one that was not answered may have.
+/// Whether a request can change state, so that its outcome is unknown without a response.
 fn may_change(request: &Request) -> bool {
     match request {
         Request::Lease(lease) => !matches!(lease, Lease::TimeToLive { .. }),
@@ -280,14 +281,14 @@ fn may_change(request: &Request) -> bool {
     }
 }
 
-/// Makes one connection; the client library would make another one, unseen, when that breaks.
+/// A connector that connects only once. By default, the client library reconnects silently.
 #[derive(Default)]
-struct Once {
+struct ConnectOnce {
     dialler: Dialler,
     is_used: bool,
 }
 
-impl Service<Uri> for Once {
+impl Service<Uri> for ConnectOnce {
     type Response = TokioIo<Line>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
@@ -304,8 +305,8 @@ impl Service<Uri> for Once {
     }
 }
 
-/// Whether the server refused the request for what it is. Codes alone do not tell: the client library uses some of them
-/// for answers that it could not read.
+/// Whether the server itself rejected the request. The code alone is not enough: the client library uses some of these
+/// codes for responses that it cannot decode.
 fn is_refusal(status: &Status) -> bool {
     let is_code = matches!(
         status.code(),
@@ -326,10 +327,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_is_not_made_anew_unseen() {
+    async fn a_connection_is_never_reopened_silently() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let uri: Uri = format!("http://{}", listener.local_addr().expect("bound")).parse().expect("an address");
-        let mut once = Once::default();
+        let mut once = ConnectOnce::default();
         once.call(uri.clone()).await.expect("somebody listens");
         once.call(uri).await.expect_err("a second connection");
     }

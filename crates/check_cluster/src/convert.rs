@@ -1,6 +1,6 @@
-//! Requests and answers, between the history's types and those of the wire.
+//! Converts requests and responses between the history types and the wire types.
 //!
-//! Invariant: nothing is left out on the way to the wire, and nothing made up on the way back.
+//! Invariant: no field is dropped from a request, and none is invented in a response.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ pub(crate) fn range(range: &Range) -> RangeRequest {
     }
 }
 
-/// The level that a read names in its metadata. A server that does not know levels serves it as a strict one.
+/// The consistency level that a read sends as metadata. A server without levels serves the read as strict.
 pub(crate) fn level(level: Level) -> Option<Consistency> {
     match level {
         Level::Strict | Level::Serializable => None,
@@ -128,31 +128,31 @@ fn pair(pair: api::mvccpb::KeyValue) -> KeyValue {
     }
 }
 
-pub(crate) fn range_answer(answer: RangeResponse) -> Response {
-    Response::Range { kvs: answer.kvs.into_iter().map(pair).collect(), more: answer.more, count: answer.count }
+pub(crate) fn range_response(response: RangeResponse) -> Response {
+    Response::Range { kvs: response.kvs.into_iter().map(pair).collect(), more: response.more, count: response.count }
 }
 
-pub(crate) fn put_answer(answer: PutResponse) -> Response {
-    Response::Put { prev_kv: answer.prev_kv.map(pair) }
+pub(crate) fn put_response(response: PutResponse) -> Response {
+    Response::Put { prev_kv: response.prev_kv.map(pair) }
 }
 
-pub(crate) fn delete_answer(answer: DeleteRangeResponse) -> Response {
-    Response::DeleteRange { deleted: answer.deleted, prev_kvs: answer.prev_kvs.into_iter().map(pair).collect() }
+pub(crate) fn delete_response(response: DeleteRangeResponse) -> Response {
+    Response::DeleteRange { deleted: response.deleted, prev_kvs: response.prev_kvs.into_iter().map(pair).collect() }
 }
 
-/// `None` if a part of the answer is empty, which no server sends.
-pub(crate) fn txn_answer(answer: TxnResponse) -> Option<Response> {
+/// `None` if a part of the response is empty, which no server sends.
+pub(crate) fn txn_response(response: TxnResponse) -> Option<Response> {
     let part = |part: Option<WireOpResponse>| match part? {
-        WireOpResponse::ResponseRange(answer) => Some(range_answer(answer)),
-        WireOpResponse::ResponsePut(answer) => Some(put_answer(answer)),
-        WireOpResponse::ResponseDeleteRange(answer) => Some(delete_answer(answer)),
-        WireOpResponse::ResponseTxn(answer) => txn_answer(answer),
+        WireOpResponse::ResponseRange(response) => Some(range_response(response)),
+        WireOpResponse::ResponsePut(response) => Some(put_response(response)),
+        WireOpResponse::ResponseDeleteRange(response) => Some(delete_response(response)),
+        WireOpResponse::ResponseTxn(response) => txn_response(response),
     };
-    let responses = answer.responses.into_iter().map(|response| part(response.response)).collect::<Option<_>>()?;
-    Some(Response::Txn { succeeded: answer.succeeded, responses })
+    let responses = response.responses.into_iter().map(|response| part(response.response)).collect::<Option<_>>()?;
+    Some(Response::Txn { succeeded: response.succeeded, responses })
 }
 
-/// A watch that is told now and then how far it is; the history does not care.
+/// Always requests progress notifications, which the history does not record as an option.
 pub(crate) fn watch(watch: &Watch) -> WatchCreateRequest {
     let filters = [(watch.no_put, FilterType::Noput), (watch.no_delete, FilterType::Nodelete)];
     WatchCreateRequest {
@@ -166,7 +166,7 @@ pub(crate) fn watch(watch: &Watch) -> WatchCreateRequest {
     }
 }
 
-/// What arrived `at` that time; `None` if an event is empty, which no server sends.
+/// Converts a response received at time `at`. Returns `None` if an event is empty, which no server sends.
 pub(crate) fn batch(at: u64, response: WatchResponse) -> Option<WatchBatch> {
     let is_end = response.canceled;
     let is_compacted = response.compact_revision != 0;

@@ -1,9 +1,10 @@
-//! `sinew check`: could a correct store have given these answers?
+//! `sinew check`: checks whether a correct store could have returned the responses in a history.
 //!
-//! A file is judged as it is; `check cluster` first makes one, by driving load against a cluster while somebody breaks
-//! it.
-//! Invariant: the verdict is `check`'s alone, and anything but "possible" ends with exit code 1. What ends without a
-//! verdict ends with 2, so that a script never takes a cluster that could not be asked for one that lies.
+//! The history comes from a file, or `check cluster` records one by running load against a cluster while faults are
+//! injected.
+//!
+//! Invariant: only the `check` crate decides the verdict. Any verdict other than "possible" exits with code 1. A run
+//! without a verdict exits with code 2, so that a script never mistakes an unreachable cluster for an inconsistent one.
 //!
 //! ```text
 //! args ─► cluster: load ─► worker, holder, locker, watcher ─► connection ─► any etcd endpoint
@@ -32,13 +33,13 @@ pub use args::CheckArgs;
 use args::Command;
 use report::Report;
 
-/// Judges a file, or a cluster.
+/// Checks a history file or a cluster.
 ///
 /// # Errors
 /// There is no verdict ([`Failure::Usage`], whatever the reason), or it is not "possible" ([`Failure::Silent`]).
 pub fn run(arguments: CheckArgs, settings: &Settings) -> Result<(), Failure> {
-    // Not a verdict on answers, and with exit codes of its own.
-    if let Some(Command::Perf(arguments)) = &arguments.verb {
+    // `check perf` does not check a history, and has its own exit codes.
+    if let Some(Command::Perf(arguments)) = &arguments.command {
         return perf::run(arguments, settings);
     }
     let report = verdict(arguments, settings).map_err(|failure| match failure {
@@ -48,7 +49,7 @@ pub fn run(arguments: CheckArgs, settings: &Settings) -> Result<(), Failure> {
     if report.is_possible() { Ok(()) } else { Err(Failure::Silent) }
 }
 
-/// Judges and prints.
+/// Checks the history and prints the report.
 fn verdict(arguments: CheckArgs, settings: &Settings) -> Result<Report, Failure> {
     let is_json = match settings.style.format {
         Format::Simple => false,
@@ -58,7 +59,7 @@ fn verdict(arguments: CheckArgs, settings: &Settings) -> Result<Report, Failure>
         }
     };
     let options = arguments.options();
-    let report = match (arguments.verb, arguments.history) {
+    let report = match (arguments.command, arguments.history) {
         (Some(Command::Perf(_)), _) => unreachable!("`run` handles `check perf`"),
         (Some(Command::Cluster(arguments)), _) => cluster::run(&arguments, settings, &options)?,
         (None, Some(path)) => Report { judged: judge(read(&path)?, &options), run: None },

@@ -1,6 +1,6 @@
-//! Whoever breaks the cluster: a command of the user's, run with `break` and `heal` in turn on a thread of its own.
+//! Injects faults by running the user's command with `break` and `heal` alternately, on a separate thread.
 //!
-//! Invariant: what was broken is healed before the run ends, unless the command itself refuses.
+//! Invariant: the last fault is healed before the run ends, unless the command itself fails.
 
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -12,7 +12,7 @@ use connect::Failure;
 /// A running nemesis.
 pub(crate) struct Nemesis {
     stop: Sender<()>,
-    said: Receiver<String>,
+    messages: Receiver<String>,
     thread: JoinHandle<u64>,
 }
 
@@ -20,29 +20,29 @@ impl Nemesis {
     /// Starts to break and heal, every `interval`.
     pub(crate) fn start(command: &str, interval: Duration) -> Result<Self, Failure> {
         let (stop, stopped) = channel();
-        let (say, said) = channel();
+        let (log, messages) = channel();
         let command = command.to_owned();
-        let work = move || work(&command, interval, &stopped, &say);
+        let work = move || work(&command, interval, &stopped, &log);
         let thread = Builder::new().name("nemesis".to_owned()).spawn(work);
         let thread = thread.map_err(|error| Failure::Request(format!("cannot start the nemesis: {error}")))?;
-        Ok(Self { stop, said, thread })
+        Ok(Self { stop, messages, thread })
     }
 
-    /// What it did since it was last asked.
-    pub(crate) fn said(&self) -> Vec<String> {
-        self.said.try_iter().collect()
+    /// Returns the messages produced since the previous call.
+    pub(crate) fn messages(&self) -> Vec<String> {
+        self.messages.try_iter().collect()
     }
 
-    /// Heals and stops; returns how often it broke something.
+    /// Heals the last fault and stops. Returns the number of injected faults and the remaining messages.
     pub(crate) fn finish(self) -> (u64, Vec<String>) {
-        // A thread that is gone needs no telling.
+        // The thread may have exited already.
         let _ = self.stop.send(());
         let broken = self.thread.join().unwrap_or(0);
-        (broken, self.said.try_iter().collect())
+        (broken, self.messages.try_iter().collect())
     }
 }
 
-fn work(command: &str, interval: Duration, stopped: &Receiver<()>, say: &Sender<String>) -> u64 {
+fn work(command: &str, interval: Duration, stopped: &Receiver<()>, log: &Sender<String>) -> u64 {
     let mut broken = 0;
     let mut is_broken = false;
     loop {
@@ -50,9 +50,9 @@ fn work(command: &str, interval: Duration, stopped: &Receiver<()>, say: &Sender<
         if is_over && !is_broken {
             return broken;
         }
-        let word = if is_broken { "heal" } else { "break" };
-        // If nobody listens any more the run is about to end anyway.
-        let _ = say.send(run(command, word));
+        let action = if is_broken { "heal" } else { "break" };
+        // The receiver is dropped only when the run is ending.
+        let _ = log.send(run(command, action));
         broken += u64::from(!is_broken);
         is_broken = !is_broken;
         if is_over {
@@ -61,12 +61,12 @@ fn work(command: &str, interval: Duration, stopped: &Receiver<()>, say: &Sender<
     }
 }
 
-/// Runs the command with one more word; tells how it went.
-fn run(command: &str, word: &str) -> String {
-    let script = format!("{command} {word}");
+/// Runs the command with `action` as an additional argument, and describes the result.
+fn run(command: &str, action: &str) -> String {
+    let script = format!("{command} {action}");
     let status = Command::new("sh").args(["-c", &script]).stdin(Stdio::null()).stdout(Stdio::null()).status();
     match status {
-        Ok(status) if status.success() => format!("nemesis: {word}"),
+        Ok(status) if status.success() => format!("nemesis: {action}"),
         Ok(status) => format!("nemesis: `{script}` failed ({status})"),
         Err(error) => format!("nemesis: `{script}` could not be run: {error}"),
     }
@@ -82,21 +82,21 @@ mod tests {
         let log = folder.path().join("log");
         let command = format!("echo >> {} ", log.display());
         let nemesis = Nemesis::start(&command, Duration::from_millis(5)).expect("a thread");
-        let mut said = Vec::new();
-        while said.is_empty() {
-            said.extend(nemesis.said());
+        let mut messages = Vec::new();
+        while messages.is_empty() {
+            messages.extend(nemesis.messages());
             std::thread::yield_now();
         }
         let (broken, rest) = nemesis.finish();
-        said.extend(rest);
+        messages.extend(rest);
         let words = std::fs::read_to_string(&log).expect("the log of the command");
-        assert_eq!(words.lines().count(), said.len());
-        assert_eq!(said.len() as u64, broken * 2, "{said:?}");
+        assert_eq!(words.lines().count(), messages.len());
+        assert_eq!(messages.len() as u64, broken * 2, "{messages:?}");
         assert_eq!(words.lines().last(), Some("heal"));
     }
 
     #[test]
-    fn a_command_that_fails_is_told() {
+    fn a_command_that_fails_is_reported() {
         assert!(run("false", "break").contains("failed"));
         assert_eq!(run("true", "heal"), "nemesis: heal");
     }

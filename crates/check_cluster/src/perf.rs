@@ -1,7 +1,7 @@
-//! `sinew check perf`: etcdctl's test of whether a cluster carries a load, with its models, words and exit codes.
+//! `sinew check perf`: etcdctl's write performance check, with the same load models, output and exit codes.
 //!
-//! Invariant: it writes under a prefix that was empty, and deletes it afterwards. It passes only if nothing failed,
-//! nine tenths of the rate were reached, no write took longer than half a second and they did not scatter.
+//! Invariant: it writes only under a prefix that was empty, and deletes the keys afterwards. It passes only if no write
+//! failed, 90% of the rate was reached, and the maximum and standard deviation of the latency are within their limits.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -24,15 +24,15 @@ use tonic::transport::Channel;
 
 use crate::args::{Load, PerfArgs};
 
-/// Bytes of a key behind the prefix, and of a value: etcdctl's.
+/// Key size after the prefix, and value size, as in etcdctl.
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
-/// What etcdctl still lets pass: part of the rate, the slowest write, the standard deviation.
+/// etcdctl's thresholds: the fraction of the target rate, the slowest write, and the standard deviation.
 const THROUGHPUT_MIN: f64 = 0.9;
 const SLOWEST_MAX_S: f64 = 0.5;
 const DEVIATION_MAX_S: f64 = 0.1;
 
-/// What a load is made of.
+/// The parameters of a load.
 #[derive(Debug, Clone, Copy)]
 struct Model {
     writes_per_second: u32,
@@ -50,10 +50,10 @@ impl Load {
     }
 }
 
-/// Loads the cluster and says whether it carried that.
+/// Runs the load and prints whether the cluster sustained it.
 ///
 /// # Errors
-/// It did not ([`Failure::Silent`], as everything is said), or could not be asked.
+/// Returns [`Failure::Silent`] if the check failed, which is already printed. Also fails if the cluster is unreachable.
 pub(crate) fn run(arguments: &PerfArgs, settings: &Settings) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::Request(format!("cannot start the clients: {error}")))?;
@@ -73,10 +73,11 @@ async fn check(arguments: &PerfArgs, settings: &Settings) -> Result<(), Failure>
     }
     let model = arguments.load.model();
     let channels = connect(&client, settings, model.clients).await?;
-    let asking = Asking::new(&client, &channels).await.map_err(|status| Failure::Request(describe(&status)))?;
+    let credentials =
+        Credentials::new(&client, &channels).await.map_err(|status| Failure::Request(describe(&status)))?;
     let interrupted = tokio::signal::ctrl_c();
     let measured = tokio::select! {
-        measured = drive(arguments, model, channels, asking) => Some(measured),
+        measured = drive(arguments, model, channels, credentials) => Some(measured),
         _ = interrupted => None,
     };
     let mut out = io::stdout().lock();
@@ -111,13 +112,14 @@ async fn connect(client: &Client, settings: &Settings, clients: u32) -> Result<V
     Ok(channels)
 }
 
-/// Who writes. All connections share a token: it takes time to get one, and lives as long as it is used.
-struct Asking {
+/// The credentials for the writes. All connections share one token, which is slow to obtain and stays valid while in
+/// use.
+struct Credentials {
     client: Client,
     token: Option<String>,
 }
 
-impl Asking {
+impl Credentials {
     async fn new(client: &Client, channels: &[Channel]) -> Result<Rc<Self>, Status> {
         let token = match channels.first() {
             Some(channel) => client.token(channel.clone()).await?,
@@ -127,7 +129,7 @@ impl Asking {
     }
 }
 
-/// What came of the writes.
+/// The results of the writes.
 #[derive(Debug, Default)]
 struct Measured {
     latencies: Vec<Duration>,
@@ -136,9 +138,9 @@ struct Measured {
 }
 
 /// Writes at the model's rate. A client takes the next write that is due; what is late is done at once.
-async fn drive(arguments: &PerfArgs, model: Model, channels: Vec<Channel>, asking: Rc<Asking>) -> Measured {
+async fn drive(arguments: &PerfArgs, model: Model, channels: Vec<Channel>, credentials: Rc<Credentials>) -> Measured {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
-    let due = Rc::new(Due {
+    let schedule = Rc::new(Schedule {
         begin: Instant::now(),
         duration: arguments.duration,
         interval: Duration::from_secs(1) / model.writes_per_second,
@@ -149,8 +151,8 @@ async fn drive(arguments: &PerfArgs, model: Model, channels: Vec<Channel>, askin
     let prefix: Arc<str> = arguments.prefix.as_str().into();
     let mut clients = JoinSet::new();
     for channel in channels {
-        let (due, prefix, asking) = (Rc::clone(&due), Arc::clone(&prefix), Rc::clone(&asking));
-        clients.spawn_local(write(KvClient::new(channel), due, prefix, asking));
+        let (schedule, prefix, credentials) = (Rc::clone(&schedule), Arc::clone(&prefix), Rc::clone(&credentials));
+        clients.spawn_local(write(KvClient::new(channel), schedule, prefix, credentials));
     }
     let mut all = Measured::default();
     while let Some(one) = clients.join_next().await {
@@ -160,13 +162,13 @@ async fn drive(arguments: &PerfArgs, model: Model, channels: Vec<Channel>, askin
             *all.errors.entry(reason).or_default() += count;
         }
     }
-    all.elapsed = due.begin.elapsed();
-    due.bar.finish_and_clear();
+    all.elapsed = schedule.begin.elapsed();
+    schedule.bar.finish_and_clear();
     all
 }
 
-/// The writes that are to be done.
-struct Due {
+/// The schedule of the writes.
+struct Schedule {
     begin: Instant,
     duration: Duration,
     interval: Duration,
@@ -175,8 +177,8 @@ struct Due {
     bar: ProgressBar,
 }
 
-impl Due {
-    /// Waits for the next one; answers with a key for it, unless the time is over.
+impl Schedule {
+    /// Waits until the next write is due and returns its key, or `None` if the run is over.
     async fn next(&self) -> Option<[u8; KEY_BYTES]> {
         let number = self.taken.get();
         self.taken.set(number + 1);
@@ -192,14 +194,19 @@ impl Due {
     }
 }
 
-async fn write(mut client: KvClient<Channel>, due: Rc<Due>, prefix: Arc<str>, asking: Rc<Asking>) -> Measured {
+async fn write(
+    mut client: KvClient<Channel>,
+    schedule: Rc<Schedule>,
+    prefix: Arc<str>,
+    credentials: Rc<Credentials>,
+) -> Measured {
     let mut measured = Measured::default();
     let value = Bytes::from_static(&[0; VALUE_BYTES]);
-    while let Some(key) = due.next().await {
+    while let Some(key) = schedule.next().await {
         let request =
             PutRequest { key: [prefix.as_bytes(), &key].concat().into(), value: value.clone(), ..Default::default() };
         let begin = Instant::now();
-        let written = match asking.client.dressed(asking.token.clone(), request) {
+        let written = match credentials.client.dressed(credentials.token.clone(), request) {
             Ok(request) => client.put(request).await,
             Err(status) => Err(status),
         };
@@ -211,7 +218,7 @@ async fn write(mut client: KvClient<Channel>, due: Rc<Due>, prefix: Arc<str>, as
     measured
 }
 
-/// What etcdctl would say, and whether the cluster passed.
+/// Returns etcdctl's output for these results, and whether the cluster passed.
 fn verdict(model: Model, measured: &Measured) -> (String, bool) {
     let mut lines = Vec::new();
     let mut passed = true;
@@ -220,7 +227,7 @@ fn verdict(model: Model, measured: &Measured) -> (String, bool) {
         lines.push("FAIL: too many errors".to_owned());
         lines.extend(measured.errors.iter().map(|(reason, count)| format!("FAIL: ERROR({reason}) -> {count}")));
     }
-    let mut say = |is_good: bool, good: String, bad: String| {
+    let mut report = |is_good: bool, good: String, bad: String| {
         passed &= is_good;
         lines.push(if is_good { good } else { bad });
     };
@@ -228,13 +235,13 @@ fn verdict(model: Model, measured: &Measured) -> (String, bool) {
     let count = seconds.len() as f64;
     let rate = count / measured.elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let shown = rate as u64 + 1;
-    say(
+    report(
         rate / f64::from(model.writes_per_second) > THROUGHPUT_MIN,
         format!("PASS: Throughput is {shown} writes/s"),
         format!("FAIL: Throughput too low: {shown} writes/s"),
     );
     let slowest = seconds.iter().copied().fold(0.0, f64::max);
-    say(
+    report(
         slowest <= SLOWEST_MAX_S,
         format!("PASS: Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
@@ -242,7 +249,7 @@ fn verdict(model: Model, measured: &Measured) -> (String, bool) {
     let mean = seconds.iter().sum::<f64>() / count.max(1.0);
     let squares: f64 = seconds.iter().map(|each| (each - mean).powi(2)).sum();
     let deviation = (squares / count.max(1.0)).sqrt();
-    say(
+    report(
         deviation <= DEVIATION_MAX_S,
         format!("PASS: Stddev is {deviation:.6}s"),
         format!("Stddev too high: {deviation:.6}s"),

@@ -1,4 +1,4 @@
-//! The progress bar of `sinew check cluster`. Nothing goes to standard output: that is the verdict's.
+//! The progress bar of `sinew check cluster`. It never writes to standard output, which is reserved for the verdict.
 
 use std::io::Write;
 use std::time::Duration;
@@ -22,9 +22,9 @@ impl Progress {
         self.0.set_message(format!("{done} done, {failed} failed, {unknown} unknown; leader {leader}"));
     }
 
-    /// Writes a line above the moving one; where there is none, to standard error all the same.
-    pub(crate) fn say(&self, text: &str) {
-        // If standard error is closed there is nobody left to tell.
+    /// Prints a line to standard error, above the bar if there is one.
+    pub(crate) fn println(&self, text: &str) {
+        // If standard error is closed, the line cannot be reported anywhere.
         let _ = self.0.suspend(|| writeln!(std::io::stderr(), "{text}"));
     }
 }

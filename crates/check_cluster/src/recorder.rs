@@ -1,7 +1,7 @@
-//! Writes down what happened while it happens, and counts.
+//! Records operations to the history file as they complete, and counts them.
 //!
-//! Invariant: an operation is in the file as soon as its client knows as much as it ever will; memory does not grow
-//! with the run. Times are those of one monotonic clock.
+//! Invariant: an operation is written as soon as its client's view of it is final, so memory does not grow with the
+//! run. All times come from one monotonic clock.
 
 use std::cell::{Cell, RefCell};
 use std::fs::File;
@@ -19,7 +19,7 @@ pub(crate) struct Recorder {
     pub(crate) counts: RefCell<Counts>,
 }
 
-/// What happened, in numbers.
+/// Statistics of a run.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) done: u64,
@@ -27,7 +27,7 @@ pub(crate) struct Counts {
     pub(crate) unknown: u64,
     /// Acknowledged requests that may write.
     pub(crate) writes: u64,
-    /// Watches that stood, until their client went on elsewhere.
+    /// Watches that were established.
     pub(crate) watches: u64,
     /// Events that they delivered.
     pub(crate) events: u64,
@@ -36,11 +36,11 @@ pub(crate) struct Counts {
     /// Locks granted.
     pub(crate) locks: u64,
     last_write: Duration,
-    /// Longest time without one.
+    /// Longest time without an acknowledged write.
     pub(crate) longest_gap: Duration,
 }
 
-/// Who asks whom.
+/// The client, node and connection of a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Caller {
     pub(crate) client: u64,
@@ -64,7 +64,7 @@ impl Recorder {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Writes down an operation that has just ended. The first trouble with the file is kept for [`Recorder::finish`].
+    /// Records an operation that has just ended. The first write error is kept for [`Recorder::finish`].
     pub(crate) fn add(&self, caller: Caller, invoked: u64, request: Request, outcome: Outcome) {
         let returned = self.now();
         self.count(&request, &outcome, Duration::from_nanos(returned));

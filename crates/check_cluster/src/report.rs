@@ -1,6 +1,6 @@
-//! The verdict, for a person or as JSON.
+//! Formats the verdict as text or JSON.
 //!
-//! Invariant: "possible" overall means that every property is possible and something was tested.
+//! Invariant: the overall verdict is "possible" only if every property is possible and at least one was tested.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 use crate::Judged;
 use crate::recorder::Counts;
 
-/// What a run against a cluster was like.
+/// Statistics of a run against a cluster.
 pub(crate) struct Run {
     pub(crate) clients: u64,
     pub(crate) endpoints: usize,
     pub(crate) lasted: Duration,
     pub(crate) counts: Counts,
     pub(crate) leader_changes: u64,
-    /// How often the nemesis broke something, if there was one.
+    /// Number of injected faults, if there was a nemesis.
     pub(crate) faults: Option<u64>,
-    /// Whether the cluster answered at the end.
+    /// Whether the cluster responded at the end.
     pub(crate) came_back: bool,
     /// Prefix of the keys that could not be deleted.
     pub(crate) left_behind: Option<String>,
@@ -28,7 +28,7 @@ pub(crate) struct Run {
     pub(crate) history: Option<String>,
 }
 
-/// Everything there is to say.
+/// The complete result of a check.
 pub(crate) struct Report {
     pub(crate) judged: Judged,
     pub(crate) run: Option<Run>,
@@ -63,7 +63,7 @@ impl From<&Verdict> for Overall {
 }
 
 impl Report {
-    /// Whether all is well.
+    /// Whether the check passed.
     pub(crate) fn is_possible(&self) -> bool {
         self.overall() == Overall::Possible
     }
@@ -75,7 +75,7 @@ impl Report {
         self.judged.verdicts.iter().map(|(_, verdict)| Overall::from(verdict)).max().unwrap_or(Overall::Undecided)
     }
 
-    /// Whether any property had something to say.
+    /// Whether any property applied to the history.
     fn is_tested(&self) -> bool {
         self.judged.verdicts.iter().any(|(_, verdict)| !matches!(verdict, Verdict::Possible { judged: 0 }))
     }
@@ -94,7 +94,7 @@ impl Report {
         outcomes
     }
 
-    /// For a person.
+    /// The human-readable report.
     pub(crate) fn text(&self) -> String {
         let [done, failed, unknown] = self.outcomes();
         let total = self.judged.history.operations.len();
@@ -137,7 +137,7 @@ impl Report {
         text
     }
 
-    /// For a program.
+    /// The report as JSON.
     pub(crate) fn json(&self) -> String {
         let [done, failed, unknown] = self.outcomes();
         let properties: Vec<Value> =

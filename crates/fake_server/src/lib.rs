@@ -1,4 +1,4 @@
-//! A server for the tests of the command-line tools: real HTTP/2 on loopback, scripted answers.
+//! A gRPC server for testing the command-line tools: real HTTP/2 on loopback, with scripted responses.
 
 #![expect(clippy::unwrap_used, reason = "only tests use this crate")]
 
@@ -10,7 +10,7 @@ use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Response};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Calls at a time on one connection.
+/// Maximum number of concurrent calls per connection.
 pub const STREAMS_MAX: usize = 100;
 
 /// What the server does with one request.
@@ -20,7 +20,7 @@ pub enum Reply {
     Pieces(Vec<Bytes>, &'static str, &'static str),
     /// A framed message with status 0.
     Message(Vec<u8>),
-    /// A framed message on a stream that goes on.
+    /// A framed message on a stream that stays open.
     Open(Vec<u8>),
     /// The request's own message, with status 0.
     Echo,
@@ -34,13 +34,13 @@ pub enum Reply {
     Reset,
     /// Closes the connection.
     HangUp,
-    /// Never answers.
+    /// Never responds.
     Silence,
-    /// Answers like [`Reply::Message`], but after a while.
+    /// Responds like [`Reply::Message`] after a delay.
     Late(Duration, Vec<u8>),
 }
 
-/// A message behind its frame header.
+/// Prepends the gRPC frame header to a message.
 pub fn frame(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::new();
     framed.put_u8(0);
@@ -73,7 +73,7 @@ async fn serve(
     // Small windows, so that a large request needs the flow control.
     let mut builder = h2::server::Builder::new();
     builder.initial_window_size(1_000).max_concurrent_streams(STREAMS_MAX as u32);
-    // What comes on streams that stay open is never read.
+    // Data sent on streams that stay open is never read.
     builder.data_frame_budget(usize::MAX);
     let mut server = builder.handshake::<_, Bytes>(socket).await.unwrap();
     while let Some(Ok((request, respond))) = server.accept().await {
@@ -91,12 +91,12 @@ async fn serve(
                 body.flow_control().release_capacity(chunk.len()).unwrap();
                 received.extend_from_slice(&chunk);
             }
-            answer(respond, reply, received.freeze()).await;
+            send_reply(respond, reply, received.freeze()).await;
         });
     }
 }
 
-async fn answer(mut respond: SendResponse<Bytes>, reply: Reply, received: Bytes) {
+async fn send_reply(mut respond: SendResponse<Bytes>, reply: Reply, received: Bytes) {
     let head =
         |status: u16| Response::builder().status(status).header("content-type", "application/grpc").body(()).unwrap();
     let (pieces, status, message) = match reply {

@@ -1,6 +1,6 @@
-//! `sinew cert`: an authority and certificates, for trying out.
+//! `sinew cert`: generates a certificate authority and certificates for testing.
 //!
-//! Invariant: an authority that exists is used and never replaced, so that certificates made before stay valid.
+//! Invariant: an existing authority is reused and never replaced, so certificates issued earlier stay valid.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -11,9 +11,9 @@ use tls::Pair;
 use tls::certificate::date;
 use tls::issue::{Authority, Subject, write};
 
-/// The authority is valid longer than what it signs.
+/// The authority outlives the certificates that it signs.
 const AUTHORITY_DAYS: i32 = 3650;
-/// Whom members' certificates are for in any case.
+/// Hosts that every member certificate is valid for.
 const THIS_MACHINE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Arguments of `cert`.
@@ -51,7 +51,7 @@ pub(crate) struct CertArgs {
     days: i32,
 }
 
-/// What was made.
+/// Paths of the generated files.
 pub(crate) struct Made {
     /// Certificate of the authority.
     pub(crate) ca: PathBuf,
@@ -61,10 +61,10 @@ pub(crate) struct Made {
     pub(crate) client: Pair,
 }
 
-/// Makes certificates and says how to use them.
+/// Generates certificates and prints how to use them.
 ///
 /// # Errors
-/// Files that cannot be read or written, names that cannot stand in a certificate.
+/// Fails if a file cannot be read or written, or if a name is not valid in a certificate.
 pub(crate) fn run(arguments: &CertArgs, out: &mut dyn Write) -> Result<(), Failure> {
     let folder = &arguments.folder;
     if let Some(name) =
@@ -88,7 +88,7 @@ pub(crate) fn run(arguments: &CertArgs, out: &mut dyn Write) -> Result<(), Failu
     Ok(())
 }
 
-/// Certificates for members at these hosts, and for one client.
+/// Generates a certificate for members at `hosts`, and one for a client.
 ///
 /// # Errors
 /// As [`run`].
@@ -138,9 +138,9 @@ fn instructions(made: &Made, ends: &str) -> String {
     )
 }
 
-/// What a client needs, as variables that etcdctl reads, too.
+/// Shell commands that configure a client, using variables that etcdctl also reads.
 pub(crate) fn for_clients(ca: &Path, client: &Pair) -> String {
-    // Another folder must find them, too.
+    // Absolute paths work from any directory.
     let whole = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string();
     format!(
         "  export ETCDCTL_CACERT={}\n  export ETCDCTL_CERT={}\n  export ETCDCTL_KEY={}",

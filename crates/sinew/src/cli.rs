@@ -1,7 +1,7 @@
-//! The command line: which words mean what.
+//! Parses the command line into an [`Invocation`].
 //!
-//! Invariant: a flag given on the command line wins over `SINEW_<FLAG>`, which wins over etcd's own variable; all three
-//! go through the same parser and the same checks.
+//! Invariant: a flag on the command line takes precedence over `SINEW_<FLAG>`, which takes precedence over etcd's
+//! variable. All three go through the same parser and the same validation.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -90,7 +90,7 @@ Examples:
     /// Run an etcdctl-compatible client command
     Ctl {
         #[command(subcommand)]
-        verb: CtlCommand,
+        subcommand: CtlCommand,
     },
     /// Print a shell completion script
     Completion(CompletionArgs),
@@ -100,7 +100,7 @@ Examples:
     Client(ctl::Command),
 }
 
-/// All that etcdctl has.
+/// The subcommands of etcdctl.
 #[derive(Debug, Subcommand)]
 enum CtlCommand {
     /// Check the consistency or write performance of a cluster
@@ -109,53 +109,50 @@ enum CtlCommand {
     Client(ctl::Command),
 }
 
-/// What the words mean.
+/// A parsed command line.
 #[derive(Debug)]
 pub(crate) enum Invocation {
     /// Run a member.
     Serve(Box<ServeFlags>, Sources),
     /// Run a cluster.
     Demo(DemoArgs),
-    /// Make certificates.
+    /// Generate certificates.
     Cert(CertArgs),
     /// Describe the cluster.
     Status(Box<Globals>),
     /// Show what the cluster is busy with.
     Top(TopArgs, Box<Globals>),
-    /// Save what is left.
+    /// Recover a cluster from one member.
     Recover(RecoverArgs),
-    /// Measure.
+    /// Run a benchmark.
     Bench(Box<BenchArgs>),
     /// Simulate.
     Sim(Box<SimArgs>),
     /// Simulate, under every protocol.
     CompareProtocols(Box<CompareArgs>),
-    /// Judge.
+    /// Check a history or a cluster.
     Check(Box<CheckArgs>, Box<Globals>),
-    /// Tell a shell about the words.
+    /// Print a completion script.
     Completion(CompletionArgs),
-    /// Tell `man` about them.
+    /// Write the man pages.
     Manual(ManualArgs),
-    /// Ask the cluster something.
+    /// Run a client subcommand.
     Client(Box<ctl::Command>, Box<Globals>),
 }
 
-/// Reads the words, the program's name first. `lookup` reads one environment variable.
+/// Parses the arguments, which start with the program name. `lookup` reads one environment variable.
 ///
 /// # Errors
-/// What clap found wrong; also the answers to `--help` and `--version`.
-pub(crate) fn parse(
-    words: Vec<OsString>,
-    lookup: &dyn Fn(&str) -> Option<OsString>,
-) -> Result<Invocation, clap::Error> {
-    let (words, mut sources) = expand(words, lookup)?;
-    let matches = command().try_get_matches_from(words).map_err(|error| retold(error, &sources))?;
+/// Returns usage errors, and also the output of `--help` and `--version`.
+pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsString>) -> Result<Invocation, clap::Error> {
+    let (args, mut sources) = expand(args, lookup)?;
+    let matches = command().try_get_matches_from(args).map_err(|error| with_sources(error, &sources))?;
     let cli = Cli::from_arg_matches(&matches)?;
     let globals = || Globals::from_arg_matches(innermost(&matches)).map(Box::new);
     Ok(match cli.action {
         Action::Serve(flags) => {
             let ignored = crate::serve::ignored_flags(innermost(&matches));
-            sources.notes.extend(ignored.iter().map(|note| sources.retell(note)).collect::<Vec<_>>());
+            sources.notes.extend(ignored.iter().map(|note| sources.substitute(note)).collect::<Vec<_>>());
             Invocation::Serve(flags, sources)
         }
         Action::Demo(arguments) => Invocation::Demo(arguments),
@@ -168,132 +165,133 @@ pub(crate) fn parse(
         Action::CompareProtocols(arguments) => Invocation::CompareProtocols(Box::new(arguments)),
         Action::Completion(arguments) => Invocation::Completion(arguments),
         Action::Manual(arguments) => Invocation::Manual(arguments),
-        Action::Check(arguments) | Action::Ctl { verb: CtlCommand::Check(arguments) } => {
+        Action::Check(arguments) | Action::Ctl { subcommand: CtlCommand::Check(arguments) } => {
             Invocation::Check(Box::new(arguments), globals()?)
         }
-        Action::Ctl { verb: CtlCommand::Client(verb) } | Action::Client(verb) => {
-            Invocation::Client(Box::new(verb), globals()?)
+        Action::Ctl { subcommand: CtlCommand::Client(subcommand) } | Action::Client(subcommand) => {
+            Invocation::Client(Box::new(subcommand), globals()?)
         }
     })
 }
 
-/// The whole grammar.
+/// The complete command definition.
 fn command() -> Command {
     documented().mut_subcommand("serve", |serve| go_style(crate::serve::with_compatibility(serve)))
 }
 
-/// The grammar without the flags that are only there because etcd has them.
+/// The command definition without the flags that exist only for compatibility with etcd.
 pub(crate) fn documented() -> Command {
     let mut command = Cli::command();
-    for name in verbs().into_iter().chain(["ctl", "status", "top", "check"].map(str::to_owned)) {
+    for name in client_subcommands().into_iter().chain(["ctl", "status", "top", "check"].map(str::to_owned)) {
         command = command.mut_subcommand(name, with_globals);
     }
     command.mut_subcommand("serve", go_style).mut_subcommand("bench", go_style)
 }
 
-/// Adds the flags of all client verbs, and keeps what the verb says about itself.
-fn with_globals(verb: Command) -> Command {
-    let about = verb.get_about().cloned().unwrap_or_default();
-    // `member ls` is nothing, `member li` is `member list`. Not where files stand beside verbs.
-    let abbreviates = verb.get_name() != "check";
-    go_style(Globals::augment_args(verb)).about(about).long_about(None).infer_subcommands(abbreviates)
+/// Adds the global client flags, preserving the subcommand's description.
+fn with_globals(subcommand: Command) -> Command {
+    let about = subcommand.get_about().cloned().unwrap_or_default();
+    // `member li` abbreviates `member list`. `check` is excluded because its argument may be a file name.
+    let abbreviates = subcommand.get_name() != "check";
+    go_style(Globals::augment_args(subcommand)).about(about).long_about(None).infer_subcommands(abbreviates)
 }
 
-fn verbs() -> Vec<String> {
-    let holder = ctl::Command::augment_subcommands(Command::new("verbs"));
-    holder.get_subcommands().map(|verb| verb.get_name().to_owned()).collect()
+fn client_subcommands() -> Vec<String> {
+    let holder = ctl::Command::augment_subcommands(Command::new("subcommands"));
+    holder.get_subcommands().map(|subcommand| subcommand.get_name().to_owned()).collect()
 }
 
-/// Brings the words into the one form the grammar knows and adds what stands elsewhere.
+/// Normalises the arguments, and adds the settings from environment variables and the configuration file.
 fn expand(
-    mut words: Vec<OsString>,
+    mut args: Vec<OsString>,
     lookup: &dyn Fn(&str) -> Option<OsString>,
 ) -> Result<(Vec<OsString>, Sources), clap::Error> {
-    let program = words.first().map(Path::new).and_then(Path::file_name);
+    let program = args.first().map(Path::new).and_then(Path::file_name);
     if program.is_some_and(|program| [OsStr::new("etcdctl"), OsStr::new("etcdutl")].contains(&program)) {
-        words.insert(1, "ctl".into());
+        args.insert(1, "ctl".into());
     } else if program == Some(OsStr::new("etcd")) {
-        words.insert(1, "serve".into());
+        args.insert(1, "serve".into());
     }
-    if let Some(verb) = words.get(1).and_then(|word| word.to_str()).and_then(begun) {
-        words[1] = verb.into();
+    if let Some(subcommand) = args.get(1).and_then(|arg| arg.to_str()).and_then(complete_subcommand) {
+        args[1] = subcommand.into();
     }
-    let first = words.get(1).and_then(|word| word.to_str()).unwrap_or_default().to_owned();
-    let is_about_sinew = matches!(first.as_str(), "-h" | "--help" | "-V" | "--version");
+    let first = args.get(1).and_then(|arg| arg.to_str()).unwrap_or_default().to_owned();
+    let is_help_or_version = matches!(first.as_str(), "-h" | "--help" | "-V" | "--version");
     // `sinew --endpoints X get k`, as etcdctl allows.
-    let first = if first.starts_with('-') && !is_about_sinew {
-        let verb = take_own_verb(&mut words).unwrap_or_else(|| "ctl".to_owned());
-        words.insert(1, verb.clone().into());
-        verb
+    let first = if first.starts_with('-') && !is_help_or_version {
+        let subcommand = take_non_etcdctl_subcommand(&mut args).unwrap_or_else(|| "ctl".to_owned());
+        args.insert(1, subcommand.clone().into());
+        subcommand
     } else {
         first
     };
     if first == "serve" {
         let serve = crate::serve::with_compatibility(ServeFlags::augment_args(Command::new("serve")));
-        double_dashes(&mut words, &serve);
-        let gathered = crate::serve::gather(words, &serve, lookup);
+        double_dashes(&mut args, &serve);
+        let gathered = crate::serve::gather(args, &serve, lookup);
         return gathered.map_err(|text| clap::Error::raw(ErrorKind::ValueValidation, format!("{text}\n")));
     }
     if first == "bench" {
-        // Its other flags are not those of etcdctl, even where they have the same name.
+        // The other flags of `bench` differ from etcdctl's, even where the names match.
         let shared = Command::new("shared").arg(Arg::new("endpoints").long("endpoints"));
         let shared = IdentityArgs::augment_args(TlsArgs::augment_args(shared));
-        let (words, used) = with_environment(words, 2, &shared, &["SINEW_", "ETCDCTL_"], lookup);
-        return Ok((words, Sources::from_variables(used)));
+        let (args, used) = with_environment(args, 2, &shared, &["SINEW_", "ETCDCTL_"], lookup);
+        return Ok((args, Sources::from_variables(used)));
     }
-    if ["ctl", "status", "top", "check"].contains(&first.as_str()) || verbs().contains(&first) {
+    if ["ctl", "status", "top", "check"].contains(&first.as_str()) || client_subcommands().contains(&first) {
         let globals = Globals::augment_args(Command::new("globals"));
-        // Behind a flag, `perf` would not be a verb of `check` but the name of a file.
-        let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
+        // After a flag, `perf` would be parsed as a file name rather than as a subcommand of `check`.
+        let end = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
         let at = if first == "check" { end } else { 2 };
-        let (words, used) = with_environment(words, at, &globals, &["SINEW_", "ETCDCTL_"], lookup);
-        return Ok((words, Sources::from_variables(used)));
+        let (args, used) = with_environment(args, at, &globals, &["SINEW_", "ETCDCTL_"], lookup);
+        return Ok((args, Sources::from_variables(used)));
     }
-    Ok((words, Sources::default()))
+    Ok((args, Sources::default()))
 }
 
-/// Takes `status` or `top` out from behind the flags of all verbs: etcdctl has neither, so `ctl` does not.
-fn take_own_verb(words: &mut Vec<OsString>) -> Option<String> {
+/// Removes and returns `status` or `top` if it follows the global flags. etcdctl has neither, so they are not
+/// subcommands of `ctl`.
+fn take_non_etcdctl_subcommand(args: &mut Vec<OsString>) -> Option<String> {
     let grammar = go_style(Globals::augment_args(Command::new("sinew"))).allow_external_subcommands(true);
-    let matches = grammar.try_get_matches_from(&*words).ok()?;
-    let (verb, rest) = matches.subcommand().filter(|(verb, _)| ["status", "top"].contains(verb))?;
-    words.remove(words.len() - 1 - rest.get_many::<OsString>("").map_or(0, Iterator::count));
-    Some(verb.to_owned())
+    let matches = grammar.try_get_matches_from(&*args).ok()?;
+    let (subcommand, rest) = matches.subcommand().filter(|(subcommand, _)| ["status", "top"].contains(subcommand))?;
+    args.remove(args.len() - 1 - rest.get_many::<OsString>("").map_or(0, Iterator::count));
+    Some(subcommand.to_owned())
 }
 
-/// The one verb that begins with `word`: etcdctl takes `compact` for `compaction`, and so do scripts.
-fn begun(word: &str) -> Option<String> {
+/// The only subcommand that starts with `prefix`. etcdctl accepts `compact` for `compaction`, and scripts rely on it.
+fn complete_subcommand(prefix: &str) -> Option<String> {
     let command = Cli::command();
     let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
-    let mut begun = names.iter().filter(|name| name.starts_with(word));
-    match (begun.next(), begun.next()) {
-        (Some(verb), None) if !word.is_empty() => Some((*verb).to_owned()),
+    let mut candidates = names.iter().filter(|name| name.starts_with(prefix));
+    match (candidates.next(), candidates.next()) {
+        (Some(subcommand), None) if !prefix.is_empty() => Some((*subcommand).to_owned()),
         _ => None,
     }
 }
 
 /// etcd accepts `-name` for `--name`, and old unit files use it.
-fn double_dashes(words: &mut [OsString], command: &Command) {
-    for word in words.iter_mut().skip(2) {
-        let Some(flag) = word.to_str().and_then(|text| text.strip_prefix('-')) else { continue };
+fn double_dashes(args: &mut [OsString], command: &Command) {
+    for arg in args.iter_mut().skip(2) {
+        let Some(flag) = arg.to_str().and_then(|text| text.strip_prefix('-')) else { continue };
         let name = flag.split('=').next().unwrap_or_default();
         if name.len() > 1 && command.get_arguments().any(|argument| argument.get_long() == Some(name)) {
-            *word = format!("--{flag}").into();
+            *arg = format!("--{flag}").into();
         }
     }
 }
 
-/// Someone who did not type a flag must be told where it comes from. Not in the answer to `--help`, which explains it.
-fn retold(error: clap::Error, sources: &Sources) -> clap::Error {
+/// Makes an error name the variable or file key that a flag came from. Help output is left unchanged.
+fn with_sources(error: clap::Error, sources: &Sources) -> clap::Error {
     if !error.use_stderr() {
         return error;
     }
     let text = error.to_string();
-    let told = sources.retell(&text);
-    if told == text {
+    let rewritten = sources.substitute(&text);
+    if rewritten == text {
         return error;
     }
-    clap::Error::raw(error.kind(), told.trim_start_matches("error: "))
+    clap::Error::raw(error.kind(), rewritten.trim_start_matches("error: "))
 }
 
 fn innermost(matches: &ArgMatches) -> &ArgMatches {
@@ -312,8 +310,8 @@ mod tests {
         None
     }
 
-    fn read(words: &[&str]) -> Result<Invocation, clap::Error> {
-        parse(words.iter().map(OsString::from).collect(), &no_environment)
+    fn read(args: &[&str]) -> Result<Invocation, clap::Error> {
+        parse(args.iter().map(OsString::from).collect(), &no_environment)
     }
 
     fn endpoints(invocation: Invocation) -> Vec<String> {
@@ -322,12 +320,12 @@ mod tests {
             | Invocation::Status(globals)
             | Invocation::Top(_, globals)
             | Invocation::Check(_, globals) => globals.settings().expect("fine").endpoints,
-            other => panic!("not a client verb: {other:?}"),
+            other => panic!("not a client subcommand: {other:?}"),
         }
     }
 
     #[test]
-    fn status_and_top_may_stand_behind_flags() {
+    fn status_and_top_may_follow_flags() {
         for line in ["sinew --endpoints status status", "sinew --endpoints=status top -w json"] {
             assert_eq!(endpoints(read(&line.split(' ').collect::<Vec<_>>()).expect(line)), ["status"]);
         }
@@ -339,25 +337,28 @@ mod tests {
     }
 
     #[test]
-    fn no_word_of_a_verb_hides_a_flag_of_all_verbs() {
-        // Two arguments with one id: the value of the one is read as that of the other.
-        fn check(verb: &Command, globals: &Command) {
+    fn no_argument_shadows_a_global_flag() {
+        // If two arguments share an ID, one is read with the value of the other.
+        fn check(subcommand: &Command, globals: &Command) {
             for flag in globals.get_arguments() {
-                let own = verb.get_arguments().find(|argument| argument.get_id() == flag.get_id());
-                assert!(own.is_some_and(|own| own.get_long() == flag.get_long()), "{}: {flag}", verb.get_name());
+                let own = subcommand.get_arguments().find(|argument| argument.get_id() == flag.get_id());
+                assert!(own.is_some_and(|own| own.get_long() == flag.get_long()), "{}: {flag}", subcommand.get_name());
             }
-            verb.get_subcommands().filter(|inner| inner.get_name() != "help").for_each(|inner| check(inner, globals));
+            subcommand
+                .get_subcommands()
+                .filter(|inner| inner.get_name() != "help")
+                .for_each(|inner| check(inner, globals));
         }
         let globals = Globals::augment_args(Command::new("globals"));
         let mut command = command();
         command.build();
-        for name in verbs() {
-            check(command.find_subcommand(&name).expect("a verb"), &globals);
+        for name in client_subcommands() {
+            check(command.find_subcommand(&name).expect("a subcommand"), &globals);
         }
     }
 
     #[test]
-    fn help_says_what_each_verb_does() {
+    fn help_describes_each_subcommand() {
         let overview = command().render_help().to_string();
         for about in ["Write a key", "Read a key", "Delete a key", "Compare, then act", "etcdctl-compatible", "Measure"]
         {
@@ -373,8 +374,8 @@ mod tests {
     }
 
     #[test]
-    fn client_flags_may_stand_anywhere() {
-        for words in [
+    fn client_flags_may_appear_anywhere() {
+        for args in [
             &["sinew", "get", "k", "--endpoints", "a:1,b:2"][..],
             &["sinew", "get", "--endpoints=a:1", "--endpoints=b:2", "k"],
             &["sinew", "--endpoints=a:1,b:2", "get", "k"],
@@ -388,8 +389,8 @@ mod tests {
             &["sinew", "top", "--once", "--endpoints=a:1,b:2"],
             &["sinew", "check", "cluster", "--endpoints=a:1,b:2"],
         ] {
-            let invocation = read(words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-            assert_eq!(endpoints(invocation), ["a:1", "b:2"], "{words:?}");
+            let invocation = read(args).unwrap_or_else(|error| panic!("{args:?}: {error}"));
+            assert_eq!(endpoints(invocation), ["a:1", "b:2"], "{args:?}");
         }
     }
 
@@ -400,25 +401,24 @@ mod tests {
             "SINEW_ENDPOINTS" => Some("sinew:1".into()),
             _ => None,
         };
-        let read =
-            |words: &[&str]| endpoints(parse(words.iter().map(OsString::from).collect(), &lookup).expect("fine"));
+        let read = |args: &[&str]| endpoints(parse(args.iter().map(OsString::from).collect(), &lookup).expect("fine"));
         assert_eq!(read(&["sinew", "get", "k"]), ["sinew:1"]);
         assert_eq!(read(&["etcdctl", "endpoint", "health"]), ["sinew:1"]);
         assert_eq!(read(&["sinew", "get", "k", "--endpoints", "a:1"]), ["a:1"]);
         assert_eq!(read(&["sinew", "check", "perf", "--load=s"]), ["sinew:1"]);
         assert_eq!(read(&["sinew", "check", "--", "history"]), ["sinew:1"]);
-        let words = ["sinew", "bench"].iter().map(OsString::from).collect();
-        let Ok(Invocation::Bench(arguments)) = parse(words, &lookup) else { panic!("not accepted") };
+        let args = ["sinew", "bench"].iter().map(OsString::from).collect();
+        let Ok(Invocation::Bench(arguments)) = parse(args, &lookup) else { panic!("not accepted") };
         assert!(format!("{arguments:?}").contains("sinew:1"), "{arguments:?}");
         let only_etcd = |name: &str| if name == "ETCDCTL_ENDPOINTS" { Some("etcd:1".into()) } else { None };
-        let words = ["sinew", "get", "k"].iter().map(OsString::from).collect();
-        assert_eq!(endpoints(parse(words, &only_etcd).expect("fine")), ["etcd:1"]);
+        let args = ["sinew", "get", "k"].iter().map(OsString::from).collect();
+        assert_eq!(endpoints(parse(args, &only_etcd).expect("fine")), ["etcd:1"]);
     }
 
     #[test]
-    fn a_verb_may_be_written_as_far_as_it_is_clear() {
+    fn an_unambiguous_prefix_selects_a_subcommand() {
         let lookup = |name: &str| if name == "ETCDCTL_ENDPOINTS" { Some("a:1".into()) } else { None };
-        for words in [
+        for args in [
             &["sinew", "compact", "2"][..],
             &["sinew", "ctl", "compact", "2"],
             &["etcdctl", "comp", "2"],
@@ -428,9 +428,9 @@ mod tests {
             &["etcdctl", "check", "perf"],
             &["etcdctl", "--hex", "check", "perf", "--load=s"],
         ] {
-            let invocation = parse(words.iter().map(OsString::from).collect(), &lookup);
-            let invocation = invocation.unwrap_or_else(|error| panic!("{words:?}: {error}"));
-            assert_eq!(endpoints(invocation), ["a:1"], "{words:?}");
+            let invocation = parse(args.iter().map(OsString::from).collect(), &lookup);
+            let invocation = invocation.unwrap_or_else(|error| panic!("{args:?}: {error}"));
+            assert_eq!(endpoints(invocation), ["a:1"], "{args:?}");
         }
         assert!(read(&["sinew", "comp", "2"]).is_err(), "compaction, or compare-protocols?");
         assert!(read(&["sinew", "", "2"]).is_err());
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn server_flags_do_not_leak_into_client_verbs_and_back() {
+    fn server_flags_do_not_leak_into_client_subcommands_and_back() {
         assert!(read(&["sinew", "serve", "--endpoints=a:1"]).is_err());
         assert!(read(&["sinew", "get", "k", "--data-dir=x"]).is_err());
         assert!(read(&["sinew", "nonsense"]).is_err());
@@ -461,7 +461,7 @@ mod tests {
         };
         assert_eq!(flags.name, "one");
         let lookup = |name: &str| if name == "ETCD_CONFIG_FILE" { Some("/nowhere".into()) } else { None };
-        let asked = |words: &[&str]| parse(words.iter().map(OsString::from).collect(), &lookup);
+        let asked = |args: &[&str]| parse(args.iter().map(OsString::from).collect(), &lookup);
         let Ok(Invocation::Serve(flags, _)) = asked(&["etcd", "--version"]) else { panic!("not answered") };
         assert!(flags.version);
         assert!(asked(&["etcd"]).is_err(), "without its settings it must not start");
@@ -470,16 +470,16 @@ mod tests {
     #[test]
     fn a_wrong_variable_is_named() {
         let lookup = |name: &str| if name == "ETCD_ELECTION_TIMEOUT" { Some("soon".into()) } else { None };
-        let words = ["sinew", "serve"].iter().map(OsString::from).collect();
-        let error = parse(words, &lookup).expect_err("not a number").to_string();
+        let args = ["sinew", "serve"].iter().map(OsString::from).collect();
+        let error = parse(args, &lookup).expect_err("not a number").to_string();
         assert!(error.contains("ETCD_ELECTION_TIMEOUT") && !error.contains("--election-timeout"), "{error}");
     }
 
     #[test]
     fn help_names_flags_whatever_the_variables_are() {
         let lookup = |name: &str| if name == "ETCDCTL_ENDPOINTS" { Some("a:1".into()) } else { None };
-        let words = ["sinew", "get", "--help"].iter().map(OsString::from).collect();
-        let help = parse(words, &lookup).expect_err("help").to_string();
+        let args = ["sinew", "get", "--help"].iter().map(OsString::from).collect();
+        let help = parse(args, &lookup).expect_err("help").to_string();
         assert!(help.starts_with("Read a key") && help.contains("--endpoints"), "{help}");
     }
 }

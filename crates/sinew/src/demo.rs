@@ -1,7 +1,7 @@
-//! `sinew demo`: a whole cluster in one process, to try things out.
+//! `sinew demo`: runs a whole cluster in one process, for experiments.
 //!
-//! Invariant: without `--data-dir` nothing is left behind after Ctrl-C. With it the same command continues where the
-//! last one stopped, and the ports must be the same because the members know each other by them.
+//! Invariant: without `--data-dir`, no files remain after Ctrl-C. With it, the same command resumes the previous
+//! cluster. The ports must then be the same, because the members identify each other by them.
 
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
@@ -21,15 +21,15 @@ use crate::cert::{self, Made};
 use crate::logging;
 use crate::running_server::Member;
 use crate::serve::when_ready;
-use crate::signals::{Reason, Signals};
+use crate::signals::{Signals, StopReason};
 
-/// Most members of a demo: more only share the same processor.
+/// Maximum number of members. More would only compete for the same CPUs.
 const NODES_MAX: u16 = 9;
 /// First port tried.
 const BASE_PORT: u16 = 2379;
 /// Highest `--base-port`: two ports for each member must follow.
 const BASE_PORT_MAX: i64 = 65_535 - 2 * NODES_MAX as i64;
-/// The members of a demonstration read new certificates like any others, but nobody makes them.
+/// Long, because nothing renews the certificates while the demo runs.
 const CERTIFICATE_DAYS: i32 = 3650;
 /// Cached data per member, in bytes: several members share one machine.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
@@ -77,69 +77,73 @@ struct Ports {
 /// Runs the cluster until Ctrl-C.
 ///
 /// # Errors
-/// Ports that are taken, a directory that cannot be used, a member that does not start or fails.
+/// Fails if a port is in use, the directory is unusable, or a member does not start.
 pub(crate) fn run(arguments: &DemoArgs) -> Result<(), Failure> {
     private_files::by_default();
     logging::install(&arguments.log_level, "console", "stderr", None)?;
     rlimit::raise_for_members()?;
     let ports = pick_ports(arguments).map_err(Failure::Usage)?;
     let signals = Signals::install(None::<fn()>)?;
-    let place = Place::new(arguments.data_dir.as_deref())?;
-    let certificates = certificates(place.path(), arguments.tls)?;
+    let directory = DataDir::new(arguments.data_dir.as_deref())?;
+    let certificates = certificates(directory.path(), arguments.tls)?;
 
     let mut members = Vec::new();
     let partitioning = arguments.partitions.partitioning().map_err(Failure::Usage)?;
-    for mut config in configs(&ports, place.path(), arguments.consensus, partitioning.as_ref(), certificates.as_ref()) {
+    for mut config in
+        configs(&ports, directory.path(), arguments.consensus, partitioning.as_ref(), certificates.as_ref())
+    {
         config.commit_protocol = arguments.partitions.commit_protocol;
-        // Members that already run stop in order when this returns.
+        // If this returns early, the members that are already running shut down cleanly.
         members.push(Member::start(config).map_err(Failure::Request)?);
     }
-    let text = welcome(&ports, &place, arguments, certificates.as_ref());
+    let text = welcome(&ports, &directory, arguments, certificates.as_ref());
     let readiness = members.iter().map(Member::readiness).collect();
     when_ready(readiness, move || {
-        if let Err(error) = say(&text) {
+        if let Err(error) = print_line(&text) {
             tracing::error!(?error, "cannot print the endpoints of the cluster");
         }
     })?;
     for (number, member) in members.iter().enumerate() {
         signals.watch(&format!("node{}", number + 1), member.ended())?;
     }
-    // A cluster outlives the loss of a member, and so does the demonstration.
-    while let Reason::Fault(name, fault) = signals.wait() {
-        say(&format!("{name} stopped: {fault}"))?;
+    // The cluster survives the loss of a member, so the demo continues.
+    while let StopReason::Fault(name, fault) = signals.wait() {
+        print_line(&format!("{name} stopped: {fault}"))?;
     }
-    say("\nstopping")?;
+    print_line("\nstopping")?;
     members.into_iter().for_each(Member::stop);
     Ok(())
 }
 
-/// Certificates, if TLS is to be spoken. Members know each other by their URLs, so it must be the same each time.
-fn certificates(place: &Path, is_wanted: bool) -> Result<Option<Made>, Failure> {
-    let folder = place.join("certs");
-    if place.join(name_of(0)).exists() && folder.exists() != is_wanted {
-        let place = place.display();
+/// Generates certificates if TLS is enabled. Members identify each other by URL, so the choice cannot change later.
+fn certificates(directory: &Path, is_wanted: bool) -> Result<Option<Made>, Failure> {
+    let folder = directory.join("certs");
+    if directory.join(name_of(0)).exists() && folder.exists() != is_wanted {
+        let directory = directory.display();
         return Err(Failure::Usage(match is_wanted {
-            true => format!("the cluster in {place} was created without --tls; omit --tls or use another --data-dir"),
-            false => format!("the cluster in {place} uses TLS; add --tls"),
+            true => {
+                format!("the cluster in {directory} was created without --tls; omit --tls or use another --data-dir")
+            }
+            false => format!("the cluster in {directory} uses TLS; add --tls"),
         }));
     }
     is_wanted.then(|| cert::make(&folder, &[], CERTIFICATE_DAYS).map_err(Failure::Request)).transpose()
 }
 
-/// Where the data lies.
-enum Place {
+/// The directory that holds the data of all members.
+enum DataDir {
     Kept(PathBuf),
     Temporary(PathBuf),
 }
 
-impl Place {
+impl DataDir {
     fn new(kept: Option<&Path>) -> Result<Self, Failure> {
-        let place = match kept {
+        let directory = match kept {
             Some(path) => Self::Kept(path.to_path_buf()),
             None => Self::Temporary(std::env::temp_dir().join(format!("sinew-demo-{}", std::process::id()))),
         };
-        create_directories(place.path()).map_err(|fault| Failure::Request(fault.to_string()))?;
-        Ok(place)
+        create_directories(directory.path()).map_err(|fault| Failure::Request(fault.to_string()))?;
+        Ok(directory)
     }
 
     fn path(&self) -> &Path {
@@ -149,7 +153,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for DataDir {
     fn drop(&mut self) {
         if let Self::Temporary(path) = self
             && let Err(error) = std::fs::remove_dir_all(&*path)
@@ -159,7 +163,7 @@ impl Drop for Place {
     }
 }
 
-/// Two ports per member: the wanted ones, or any if nobody insists on them.
+/// Picks two ports per member: the preferred ones, or any free ones if the arguments allow that.
 fn pick_ports(arguments: &DemoArgs) -> Result<Vec<Ports>, String> {
     let base = arguments.base_port.unwrap_or(BASE_PORT);
     let wanted: Vec<Ports> =
@@ -203,7 +207,7 @@ fn url(port: u16, is_secure: bool) -> String {
     format!("{scheme}://127.0.0.1:{port}")
 }
 
-/// Members and clients show certificates of the same authority.
+/// Members and clients present certificates from the same authority.
 fn tls_settings(made: &Made) -> tls::Settings {
     let certificate = tls::Certificate::Files(made.server.clone());
     tls::Settings { certificate, trusted: Some(made.ca.clone()), ..tls::Settings::default() }
@@ -220,7 +224,7 @@ fn configs(
     let speaks = if certificates.is_some() { Speaks::Tls } else { Speaks::Plain };
     let listen = |port: u16| vec![Listen { address: (Ipv4Addr::LOCALHOST, port).into(), speaks }];
     let url = |port: u16| url(port, certificates.is_some());
-    // They share what one process may open.
+    // The members share the descriptor limit of one process.
     let descriptors_max = rlimit::descriptors() / ports.len() as u64;
     let cluster: Vec<InitialMember> = ports
         .iter()
@@ -270,32 +274,32 @@ fn configs(
         .collect()
 }
 
-fn welcome(ports: &[Ports], place: &Place, arguments: &DemoArgs, certificates: Option<&Made>) -> String {
+fn welcome(ports: &[Ports], directory: &DataDir, arguments: &DemoArgs, certificates: Option<&Made>) -> String {
     let endpoints: Vec<String> = ports.iter().map(|ports| format!("127.0.0.1:{}", ports.client)).collect();
     let endpoints = endpoints.join(",");
     let mut text = format!("A cluster of {} is running.\n\n", ports.len());
     for (number, ports) in ports.iter().enumerate() {
         text.push_str(&format!("  {}  {}\n", name_of(number), url(ports.client, arguments.tls)));
     }
-    // As it was called: who runs it from a build folder has no `sinew` on the path.
+    // Use the name as invoked, because `sinew` may not be on the `PATH`.
     let sinew = std::env::args().next().unwrap_or_else(|| "sinew".to_owned());
     let certificates = certificates.map(|made| format!("{}\n", cert::for_clients(&made.ca, &made.client)));
     let certificates = certificates.unwrap_or_default();
-    let fate = if arguments.data_dir.is_some() { "kept" } else { "deleted after Ctrl-C" };
+    let retention = if arguments.data_dir.is_some() { "kept" } else { "deleted after Ctrl-C" };
     text.push_str(&format!(
-        "\nData: {} ({fate})\n\nIn another terminal:\n\n  export ETCDCTL_ENDPOINTS={endpoints}\n{certificates}  \
+        "\nData: {} ({retention})\n\nIn another terminal:\n\n  export ETCDCTL_ENDPOINTS={endpoints}\n{certificates}  \
          {sinew} put greeting hello\n  {sinew} get greeting\n  \
          printf 'create(\"color\") = \"0\"\\n\\nput color blue\\n\\nget color\\n\\n' | {sinew} txn\n  \
          {sinew} status\n  {sinew} bench --endpoints {endpoints}\n\nCtrl-C stops it.",
-        place.path().display()
+        directory.path().display()
     ));
     text
 }
 
-fn say(text: &str) -> Result<(), Failure> {
+fn print_line(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{text}").and_then(|()| out.flush()) {
-        // Whoever closed the pipe does not want to read it; the cluster runs all the same.
+        // The cluster keeps running even if the reader has closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         other => Ok(other?),
     }
@@ -358,9 +362,9 @@ mod tests {
     fn temporary_data_is_removed_and_kept_data_is_not() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let kept = directory.path().join("kept");
-        drop(Place::new(Some(&kept)).expect("created"));
+        drop(DataDir::new(Some(&kept)).expect("created"));
         assert!(kept.exists());
-        let temporary = Place::new(None).expect("created");
+        let temporary = DataDir::new(None).expect("created");
         let path = temporary.path().to_path_buf();
         assert!(path.exists());
         drop(temporary);

@@ -1,7 +1,7 @@
-//! The `sinew` binary: server, throw-away cluster, client and load generator in one.
+//! The `sinew` binary: server, demo cluster, client and load generator in one program.
 //!
-//! This crate is the edge: it turns words, environment and files into checked values (`server::Config`, requests) and
-//! answers into text. Nothing in it decides anything about the data.
+//! This crate turns arguments, environment variables and files into validated values such as `server::Config`, and
+//! dispatches to the subcommands. It makes no decisions about the data.
 
 mod cert;
 mod cli;
@@ -25,14 +25,14 @@ use snapshot::LocalSnapshots;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The cluster refused, or the server failed.
-const FAILED: u8 = 1;
-/// The command makes no sense as it was typed.
-const WRONG_USAGE: u8 = 2;
+/// Exit code for a rejected request or a server failure.
+const EXIT_FAILURE: u8 = 1;
+/// Exit code for an invalid command line.
+const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
-    let words = std::env::args_os().collect();
-    match cli::parse(words, &|name| std::env::var_os(name)) {
+    let args = std::env::args_os().collect();
+    match cli::parse(args, &|name| std::env::var_os(name)) {
         Ok(Invocation::Serve(flags, sources)) => exit(serve::run(&flags, &sources)),
         Ok(Invocation::Demo(arguments)) => exit(demo::run(&arguments)),
         Ok(Invocation::Recover(arguments)) => exit(recover::run(&arguments)),
@@ -47,25 +47,25 @@ fn main() -> ExitCode {
         Ok(Invocation::Manual(arguments)) => exit(shell_docs::manual(&arguments, cli::documented())),
         Ok(Invocation::Status(globals)) => exit(ctl::status(*globals)),
         Ok(Invocation::Top(arguments, globals)) => exit(ctl::top(&arguments, *globals)),
-        Ok(Invocation::Client(verb, globals)) => exit(ctl::run(*verb, *globals, &LocalSnapshots)),
+        Ok(Invocation::Client(command, globals)) => exit(ctl::run(*command, *globals, &LocalSnapshots)),
         Err(error) => {
-            // clap picks the stream; if even that is closed there is nobody left to tell.
+            // clap chooses the stream. If it is closed, the error cannot be reported anywhere.
             let _ = error.print();
-            if error.use_stderr() { ExitCode::from(WRONG_USAGE) } else { ExitCode::SUCCESS }
+            if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS }
         }
     }
 }
 
-/// Says what went wrong and picks the exit code.
+/// Prints the error, if any, and chooses the exit code.
 fn exit(result: Result<(), Failure>) -> ExitCode {
     let (code, text) = match result {
         Ok(()) => return ExitCode::SUCCESS,
-        Err(Failure::Silent) => return ExitCode::from(FAILED),
+        Err(Failure::Silent) => return ExitCode::from(EXIT_FAILURE),
         Err(Failure::Exit(code)) => return ExitCode::from(code),
-        Err(Failure::Usage(text)) => (WRONG_USAGE, text),
-        Err(Failure::Request(text)) => (FAILED, text),
+        Err(Failure::Usage(text)) => (EXIT_USAGE, text),
+        Err(Failure::Request(text)) => (EXIT_FAILURE, text),
     };
-    // If standard error is closed there is nobody left to tell; the exit code still says it.
+    // If standard error is closed, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "Error: {text}");
     ExitCode::from(code)
 }

@@ -1,4 +1,4 @@
-//! `sinew recover`: a cluster of one out of the data of the only member that is left.
+//! `sinew recover`: creates a single-member cluster from the data of one surviving member.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -7,11 +7,11 @@ use clap::Args;
 use connect::{Failure, private_files};
 use server::Recovered;
 
-/// What the recovered cluster's revision is ahead of the old one's, as after `snapshot restore`.
+/// Default revision increase, the same as for `snapshot restore`.
 const BUMP_REVISION: i64 = 1_000_000_000;
 
-/// What is left to do.
-const NEXT: &str = "
+/// Instructions printed after a recovery.
+const NEXT_STEPS: &str = "
 Next:
   1. Start this member as before.
   2. For each other member, run `sinew member add NAME --peer-urls=URL`, then start it
@@ -50,7 +50,7 @@ pub(crate) struct RecoverArgs {
 /// Runs `recover`.
 ///
 /// # Errors
-/// A directory that cannot be recovered.
+/// Fails if the directory cannot be recovered.
 pub(crate) fn run(arguments: &RecoverArgs) -> Result<(), Failure> {
     private_files::by_default();
     let recovered = server::recover(&arguments.data_dir, arguments.bump_revision, arguments.dry_run);
@@ -75,14 +75,14 @@ fn report(arguments: &RecoverArgs, recovered: &Recovered) -> String {
         "The revision was increased so that clients cannot mistake an old value for a new one.".to_owned(),
         format!("The original data is in {}. Remove it once you have verified the recovery.", before.display()),
     ]);
-    if let Some(place) = log_was_in {
+    if let Some(wal_dir) = log_was_in {
         lines.extend([
-            format!("Its log stays in {}. The new log is in {data_dir}/wal.", place.display()),
+            format!("Its log stays in {}. The new log is in {data_dir}/wal.", wal_dir.display()),
             "Start without --wal-dir, or set it to an empty directory and follow the instructions printed at startup."
                 .to_owned(),
         ]);
     }
-    lines.push(NEXT.to_owned());
+    lines.push(NEXT_STEPS.to_owned());
     lines.join("\n")
 }
 
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn the_report_says_what_may_be_missing_and_what_to_do_next() {
         let mut arguments = RecoverArgs { data_dir: "/data".into(), dry_run: true, bump_revision: 10 };
-        let looked = Recovered {
+        let dry_run = Recovered {
             member: NodeId(0xab),
             name: "one".to_owned(),
             keys: 3,
@@ -104,12 +104,14 @@ mod tests {
             before: None,
             log_was_in: Some("/fast/wal".into()),
         };
-        let text = report(&arguments, &looked);
-        let told = ["ab (one) holds 3 keys, up to revision 7.", "may be missing", "Nothing was changed", "revision 17"];
-        assert!(told.iter().all(|told| text.contains(told)) && !text.contains("/fast"), "{text}");
+        let text = report(&arguments, &dry_run);
+        let expected =
+            ["ab (one) holds 3 keys, up to revision 7.", "may be missing", "Nothing was changed", "revision 17"];
+        assert!(expected.iter().all(|expected| text.contains(expected)) && !text.contains("/fast"), "{text}");
         arguments.dry_run = false;
-        let text = report(&arguments, &Recovered { before: Some("/data/before".into()), ..looked });
-        let told = ["may be missing", "is in /data/before", "member add", "revision 17", "Its log stays in /fast/wal"];
-        assert!(told.iter().all(|told| text.contains(told)), "{text}");
+        let text = report(&arguments, &Recovered { before: Some("/data/before".into()), ..dry_run });
+        let expected =
+            ["may be missing", "is in /data/before", "member add", "revision 17", "Its log stays in /fast/wal"];
+        assert!(expected.iter().all(|expected| text.contains(expected)), "{text}");
     }
 }

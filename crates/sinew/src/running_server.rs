@@ -1,4 +1,4 @@
-//! One running server, as `serve` and `demo` see it: starts, tells when it stops by itself, stops in order.
+//! A running server as `serve` and `demo` use it: startup, failure notification and graceful shutdown.
 
 use std::net::SocketAddr;
 
@@ -14,46 +14,46 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Starts it.
+    /// Tunes the allocator and starts the server.
     ///
     /// # Errors
-    /// What keeps it from running.
+    /// Returns the reason why the server could not start.
     pub(crate) fn start(config: Config) -> Result<Self, String> {
-        refuse_huge_pages();
-        give_memory_back_soon();
+        disable_huge_pages();
+        shorten_purge_delay();
         let server = Server::start(config).map_err(|error| error.to_string())?;
         Ok(Self { server })
     }
 
-    /// Where it listens for clients.
+    /// The addresses on which it listens for clients.
     pub(crate) fn client_addresses(&self) -> &[SocketAddr] {
         self.server.client_addresses()
     }
 
-    /// How far the start is.
+    /// The progress of startup.
     pub(crate) fn readiness(&self) -> watch::Receiver<Readiness> {
         self.server.readiness()
     }
 
-    /// A call that blocks until the member stops; by itself, then it tells why, or because of [`Member::stop`].
+    /// Returns a closure that blocks until the member stops. The closure returns the fault if the member failed, and
+    /// `Ok` after [`Member::stop`].
     pub(crate) fn ended(&self) -> impl FnOnce() -> Result<(), String> + Send + use<> {
         let ended = self.server.ended();
         move || ended().map_err(|fault| fault.to_string())
     }
 
-    /// Hands leadership over and closes; blocks.
+    /// Transfers leadership and shuts down. Blocks until done.
     pub(crate) fn stop(self) {
         self.server.shutdown();
     }
 }
 
-/// Has the kernel back this process with pages of the usual size only.
+/// Disables transparent huge pages for this process.
 ///
-/// The allocator asks for huge pages wherever the system leaves that to programs. Two MiB are resident then as soon as
-/// one byte of them is in use, and each thread's blocks of each size begin on pages of their own: a member under load
-/// takes half as much memory again. The allocator is built not to ask (`no_thp`); this is for systems that do not wait
-/// to be asked.
-fn refuse_huge_pages() {
+/// A 2 MiB page is resident as soon as one byte of it is used, and the allocator uses separate pages for each thread
+/// and size class, so a member under load needs 50% more memory. The allocator is built not to request huge pages
+/// (`no_thp`); this covers systems that enable them unconditionally.
+fn disable_huge_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(target: LOG_TARGET, %error, "cannot disable transparent huge pages");
     }
@@ -63,12 +63,12 @@ fn refuse_huge_pages() {
 const PURGE_DELAY: i32 = 15;
 const PURGE_DELAY_MS: i64 = 100;
 
-/// Has freed memory go back to the system soon.
+/// Makes the allocator return freed memory to the system sooner.
 ///
-/// By default the allocator keeps it for a second. A member that answers many large reads at a time is resident with
-/// two or three times what it holds then; with no delay at all a put would pay for pages that come and go.
+/// With the default delay of one second, a member that serves many large reads concurrently is resident with two or
+/// three times the memory that it uses. With no delay, puts would pay for repeatedly releasing and faulting in pages.
 #[expect(unsafe_code, reason = "this documented call is the only way to set the allocator's option")]
-fn give_memory_back_soon() {
+fn shorten_purge_delay() {
     // SAFETY: it stores a number in the allocator's table of options, which may be done at any time.
     unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) }
 }
@@ -83,13 +83,13 @@ mod tests {
         // SAFETY: it reads a number from the allocator's table of options.
         let delay = || unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
         assert!([1000, PURGE_DELAY_MS].contains(&delay()), "the number refers to a different option: {}", delay());
-        give_memory_back_soon();
+        shorten_purge_delay();
         assert_eq!(delay(), PURGE_DELAY_MS);
     }
 
     #[test]
-    fn huge_pages_are_refused() {
-        refuse_huge_pages();
+    fn huge_pages_get_disabled() {
+        disable_huge_pages();
         assert_eq!(rustix::thread::transparent_huge_pages_are_disabled(), Ok(true));
     }
 }

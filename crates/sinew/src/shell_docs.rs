@@ -1,6 +1,6 @@
-//! What shells and `man` are told of the command line: `sinew completion` and `sinew manual`.
+//! `sinew completion` and `sinew manual`: shell completion scripts and man pages.
 //!
-//! Invariant: both are made from the grammar that reads the words, so neither can say anything else than `--help`.
+//! Invariant: both are generated from the command definition that parses the arguments, so they always match `--help`.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -36,16 +36,16 @@ pub(crate) struct ManualArgs {
 /// Prints the script for a shell.
 ///
 /// # Errors
-/// Nobody reads it.
+/// Fails if standard output cannot be written.
 pub(crate) fn completion(arguments: &CompletionArgs, grammar: Command) -> Result<(), Failure> {
     io::stdout().lock().write_all(&script(arguments.shell, grammar))?;
     Ok(())
 }
 
-/// In memory first: the generator panics when it cannot write.
+/// Generates into memory, because the generator panics on a write error.
 fn script(shell: Shell, grammar: Command) -> Vec<u8> {
     let mut script = Vec::new();
-    // `sinew help VERB` would make it twice as long.
+    // `sinew help COMMAND` would make it twice as long.
     clap_complete::generate(shell, &mut grammar.disable_help_subcommand(true), "sinew", &mut script);
     script
 }
@@ -53,7 +53,7 @@ fn script(shell: Shell, grammar: Command) -> Vec<u8> {
 /// Writes a page for each command.
 ///
 /// # Errors
-/// The folder or a page in it cannot be written.
+/// Fails if the directory or a page cannot be written.
 pub(crate) fn manual(arguments: &ManualArgs, grammar: Command) -> Result<(), Failure> {
     let failed = |path: &Path, error: io::Error| Failure::Request(format!("cannot write {}: {error}", path.display()));
     std::fs::create_dir_all(&arguments.folder).map_err(|error| failed(&arguments.folder, error))?;
@@ -66,7 +66,7 @@ pub(crate) fn manual(arguments: &ManualArgs, grammar: Command) -> Result<(), Fai
 
 /// The pages of all commands, with the names of their files.
 fn pages(grammar: Command) -> io::Result<Vec<(String, Vec<u8>)>> {
-    // Its verbs have pages under their own names.
+    // The subcommands of `ctl` already have pages under their own names.
     let mut grammar = grammar.disable_help_subcommand(true).mut_subcommand("ctl", |ctl| ctl.hide(true));
     grammar.build();
     let (mut pages, mut left) = (Vec::new(), vec![grammar]);
@@ -80,7 +80,7 @@ fn pages(grammar: Command) -> io::Result<Vec<(String, Vec<u8>)>> {
 /// The page of one command and its file's name.
 fn page(command: Command) -> io::Result<(String, Vec<u8>)> {
     let more = command.get_after_long_help().or_else(|| command.get_after_help()).map(ToString::to_string);
-    // Examples keep their lines; the generator would fill them up like a paragraph.
+    // Render the examples separately, because the generator would reflow them as a paragraph.
     let man = Man::new(command.after_help(None::<&str>).after_long_help(None::<&str>))
         .source(concat!("sinew ", env!("CARGO_PKG_VERSION")))
         .manual("Sinew");
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shells_are_told_of_verbs_and_flags_but_not_of_those_without_effect() {
+    fn completions_omit_flags_without_effect() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let script = String::from_utf8(script(shell, crate::cli::documented())).expect("text");
             for word in ["compare-protocols", "move-leader", "endpoints", "initial-cluster-state"] {
@@ -127,6 +127,6 @@ mod tests {
             examples.lines().any(|line| line.trim() == "sinew demo \\-\\-nodes 5 \\-\\-base\\-port 4000"),
             "{demo}"
         );
-        assert!(pages.iter().all(|(name, _)| !name.contains("ctl")), "the same verb twice");
+        assert!(pages.iter().all(|(name, _)| !name.contains("ctl")), "the same subcommand twice");
     }
 }

@@ -1,6 +1,7 @@
-//! What ends a running member: SIGINT and SIGTERM, of which the first asks to stop in order and a second one ends the
-//! process at once; or the member itself, which stops rather than go on with a broken disk. SIGHUP does not end a
-//! member: it says that somebody has moved the log files away.
+//! Waits for a reason to stop a running member: a signal, or a fault such as a disk failure.
+//!
+//! The first SIGINT or SIGTERM requests a graceful shutdown, and a second one exits immediately. SIGHUP does not stop
+//! the member; it reopens the log files.
 
 use std::sync::mpsc;
 use std::thread;
@@ -12,10 +13,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Exit code after a second signal, as shells report an interrupted program.
 const EXIT_INTERRUPTED: i32 = 130;
 
-/// Why it is time to stop.
+/// Why the member should stop.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
-    /// Somebody asked.
+pub(crate) enum StopReason {
+    /// SIGINT or SIGTERM was received.
     Signal,
     /// A member stopped by itself: its name, and why.
     Fault(String, String),
@@ -23,16 +24,16 @@ pub(crate) enum Reason {
 
 /// The installed handlers.
 pub(crate) struct Signals {
-    sender: mpsc::Sender<Reason>,
-    received: mpsc::Receiver<Reason>,
+    sender: mpsc::Sender<StopReason>,
+    received: mpsc::Receiver<StopReason>,
 }
 
 impl Signals {
-    /// Installs the handlers; from now on the default action (sudden death) is off. That of a hangup stays if there is
-    /// nothing to do on it.
+    /// Installs the handlers, replacing the default action of terminating the process. SIGHUP keeps its default action
+    /// if `on_hangup` is `None`.
     ///
     /// # Errors
-    /// The system refuses.
+    /// Fails if a handler or its thread cannot be created.
     pub(crate) fn install(on_hangup: Option<impl Fn() + Send + 'static>) -> Result<Self, Failure> {
         let cannot = |error: std::io::Error| Failure::Request(format!("cannot handle signals: {error}"));
         let runtime = Builder::new_current_thread().enable_all().build().map_err(cannot)?;
@@ -43,23 +44,23 @@ impl Signals {
         let (interrupt, terminate) = (handler(SignalKind::interrupt())?, handler(SignalKind::terminate())?);
         let hangup = on_hangup.map(|act| Ok::<_, Failure>((handler(SignalKind::hangup())?, act))).transpose()?;
         let (sender, received) = mpsc::channel();
-        let heard = sender.clone();
+        let signal_sender = sender.clone();
         let listen = move || {
             runtime.block_on(async {
                 if let Some((hangup, act)) = hangup {
-                    tokio::spawn(answer(hangup, act));
+                    tokio::spawn(handle_hangups(hangup, act));
                 }
-                listen(interrupt, terminate, &heard).await;
+                listen(interrupt, terminate, &signal_sender).await;
             });
         };
         thread::Builder::new().name("signals".to_owned()).spawn(listen).map_err(cannot)?;
         Ok(Self { sender, received })
     }
 
-    /// Also listens to the member `name`, whose `ended` blocks until it stops.
+    /// Also monitors the member `name`. `ended` must block until that member stops.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// Fails if the thread cannot be spawned.
     pub(crate) fn watch(
         &self,
         name: &str,
@@ -68,8 +69,8 @@ impl Signals {
         let (name, sender) = (name.to_owned(), self.sender.clone());
         let watch = move || {
             if let Err(fault) = ended() {
-                // If nobody listens any more the program is about to end anyway.
-                let _ = sender.send(Reason::Fault(name, fault));
+                // The receiver is dropped only when the program is exiting.
+                let _ = sender.send(StopReason::Fault(name, fault));
             }
         };
         let spawned = thread::Builder::new().name("watch".to_owned()).spawn(watch);
@@ -77,12 +78,12 @@ impl Signals {
     }
 
     /// Blocks until there is a reason to stop.
-    pub(crate) fn wait(&self) -> Reason {
+    pub(crate) fn wait(&self) -> StopReason {
         self.received.recv().expect("a sender lives as long as the receiver")
     }
 }
 
-async fn listen(mut interrupt: Signal, mut terminate: Signal, sender: &mpsc::Sender<Reason>) {
+async fn listen(mut interrupt: Signal, mut terminate: Signal, sender: &mpsc::Sender<StopReason>) {
     let mut count = 0;
     loop {
         tokio::select! {
@@ -90,15 +91,15 @@ async fn listen(mut interrupt: Signal, mut terminate: Signal, sender: &mpsc::Sen
             _ = terminate.recv() => {}
         }
         count += 1;
-        // If nobody listens any more the program is about to end anyway.
-        let _ = sender.send(Reason::Signal);
+        // The receiver is dropped only when the program is exiting.
+        let _ = sender.send(StopReason::Signal);
         if count == 2 {
             std::process::exit(EXIT_INTERRUPTED);
         }
     }
 }
 
-async fn answer(mut hangup: Signal, act: impl Fn()) {
+async fn handle_hangups(mut hangup: Signal, act: impl Fn()) {
     while hangup.recv().await.is_some() {
         act();
     }

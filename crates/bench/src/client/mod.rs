@@ -1,8 +1,9 @@
-//! A gRPC client of a few methods, hand-made on `h2` so that the load generator does not measure itself.
+//! A minimal gRPC client built directly on `h2`, so that the overhead of the load generator does not distort the
+//! results.
 //!
-//! Invariant: an answer is handed out only if the whole of it arrived and its trailers say status 0. A [`Channel`] is
-//! one TCP connection shared by several [`Caller`]s; whoever finds it broken replaces it, at the next endpoint that
-//! accepts. Below [`crate::load`].
+//! Invariant: a response is returned only if it arrived completely and its trailers have status 0. A [`Channel`] is one
+//! TCP connection shared by several [`Caller`]s. The first caller to find it broken replaces it, using the next
+//! endpoint that accepts a connection.
 
 pub(crate) mod token;
 
@@ -27,9 +28,9 @@ use self::token::Token;
 
 /// Bytes in front of every gRPC message: one for compression, four for the length.
 pub(crate) const FRAME_HEADER_BYTES: usize = 5;
-/// Largest answer accepted, in bytes; above it the call fails.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Flow-control window of one stream, in bytes: most answers arrive without a round trip for more.
+/// Largest response accepted, in bytes; above it the call fails.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Flow-control window of one stream, in bytes: most responses arrive without a round trip for more.
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Flow-control window of one connection, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 64 * 1024 * 1024;
@@ -44,7 +45,7 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// What can be called.
+/// The supported gRPC methods.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Call {
     /// `KV/Put`.
@@ -70,7 +71,7 @@ const PATHS: [&str; 6] = [
     "/etcdserverpb.Auth/Authenticate",
 ];
 
-/// Why a call has no answer.
+/// Why a call failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum CallError {
     /// No connection could be made.
@@ -79,11 +80,11 @@ pub(crate) enum CallError {
     Lost(String),
     /// The server refused: gRPC code and message.
     Status(u32, String),
-    /// What came back is not gRPC.
+    /// The response is not valid gRPC.
     Protocol(String),
-    /// The connection has no stream left: the server takes so many at a time.
+    /// The connection has reached the server's limit of concurrent streams, which is given.
     Full(usize),
-    /// No answer in time; whether the server acted is unknown.
+    /// The call timed out; whether the server applied it is unknown.
     TimedOut,
 }
 
@@ -129,7 +130,7 @@ pub(crate) struct Endpoint {
     tls: Option<Arc<Tls>>,
     /// Sent with every request.
     pub(crate) token: Token,
-    /// The same.
+    /// Also sent with every request.
     pub(crate) metadata: Vec<(HeaderName, HeaderValue)>,
 }
 
@@ -139,10 +140,10 @@ impl Endpoint {
         self.authority.as_str()
     }
 
-    /// The same endpoint, asked with TLS if its scheme or the flags want that.
+    /// Enables TLS if the scheme or the flags require it.
     ///
     /// # Errors
-    /// There is nothing to speak TLS with.
+    /// Fails if TLS cannot be configured for this endpoint.
     pub(crate) fn with(self, security: &Security) -> Result<Self, String> {
         let target = security.target(&self.text).map_err(|reason| format!("'{}': {reason}", self.text))?;
         let uris = if target.tls.is_some() { uris(Scheme::HTTPS, &self.authority)? } else { self.uris };
@@ -183,22 +184,22 @@ impl FromStr for Endpoint {
     }
 }
 
-/// One live connection as a caller sees it; `generation` tells it from its predecessors.
+/// A handle to a live connection. `generation` distinguishes it from its predecessors.
 #[derive(Clone)]
-struct Line {
+struct Connection {
     generation: u64,
     sender: SendRequest<Bytes>,
     endpoint: Arc<Endpoint>,
 }
 
-/// One TCP connection to the service, made again when it breaks.
+/// One TCP connection to the service, which is re-established when it breaks.
 pub(crate) struct Channel {
     endpoints: Vec<Arc<Endpoint>>,
     state: Mutex<ChannelState>,
 }
 
 struct ChannelState {
-    line: Option<Line>,
+    connection: Option<Connection>,
     generation: u64,
     /// The endpoint to try next: the one the channel started with, until that refuses.
     next: usize,
@@ -211,27 +212,27 @@ impl Channel {
     /// [`CallError::Connect`] if nothing speaks HTTP/2 there.
     pub(crate) async fn connect(endpoints: &[Arc<Endpoint>], home: usize) -> Result<Arc<Self>, CallError> {
         assert!(home < endpoints.len(), "endpoint {home} of {}", endpoints.len());
-        let state = ChannelState { line: None, generation: 0, next: home };
+        let state = ChannelState { connection: None, generation: 0, next: home };
         let channel = Arc::new(Self { endpoints: endpoints.to_vec(), state: Mutex::new(state) });
-        channel.line_after(0).await?;
+        channel.connection_after(0).await?;
         Ok(channel)
     }
 
-    /// A connection newer than `generation`; makes one if nobody has yet.
-    async fn line_after(&self, generation: u64) -> Result<Line, CallError> {
+    /// Returns a connection newer than `generation`, opening one if no other caller has.
+    async fn connection_after(&self, generation: u64) -> Result<Connection, CallError> {
         // Held while connecting, so that all callers of a broken connection wait for one replacement.
         let mut state = self.state.lock().await;
-        if let Some(line) = state.line.as_ref().filter(|line| line.generation > generation) {
-            return Ok(line.clone());
+        if let Some(connection) = state.connection.as_ref().filter(|connection| connection.generation > generation) {
+            return Ok(connection.clone());
         }
-        state.line = None;
+        state.connection = None;
         let endpoint = Arc::clone(&self.endpoints[state.next % self.endpoints.len()]);
         match open(&endpoint).await {
             Ok(sender) => {
                 state.generation = state.generation.max(generation) + 1;
-                let line = Line { generation: state.generation, sender, endpoint };
-                state.line = Some(line.clone());
-                Ok(line)
+                let connection = Connection { generation: state.generation, sender, endpoint };
+                state.connection = Some(connection.clone());
+                Ok(connection)
             }
             Err(reason) => {
                 state.next += 1;
@@ -244,76 +245,76 @@ impl Channel {
 /// One client's view of a [`Channel`]: makes one call at a time.
 pub(crate) struct Caller {
     channel: Arc<Channel>,
-    line: Option<Line>,
+    connection: Option<Connection>,
     generation: u64,
 }
 
 impl Caller {
     /// A caller on `channel`.
     pub(crate) fn new(channel: &Arc<Channel>) -> Self {
-        Self { channel: Arc::clone(channel), line: None, generation: 0 }
+        Self { channel: Arc::clone(channel), connection: None, generation: 0 }
     }
 
-    /// Sends one framed message and returns the message of the answer.
+    /// Sends one framed message and returns the message of the response.
     ///
     /// # Errors
     /// See [`CallError`]; after a connection error the next call uses a new connection.
     pub(crate) async fn call(&mut self, call: Call, framed: Bytes) -> Result<Bytes, CallError> {
         let result = self.try_call(call, framed).await;
         if matches!(&result, Err(error) if error.is_connection()) {
-            self.line = None;
+            self.connection = None;
         }
         result
     }
 
-    /// Sends one framed message on a stream that stays open, and hands out what comes back. So many others stay open on
-    /// this connection: it would wait for ever for one of them to end.
+    /// Sends one framed message on a stream that stays open, and returns the response stream. `others` is the number of
+    /// streams that stay open on this connection; at the server's limit, this call would wait for them forever.
     ///
     /// # Errors
-    /// See [`CallError`]; [`CallError::Full`] if no stream would be left for anybody else.
+    /// See [`CallError`]; [`CallError::Full`] if no stream would be left for other calls.
     pub(crate) async fn open(&mut self, call: Call, framed: Bytes, others: usize) -> Result<Messages, CallError> {
-        let streams_max = self.line().await?.sender.current_max_send_streams();
+        let streams_max = self.connection().await?.sender.current_max_send_streams();
         if others + 1 >= streams_max {
             return Err(CallError::Full(streams_max));
         }
         let (response, mut stream) = self.begin(call).await?;
         stream.send_data(framed, false).map_err(|error| CallError::from_h2(&error))?;
-        let body = answer_of(response).await?;
+        let body = response_body(response).await?;
         Ok(Messages { body, _open: stream, received: BytesMut::new() })
     }
 
     async fn try_call(&mut self, call: Call, framed: Bytes) -> Result<Bytes, CallError> {
         let (response, stream) = self.begin(call).await?;
         send(stream, framed).await.map_err(|error| CallError::from_h2(&error))?;
-        read_message(answer_of(response).await?).await
+        read_message(response_body(response).await?).await
     }
 
-    async fn line(&mut self) -> Result<&mut Line, CallError> {
-        if self.line.is_none() {
-            let line = self.channel.line_after(self.generation).await?;
-            self.generation = line.generation;
-            self.line = Some(line);
+    async fn connection(&mut self) -> Result<&mut Connection, CallError> {
+        if self.connection.is_none() {
+            let connection = self.channel.connection_after(self.generation).await?;
+            self.generation = connection.generation;
+            self.connection = Some(connection);
         }
-        Ok(self.line.as_mut().expect("made above"))
+        Ok(self.connection.as_mut().expect("made above"))
     }
 
     async fn begin(&mut self, call: Call) -> Result<(ResponseFuture, SendStream<Bytes>), CallError> {
-        let line = self.line().await?;
+        let connection = self.connection().await?;
         // Waits while the server's limit on concurrent streams is reached.
-        poll_fn(|context| line.sender.poll_ready(context)).await.map_err(|error| CallError::from_h2(&error))?;
-        let mut request = request(line.endpoint.uris[call as usize].clone());
-        if let Some(token) = line.endpoint.token.get() {
+        poll_fn(|context| connection.sender.poll_ready(context)).await.map_err(|error| CallError::from_h2(&error))?;
+        let mut request = request(connection.endpoint.uris[call as usize].clone());
+        if let Some(token) = connection.endpoint.token.get() {
             request.headers_mut().insert(TOKEN, token);
         }
-        request.headers_mut().extend(line.endpoint.metadata.iter().cloned());
-        line.sender.send_request(request, false).map_err(|error| CallError::from_h2(&error))
+        request.headers_mut().extend(connection.endpoint.metadata.iter().cloned());
+        connection.sender.send_request(request, false).map_err(|error| CallError::from_h2(&error))
     }
 }
 
 /// The messages of a stream. Dropped, it ends the stream.
 pub(crate) struct Messages {
     body: RecvStream,
-    /// A stream whose sending half is closed is over for the server.
+    /// Closing the sending half would end the stream on the server.
     _open: SendStream<Bytes>,
     received: BytesMut,
 }
@@ -345,7 +346,7 @@ fn first_message(received: &mut BytesMut) -> Result<Option<Bytes>, CallError> {
     let Some((header, rest)) = received.split_first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
     let [compressed, length @ ..] = *header;
     let length = u32::from_be_bytes(length) as usize;
-    if compressed != 0 || length > ANSWER_BYTES_MAX {
+    if compressed != 0 || length > RESPONSE_BYTES_MAX {
         return Err(CallError::Protocol(format!("a message of {length} bytes, compression {compressed}")));
     }
     if rest.len() < length {
@@ -381,7 +382,7 @@ fn request(uri: Uri) -> Request<()> {
     request
 }
 
-/// Sends the body. A large one goes out as the server's window opens; if the server stops reading, the answer says why.
+/// Sends the body, pacing a large one by flow control. If the server stops reading, the response gives the reason.
 async fn send(mut stream: SendStream<Bytes>, mut framed: Bytes) -> Result<(), h2::Error> {
     if framed.len() <= UNPACED_BYTES_MAX {
         return stream.send_data(framed, true);
@@ -401,8 +402,8 @@ async fn send(mut stream: SendStream<Bytes>, mut framed: Bytes) -> Result<(), h2
     Ok(())
 }
 
-/// The body of an answer that did not fail from the start.
-async fn answer_of(response: ResponseFuture) -> Result<RecvStream, CallError> {
+/// The body of a response, unless its headers report an error.
+async fn response_body(response: ResponseFuture) -> Result<RecvStream, CallError> {
     let response = response.await.map_err(|error| CallError::from_h2(&error))?;
     let (head, body) = response.into_parts();
     if head.status != StatusCode::OK {
@@ -427,7 +428,7 @@ async fn read_message(mut body: RecvStream) -> Result<Bytes, CallError> {
     assembler.finish()
 }
 
-/// Puts the frames of one answer together; copies only if there is more than one.
+/// Reassembles the frames of one response; copies only if there are several.
 #[derive(Default)]
 struct Assembler {
     first: Bytes,
@@ -436,8 +437,8 @@ struct Assembler {
 
 impl Assembler {
     fn push(&mut self, chunk: Bytes) -> Result<(), CallError> {
-        if self.first.len() + self.all.len() + chunk.len() > ANSWER_BYTES_MAX {
-            return Err(CallError::Protocol(format!("a response of more than {ANSWER_BYTES_MAX} bytes")));
+        if self.first.len() + self.all.len() + chunk.len() > RESPONSE_BYTES_MAX {
+            return Err(CallError::Protocol(format!("a response of more than {RESPONSE_BYTES_MAX} bytes")));
         }
         if self.first.is_empty() && self.all.is_empty() {
             self.first = chunk;
@@ -477,7 +478,7 @@ fn check_status(trailers: &HeaderMap) -> Result<(), CallError> {
     Err(CallError::Status(code, message.chars().take(MESSAGE_CHARS_MAX).collect()))
 }
 
-/// Undoes the `%XX` of a grpc-message; what is not such an escape stays as it is.
+/// Decodes the `%XX` escapes of a grpc-message, leaving invalid escapes unchanged.
 fn percent_decoded(text: &[u8]) -> String {
     percent_encoding::percent_decode(text).decode_utf8_lossy().into_owned()
 }
@@ -491,7 +492,7 @@ fn code_name(code: u32) -> String {
     }
 }
 
-/// The message behind its gRPC frame header.
+/// Encodes a message with its gRPC frame header.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(FRAME_HEADER_BYTES + length);

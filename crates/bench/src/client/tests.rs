@@ -1,4 +1,4 @@
-//! The client against a scripted server.
+//! Tests of the client against a scripted server.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ async fn caller(endpoints: &[Arc<Endpoint>]) -> Caller {
     Caller::new(&Channel::connect(endpoints, 0).await.unwrap())
 }
 
-/// What the client makes of one reply.
+/// Checks the client's result for one reply.
 fn check(reply: Reply, expected: Result<&[u8], CallError>) {
     run(async {
         let server = start(move |_, _| reply.clone()).await;
-        let answer = caller(&[server]).await.call(Call::Put, frame(b"question")).await;
-        assert_eq!(answer, expected.map(Bytes::copy_from_slice));
+        let response = caller(&[server]).await.call(Call::Put, frame(b"question")).await;
+        assert_eq!(response, expected.map(Bytes::copy_from_slice));
     });
 }
 
@@ -98,7 +98,7 @@ fn a_status_in_the_headers_is_the_error() {
 }
 
 #[test]
-fn answers_that_are_not_grpc_are_refused() {
+fn responses_that_are_not_grpc_are_refused() {
     check(Reply::Http(404), protocol("HTTP status 404 Not Found"));
     check(Reply::NoTrailers(frame(b"x")), protocol("no trailers"));
     check(Reply::Pieces(Vec::new(), "0", ""), protocol("0 bytes where a message was expected"));
@@ -134,8 +134,8 @@ fn a_request_larger_than_the_window_goes_through_whole() {
     run(async {
         let server = start(|_, _| Reply::Echo).await;
         let question: Vec<u8> = (0..700_000_u32).map(|number| number.to_le_bytes()[1]).collect();
-        let answer = caller(&[server]).await.call(Call::Txn, frame(&question)).await.unwrap();
-        assert!(answer == question, "{} bytes of {}", answer.len(), question.len());
+        let response = caller(&[server]).await.call(Call::Txn, frame(&question)).await.unwrap();
+        assert!(response == question, "{} bytes of {}", response.len(), question.len());
     });
 }
 
@@ -184,7 +184,7 @@ fn callers_of_one_channel_share_the_replacement() {
 }
 
 #[test]
-fn an_answer_beyond_the_limit_is_refused_before_it_is_copied() {
+fn a_response_beyond_the_limit_is_refused_before_it_is_copied() {
     let mut assembler = Assembler::default();
     let chunk = Bytes::from(vec![0; 1024 * 1024]);
     let refused = (0..100).find_map(|number| assembler.push(chunk.clone()).err().map(|_| number));

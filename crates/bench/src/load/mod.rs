@@ -1,8 +1,9 @@
-//! One phase of load on one service: many clients, closed or open loop, until time or count is up.
+//! One phase of load on one service, which runs until its duration or operation count is reached.
 //!
-//! Invariant: a phase always ends, at its deadline plus the time one operation may take. Closed loop: every client
-//! sends its next operation when the previous one is answered. Open loop: operations are sent at the times of a
-//! [`Pacer`](pacer), by whichever client is free. All runs on one thread; the one lock is never contended.
+//! In a closed loop, each client sends its next operation when the previous one completes. In an open loop, any free
+//! client sends at the times set by a [`Pacer`](pacer). Everything runs on one thread, so the lock is never contended.
+//!
+//! Invariant: a phase ends no later than its deadline plus the operation timeout.
 
 mod pacer;
 pub(crate) mod progress;
@@ -29,10 +30,10 @@ const ERROR_TEXTS_MAX: usize = 32;
 /// The bucket of errors beyond [`ERROR_TEXTS_MAX`].
 const OTHER_ERRORS: &str = "other errors";
 /// What a client waits after a connection error before it tries again.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 /// How often progress is shown and interruption noticed.
 const TICK: Duration = Duration::from_millis(100);
-/// Range of latencies told apart, in nanoseconds: one microsecond to one hour, three significant digits.
+/// Range of recorded latencies in nanoseconds: one microsecond to one hour, with three significant digits.
 const LATENCY_NS: (u64, u64) = (1_000, 3_600_000_000_000);
 
 /// How a phase is driven.
@@ -50,16 +51,16 @@ pub(crate) struct Drive {
     pub(crate) timeout: Duration,
 }
 
-/// What a phase showed.
+/// The results of a phase.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     /// Latency of successful operations in nanoseconds.
     pub(crate) latency_ns: Histogram<u64>,
-    /// Successful operations that ended within `elapsed`: what the throughput is made of.
+    /// Successful operations that completed within `elapsed`; the basis of the throughput.
     pub(crate) completed: u64,
     /// Successful operations, also those that ended late.
     pub(crate) succeeded: u64,
-    /// Operations without a good answer.
+    /// Failed operations.
     pub(crate) failed: u64,
     /// Successful operations without effect, see [`Effect::Missed`].
     pub(crate) missed: u64,
@@ -131,11 +132,11 @@ impl Phase {
         Some((self.generator.next_operation(), number))
     }
 
-    /// Accounts for an answer to `operation`, which counts from `since`; answers whether it was a good one.
+    /// Records the result of `operation`, with its latency measured from `since`. Returns whether it succeeded.
     fn finish(&mut self, operation: &Operation, since: Instant, result: Result<Bytes, CallError>) -> bool {
         let now = Instant::now();
         self.last_end = now;
-        match result.and_then(|answer| self.generator.settle(operation, answer)) {
+        match result.and_then(|response| self.generator.settle(operation, response)) {
             Ok(effect) => {
                 self.outcome.latency_ns.saturating_record(nanoseconds(now.saturating_duration_since(since)));
                 self.outcome.succeeded += 1;
@@ -174,7 +175,7 @@ struct Shared {
     deliveries: Option<Deliveries>,
 }
 
-/// Runs one phase and gives the generator back.
+/// Runs one phase and returns the generator for reuse.
 ///
 /// # Errors
 /// If the operating system has no timer for the open loop.
@@ -238,16 +239,16 @@ async fn client(shared: Arc<Shared>, mut caller: Caller) {
             deliveries.forget(operation.stamp);
         }
         if is_disconnected {
-            tokio::time::sleep(RECONNECT_PAUSE).await;
+            tokio::time::sleep(RECONNECT_BACKOFF).await;
         }
     }
-    // Over for one is over for all; the others may wait for a turn that does not come.
+    // Wake the other clients, which may be waiting for a permit that will never come.
     if let Some(pacer) = &shared.pacer {
         pacer.close();
     }
 }
 
-/// The calls of one operation; answers with the last answer.
+/// Makes the calls of one operation and returns the last response.
 async fn perform(caller: &mut Caller, operation: &Operation) -> Result<Bytes, CallError> {
     if let Some((call, framed)) = &operation.before {
         caller.call(*call, framed.clone()).await?;
@@ -255,7 +256,7 @@ async fn perform(caller: &mut Caller, operation: &Operation) -> Result<Bytes, Ca
     caller.call(operation.call, operation.framed.clone()).await
 }
 
-/// Shows progress, and ends the phase at its deadline or when the user asks; the clients then end by themselves.
+/// Shows progress, and ends the phase at its deadline or on an interrupt. The clients then stop by themselves.
 async fn supervise(
     shared: &Shared,
     drive: &Drive,

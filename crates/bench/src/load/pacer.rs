@@ -1,9 +1,8 @@
-//! The open loop's clock: hands out permission to send at fixed times, whatever the server does.
+//! Paces the open loop: releases operations at fixed times, regardless of the server's progress.
 //!
-//! Invariant: operation `n` is due at `start + n * interval`, and its latency counts from then, also if all clients
-//! were busy at that time; otherwise a stalled server would stop the clock that measures it ("coordinated omission",
-//! Tene
-//! 2013). Due operations that nobody could send are not queued but counted. Used by [`crate::load`].
+//! Invariant: operation `n` is due at `start + n * interval`, and its latency is measured from then even if all clients
+//! were busy. Otherwise a stalled server would pause its own measurement ("coordinated omission", Tene 2013). Due
+//! operations that no client could send are counted, not queued.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -73,7 +72,7 @@ impl Pacer {
         self.permits.acquire().await.map(SemaphorePermit::forget).is_ok()
     }
 
-    /// Ends the run: everybody who waits for a turn gets none.
+    /// Ends the run and wakes all waiting clients.
     pub(crate) fn close(&self) {
         self.permits.close();
     }

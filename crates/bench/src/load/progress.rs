@@ -1,6 +1,4 @@
-//! The progress bar of one phase of a benchmark.
-//!
-//! Invariant: nothing goes to standard output, which belongs to the report. Used by [`crate::load`].
+//! The progress bar of one benchmark phase. It never writes to standard output, which is reserved for the report.
 
 use std::time::Duration;
 
@@ -26,7 +24,7 @@ impl Progress {
         Self { bar: ProgressBar::hidden() }
     }
 
-    /// Moves the line.
+    /// Updates the bar.
     pub(crate) fn show(&self, elapsed: Duration, drive: &Drive, done: u64) {
         let of_time = elapsed.as_secs_f64() / drive.duration.as_secs_f64();
         let of_total = drive.total.map_or(0.0, |total| done as f64 / total as f64);

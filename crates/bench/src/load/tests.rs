@@ -1,4 +1,4 @@
-//! Phases of load against a scripted server.
+//! Tests of load phases against a scripted server.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ fn closed(clients: usize, duration_ms: u64) -> Drive {
     Drive { clients, duration, total: None, rate: None, timeout: Duration::from_secs(5) }
 }
 
-fn put_answer() -> Vec<u8> {
+fn put_response() -> Vec<u8> {
     PutResponse { header: Some(ResponseHeader { revision: 2, ..ResponseHeader::default() }), ..PutResponse::default() }
         .encode_to_vec()
 }
@@ -41,7 +41,7 @@ fn generator() -> Generator {
     generator
 }
 
-/// Drives a server that answers as scripted; `interrupt_after` is the user's Ctrl-C.
+/// Drives a server that responds as scripted; `interrupt_after` is the user's Ctrl-C.
 fn drive(
     drive: &Drive,
     interrupt_after: Option<Duration>,
@@ -66,7 +66,7 @@ fn drive(
 
 #[test]
 fn a_total_is_met_exactly() {
-    let outcome = drive(&Drive { total: Some(250), ..closed(7, 20_000) }, None, |_, _| Reply::Message(put_answer()));
+    let outcome = drive(&Drive { total: Some(250), ..closed(7, 20_000) }, None, |_, _| Reply::Message(put_response()));
     assert_eq!((outcome.succeeded, outcome.completed, outcome.failed), (250, 250, 0));
     assert_eq!(outcome.latency_ns.len(), 250);
     assert!(outcome.elapsed < Duration::from_secs(20), "time counts until the last answer: {:?}", outcome.elapsed);
@@ -75,7 +75,7 @@ fn a_total_is_met_exactly() {
 #[test]
 fn a_phase_stops_at_its_deadline() {
     let started = Instant::now();
-    let outcome = drive(&closed(3, 300), None, |_, _| Reply::Message(put_answer()));
+    let outcome = drive(&closed(3, 300), None, |_, _| Reply::Message(put_response()));
     assert_eq!(outcome.elapsed, Duration::from_millis(300));
     assert!(started.elapsed() < Duration::from_secs(5));
     assert!(outcome.succeeded > 3 && outcome.completed <= outcome.succeeded);
@@ -86,7 +86,7 @@ fn failures_are_counted_by_text_and_not_as_throughput() {
     let outcome = drive(&Drive { total: Some(10), ..closed(1, 20_000) }, None, |number, _| match number % 5 {
         0 => Reply::HeadersOnly("14", "no leader"),
         1 => Reply::HeadersOnly("8", "too many requests"),
-        _ => Reply::Message(put_answer()),
+        _ => Reply::Message(put_response()),
     });
     assert_eq!((outcome.succeeded, outcome.failed, outcome.latency_ns.len()), (6, 4, 6));
     let expected = [("ResourceExhausted: too many requests".to_owned(), 2), ("Unavailable: no leader".to_owned(), 2)];
@@ -107,7 +107,7 @@ fn silence_times_out_and_does_not_hold_the_phase() {
 fn a_lost_connection_costs_errors_and_then_load_goes_on() {
     let outcome = drive(&Drive { total: Some(50), ..closed(1, 20_000) }, None, |number, _| match number {
         20 => Reply::HangUp,
-        _ => Reply::Message(put_answer()),
+        _ => Reply::Message(put_response()),
     });
     assert_eq!((outcome.succeeded, outcome.failed), (49, 1));
 }
@@ -115,7 +115,7 @@ fn a_lost_connection_costs_errors_and_then_load_goes_on() {
 #[test]
 fn the_open_loop_keeps_its_rate() {
     let paced = Drive { rate: Some(500.0), ..closed(20, 600) };
-    let outcome = drive(&paced, None, |_, _| Reply::Message(put_answer()));
+    let outcome = drive(&paced, None, |_, _| Reply::Message(put_response()));
     assert_eq!(outcome.succeeded + outcome.unsent, 300, "{} unsent", outcome.unsent);
     assert!(outcome.succeeded > 150, "twenty clients and an idle server keep up: {} unsent", outcome.unsent);
 }
@@ -125,8 +125,8 @@ fn the_open_loop_counts_latency_from_the_due_time() {
     // One client, and a server that takes 50 ms for the first operation: nine more become due meanwhile, every 5 ms.
     let paced = Drive { rate: Some(200.0), total: Some(10), ..closed(1, 5_000) };
     let outcome = drive(&paced, None, |number, _| match number {
-        0 => Reply::Late(Duration::from_millis(50), put_answer()),
-        _ => Reply::Message(put_answer()),
+        0 => Reply::Late(Duration::from_millis(50), put_response()),
+        _ => Reply::Message(put_response()),
     });
     assert_eq!(outcome.succeeded, 10);
     // The second was due at 5 ms and could be sent at 50 ms at the earliest.
@@ -137,7 +137,7 @@ fn the_open_loop_counts_latency_from_the_due_time() {
 #[test]
 fn what_nobody_could_send_is_counted() {
     let paced = Drive { rate: Some(1000.0), ..closed(1, 500) };
-    let outcome = drive(&paced, None, |_, _| Reply::Late(Duration::from_millis(20), put_answer()));
+    let outcome = drive(&paced, None, |_, _| Reply::Late(Duration::from_millis(20), put_response()));
     assert_eq!(outcome.succeeded + outcome.unsent, 500);
     assert!(outcome.unsent >= 470, "one client and 20 ms per answer send at most 26: {}", outcome.unsent);
 }
@@ -146,7 +146,7 @@ fn what_nobody_could_send_is_counted() {
 fn an_interrupt_ends_the_phase_early_with_figures() {
     for rate in [None, Some(100.0)] {
         let long = Drive { rate, ..closed(2, 20_000) };
-        let outcome = drive(&long, Some(Duration::from_millis(200)), |_, _| Reply::Message(put_answer()));
+        let outcome = drive(&long, Some(Duration::from_millis(200)), |_, _| Reply::Message(put_response()));
         assert!(outcome.succeeded > 0 && outcome.elapsed < Duration::from_secs(10), "{:?}", outcome.elapsed);
     }
 }
@@ -169,7 +169,7 @@ fn an_operation_whose_first_call_fails_has_failed() {
         let grants = std::sync::atomic::AtomicUsize::new(0);
         let script = move |_, path: &str| match path.ends_with("/LeaseGrant") {
             true if grants.fetch_add(1, Ordering::Relaxed) % 2 == 1 => Reply::HeadersOnly("8", "too many leases"),
-            _ => Reply::Message(put_answer()),
+            _ => Reply::Message(put_response()),
         };
         let channels = [Channel::connect(&[start(script).await], 0).await.unwrap()];
         let mut generator = generator();

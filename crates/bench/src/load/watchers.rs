@@ -1,10 +1,10 @@
-//! Watchers of every key of a run, and how long each event takes to reach each of them.
+//! Watches all keys of a run and measures how long each event takes to reach each watcher.
 //!
-//! A delivery counts from the moment its put was sent, or was due. Writer and watchers are one process, so there is one
-//! clock; the value of an event says which put it is ([`crate::template::stamp`]).
+//! Latency is measured from when the put was sent or due. The writers and watchers share a process, and so a clock. The
+//! value of an event identifies its put ([`crate::template::stamp`]).
 //!
-//! Invariant: every put that succeeded is waited for at every watcher, and what does not come in time is a failure.
-//! Used by [`crate::side`].
+//! Invariant: every successful put is awaited at every watcher, and a delivery that does not arrive in time counts as a
+//! failure.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,19 +21,19 @@ use super::{Outcome, latency_histogram, nanoseconds};
 use crate::client::{Call, CallError, Caller, Channel, Messages, framed};
 use crate::template;
 
-/// How often the end looks whether everything has arrived.
-const TICK: Duration = Duration::from_millis(5);
+/// Interval between checks for outstanding deliveries at the end of a phase.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Puts under way to the watchers.
+/// Puts that have not yet reached all watchers.
 #[derive(Clone)]
 pub(crate) struct Deliveries(Arc<Mutex<Inner>>);
 
 struct Inner {
     watchers: u64,
-    /// By stamp: since when it counts, and at how many watchers it has not arrived.
+    /// By stamp: the start time, and the number of watchers that have not received the put.
     open: HashMap<u64, (Instant, u64)>,
     latency_ns: Histogram<u64>,
-    /// A watcher that ended, which none should.
+    /// The error of the first watch that ended unexpectedly.
     lost: Option<CallError>,
 }
 
@@ -44,14 +44,14 @@ impl Deliveries {
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    /// A put is being sent that counts from `since`.
+    /// Registers a put whose latency is measured from `since`.
     pub(crate) fn sent(&self, stamp: u64, since: Instant) {
         let mut inner = self.0.lock();
         let watchers = inner.watchers;
         inner.open.insert(stamp, (since, watchers));
     }
 
-    /// The put did not succeed: nobody can say whether it will be seen.
+    /// Stops tracking a failed put, which may or may not produce an event.
     pub(crate) fn forget(&self, stamp: u64) {
         self.0.lock().open.remove(&stamp);
     }
@@ -67,11 +67,11 @@ impl Deliveries {
         inner.latency_ns.saturating_record(nanoseconds(waited));
     }
 
-    /// Waits for what is under way, and turns an outcome that counts puts into one that counts deliveries.
+    /// Waits for outstanding deliveries, and converts an outcome that counts puts into one that counts deliveries.
     pub(crate) async fn settle(&self, puts: Outcome, timeout: Duration) -> Outcome {
         let until = Instant::now() + timeout;
         while Instant::now() < until && !self.0.lock().open.is_empty() {
-            tokio::time::sleep(TICK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let mut inner = self.0.lock();
         let missing = inner.open.drain().map(|(_, (_, watchers))| watchers).sum::<u64>();
@@ -88,7 +88,7 @@ impl Deliveries {
     }
 }
 
-/// Watches that are open; dropped, they end.
+/// Open watches, which end on drop.
 pub(crate) struct Watchers {
     pub(crate) deliveries: Deliveries,
     _tasks: JoinSet<()>,
@@ -107,8 +107,8 @@ impl Watchers {
             let mut caller = Caller::new(&channels[number % channels.len()]);
             let request = framed(&create_request(prefix));
             let mut messages = caller.open(Call::Watch, request, number / channels.len()).await?;
-            let created = Notice::decode(messages.next().await?);
-            if !created.is_ok_and(|notice| notice.created && !notice.canceled) {
+            let created = WatchResponseView::decode(messages.next().await?);
+            if !created.is_ok_and(|response| response.created && !response.canceled) {
                 return Err(CallError::Protocol("a watch was not created".to_owned()));
             }
             tasks.spawn(follow(messages, deliveries.clone()));
@@ -124,12 +124,12 @@ async fn follow(mut messages: Messages, deliveries: Deliveries) {
             Err(error) => break error,
         };
         let now = Instant::now();
-        let notice = match Notice::decode(message) {
-            Ok(notice) if notice.canceled => break CallError::Protocol("a watch was cancelled".to_owned()),
-            Ok(notice) => notice,
+        let response = match WatchResponseView::decode(message) {
+            Ok(response) if response.canceled => break CallError::Protocol("a watch was cancelled".to_owned()),
+            Ok(response) => response,
             Err(error) => break CallError::Protocol(format!("malformed message: {error}")),
         };
-        let pairs = notice.events.into_iter().filter_map(|event| event.pair);
+        let pairs = response.events.into_iter().filter_map(|event| event.pair);
         for stamp in pairs.filter_map(|pair| template::stamp_of(&pair.value)) {
             deliveries.arrived(stamp, now);
         }
@@ -143,10 +143,10 @@ fn create_request(prefix: &str) -> WatchRequest {
     WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) }
 }
 
-// What of a WatchResponse is looked at.
+// The fields of a WatchResponse that are used.
 
 #[derive(Clone, PartialEq, Message)]
-struct Notice {
+struct WatchResponseView {
     #[prost(bool, tag = "3")]
     created: bool,
     #[prost(bool, tag = "4")]
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_wants_more_streams_than_there_are_is_told() {
+    async fn exceeding_the_stream_limit_is_an_error() {
         let created = vec![0x18, 1];
         let server = start(move |_, _| Reply::Open(created.clone())).await;
         let first = Channel::connect(&[Arc::clone(&server)], 0).await.expect("a connection");

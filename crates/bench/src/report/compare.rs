@@ -1,7 +1,7 @@
-//! Medians over rounds, and the ratios of two sides.
+//! Medians over rounds, and ratios between two sides.
 //!
-//! Invariant: each figure is the median of itself, not the figure of a median round, and a figure missing in one round
-//! is missing in the median. Used by [`crate::run`] and [`crate::report`].
+//! Invariant: the median is taken separately for each figure. A figure that is missing in one round is missing in the
+//! result.
 
 use super::{Latency, Measurement};
 
@@ -40,7 +40,7 @@ fn ratio(a: Option<f64>, b: Option<f64>) -> Option<f64> {
     (b > 0.0).then(|| a / b)
 }
 
-/// One measurement out of several of the same: medians of the figures, sums of the counts.
+/// Combines rounds into one measurement: medians of the figures, sums of the counts.
 pub(crate) fn median_of_rounds(rounds: &[Measurement]) -> Measurement {
     let all = |pick: &dyn Fn(&Measurement) -> Option<f64>| {
         rounds.iter().map(pick).collect::<Option<Vec<_>>>().and_then(median)
@@ -75,7 +75,7 @@ pub(crate) fn median_of_rounds(rounds: &[Measurement]) -> Measurement {
     }
 }
 
-/// The middle value, or the mean of the two middle ones; none of none.
+/// The middle value, or the mean of the two middle values; `None` if there are no values.
 fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;

@@ -1,6 +1,6 @@
-//! The figures of a run, as numbers ([`Measurement`]), as a table and as JSON.
+//! The results of a run ([`Measurement`]), formatted as a table or as JSON.
 //!
-//! Invariant: a figure that could not be measured is absent (`-`, `null`), never zero. Used by [`crate::run`].
+//! Invariant: a figure that could not be measured is absent (`-`, `null`), never zero.
 
 pub(crate) mod compare;
 
@@ -36,14 +36,14 @@ pub(crate) struct Latency {
     pub(crate) max: f64,
 }
 
-/// What one workload did to one side.
+/// The results of one workload on one side.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Measurement {
     /// Successful operations per second.
     pub(crate) throughput: f64,
     /// Successful operations.
     pub(crate) operations: u64,
-    /// Operations without a good answer.
+    /// Failed operations.
     pub(crate) failed: u64,
     /// Successful operations without effect: reads that found nothing, swaps that lost.
     pub(crate) missed: u64,
@@ -150,12 +150,12 @@ impl Row {
     }
 }
 
-/// Everything to tell.
+/// The complete results of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
     /// One or two.
     pub(crate) sides: Vec<SideReport>,
-    /// In the order asked for.
+    /// In the order of `--workload`.
     pub(crate) rows: Vec<Row>,
     /// True if the user ended the run early.
     pub(crate) is_interrupted: bool,
@@ -188,7 +188,7 @@ impl Report {
         })
     }
 
-    /// A page to read.
+    /// The human-readable report.
     pub(crate) fn text(&self, plan: &Plan) -> String {
         let mut page = headline(plan);
         page.push_str(&self.table());
@@ -222,7 +222,7 @@ impl Report {
         aligned(&cells)
     }
 
-    /// What needs words: errors, operations without effect, operations not sent.
+    /// Notes on errors, operations without effect, and unsent operations.
     fn remarks(&self, workload: Workload, side: &SideReport, measurement: &Measurement) -> String {
         let name = workload.name();
         let name = if self.sides.len() > 1 { format!("{name} {}", side.name) } else { name.to_owned() };

@@ -1,4 +1,4 @@
-//! Figures from known outcomes, and the two forms of the report.
+//! Tests of the computed figures and of both output formats.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,8 +19,8 @@ struct Command {
 }
 
 fn plan(line: &str) -> Plan {
-    let words = std::iter::once("bench").chain(line.split_whitespace());
-    Plan::new(Command::try_parse_from(words).unwrap().bench).unwrap()
+    let args = std::iter::once("bench").chain(line.split_whitespace());
+    Plan::new(Command::try_parse_from(args).unwrap().bench).unwrap()
 }
 
 /// 1000 operations that took 1, 2, ... 1000 us, in half a second; two failed.

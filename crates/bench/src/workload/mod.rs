@@ -1,8 +1,8 @@
-//! What the load generator asks for: one [`Operation`] after the other, and what its answer must look like.
+//! Generates the [`Operation`]s of a workload and validates their responses.
 //!
-//! Invariant: an operation is ready to send, framing included. Requests whose length never changes are encoded once and
-//! only keys and value stamps are written into a copy ([`crate::template`]); compare-and-swap carries a revision of
-//! varying length and is encoded each time. Used by [`crate::load`].
+//! Invariant: an operation is ready to send, including its framing. Fixed-length requests are encoded once, and only
+//! keys and value stamps are written into a copy ([`crate::template`]). Compare-and-swap carries a revision of variable
+//! length, so it is encoded each time.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
@@ -47,7 +47,7 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    /// The word the user types for it.
+    /// The name used on the command line.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
@@ -78,11 +78,11 @@ pub(crate) struct Shape {
     pub(crate) range_keys: u64,
     /// Share of reads in [`Workload::Mixed`], in `0.0..=1.0`.
     pub(crate) read_ratio: f64,
-    /// Start of the random numbers.
+    /// Seed of the random number generator.
     pub(crate) seed: u64,
 }
 
-/// One request, and what is needed to understand its answer.
+/// One request, and what is needed to understand its response.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     /// A call that must succeed first.
@@ -93,10 +93,10 @@ pub(crate) struct Operation {
     pub(crate) call: Call,
     /// The request with its gRPC frame header.
     pub(crate) framed: Bytes,
-    answer: Expected,
+    expected: Expected,
 }
 
-/// What the answer to an operation is about.
+/// What the response to an operation is checked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Expected {
     Written { key: u64 },
@@ -105,12 +105,12 @@ enum Expected {
     Swapped { key: u64 },
 }
 
-/// How a successful answer counts.
+/// How a successful response counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
-    /// As asked.
+    /// The operation had its intended effect.
     Done,
-    /// A correct answer without effect: a read that found less than the key space holds, a swap that lost.
+    /// A valid response without effect: a read that found fewer keys than requested, or a swap that lost.
     Missed,
 }
 
@@ -120,7 +120,7 @@ pub(crate) struct Generator {
     workload: Option<Workload>,
     picker: Picker,
     prng: Prng,
-    /// Names leases: others in each run, since those of the last one may still be there.
+    /// Generates lease IDs. They differ between runs, because leases of an earlier run may still exist.
     leases: Prng,
     sequence: u64,
     templates: Templates,
@@ -145,7 +145,7 @@ impl Generator {
         }
     }
 
-    /// Turns to another workload.
+    /// Switches to another workload.
     pub(crate) fn select(&mut self, workload: Workload) {
         // A range must start where enough keys follow.
         let starts = match workload {
@@ -184,46 +184,46 @@ impl Generator {
         }
     }
 
-    fn operation(&self, call: Call, framed: Bytes, answer: Expected) -> Operation {
-        Operation { before: None, stamp: self.sequence, call, framed, answer }
+    fn operation(&self, call: Call, framed: Bytes, expected: Expected) -> Operation {
+        Operation { before: None, stamp: self.sequence, call, framed, expected }
     }
 
-    /// An operation that any single healthy server can answer.
+    /// An operation that any single healthy server can serve.
     pub(crate) fn probe(&self) -> Operation {
         self.stale_get(0)
     }
 
-    /// Judges an answer, and remembers its revision.
+    /// Validates a response and records its revision.
     ///
     /// # Errors
-    /// [`CallError::Protocol`] if the message is not what the call answers with.
-    pub(crate) fn settle(&mut self, operation: &Operation, answer: Bytes) -> Result<Effect, CallError> {
-        match operation.answer {
+    /// [`CallError::Protocol`] if the message is not a valid response to the call.
+    pub(crate) fn settle(&mut self, operation: &Operation, response: Bytes) -> Result<Effect, CallError> {
+        match operation.expected {
             Expected::Written { key } => {
-                let answer = WriteAnswer::decode(answer).map_err(|error| malformed(&error))?;
-                self.remember(key, answer.revision()?);
+                let response = WriteResponseView::decode(response).map_err(|error| malformed(&error))?;
+                self.remember(key, response.revision()?);
                 Ok(Effect::Done)
             }
             Expected::Read { keys } => {
-                let answer = ReadAnswer::decode(answer).map_err(|error| malformed(&error))?;
-                let found = answer.pairs.len() as u64;
+                let response = ReadResponseView::decode(response).map_err(|error| malformed(&error))?;
+                let found = response.pairs.len() as u64;
                 Ok(if found == keys { Effect::Done } else { Effect::Missed })
             }
             Expected::WrittenTwo { first, second } => {
-                let answer = TxnAnswer::decode(answer).map_err(|error| malformed(&error))?;
-                let revision = answer.revision()?;
+                let response = TxnResponseView::decode(response).map_err(|error| malformed(&error))?;
+                let revision = response.revision()?;
                 self.remember(first, revision);
                 self.remember(second, revision);
                 Ok(Effect::Done)
             }
             Expected::Swapped { key } => {
-                let answer = TxnAnswer::decode(answer).map_err(|error| malformed(&error))?;
-                if answer.succeeded {
-                    self.remember(key, answer.revision()?);
+                let response = TxnResponseView::decode(response).map_err(|error| malformed(&error))?;
+                if response.succeeded {
+                    self.remember(key, response.revision()?);
                     return Ok(Effect::Done);
                 }
-                // The else branch read the key: the next swap of it knows better.
-                let pair = answer.responses.first().and_then(|response| response.range.as_ref()?.pairs.first());
+                // The failure branch read the key, so the next swap uses its current revision.
+                let pair = response.responses.first().and_then(|response| response.range.as_ref()?.pairs.first());
                 self.remember(key, pair.map_or(0, |pair| pair.mod_revision));
                 Ok(Effect::Missed)
             }
@@ -255,15 +255,15 @@ impl Generator {
     }
 
     fn grant_and_put(&mut self, number: u64) -> Operation {
-        // The client names the lease, so that the put is ready before the grant is answered.
+        // The client chooses the lease ID, so the put can be encoded before the grant completes.
         let id = i64::try_from(self.leases.next_u64() >> 1).expect("63 bits").max(1);
         let grant = LeaseGrantRequest { ttl: LEASE_TTL_SECONDS, id };
         let key = self.shape.keys.key(number).into();
         let put =
             PutRequest { key, value: self.templates.value(self.sequence).into(), lease: id, ..Default::default() };
         let before = Some((Call::LeaseGrant, framed(&grant)));
-        let answer = Expected::Written { key: number };
-        Operation { before, ..self.operation(Call::Put, framed(&put), answer) }
+        let expected = Expected::Written { key: number };
+        Operation { before, ..self.operation(Call::Put, framed(&put), expected) }
     }
 
     fn swap(&self, number: u64) -> Operation {
@@ -290,7 +290,7 @@ impl Generator {
     fn remember(&mut self, key: u64, revision: i64) {
         let slot = usize::try_from(key).ok().and_then(|key| self.revisions.get_mut(key));
         if let Some(slot) = slot {
-            // Answers of concurrent writes may arrive in either order; a key's revision only grows.
+            // Responses of concurrent writes may arrive in either order; a key's revision only grows.
             *slot = (*slot).max(revision);
         }
     }
@@ -346,8 +346,8 @@ fn malformed(error: &prost::DecodeError) -> CallError {
     CallError::Protocol(format!("malformed message: {error}"))
 }
 
-// Views of the answers with only the fields looked at: prost skips all others without copying them, which is most of
-// the cost of a range. Field numbers are those of rpc.proto.
+// Views of the responses with only the fields that are used. prost skips the others without copying them, which saves
+// most of the cost of a range. Field numbers are those of rpc.proto.
 
 #[derive(Clone, PartialEq, Message)]
 struct Header {
@@ -356,12 +356,12 @@ struct Header {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WriteAnswer {
+struct WriteResponseView {
     #[prost(message, optional, tag = "1")]
     header: Option<Header>,
 }
 
-impl WriteAnswer {
+impl WriteResponseView {
     fn revision(&self) -> Result<i64, CallError> {
         revision_of(self.header.as_ref())
     }
@@ -374,34 +374,34 @@ struct Pair {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct ReadAnswer {
+struct ReadResponseView {
     #[prost(message, repeated, tag = "2")]
     pairs: Vec<Pair>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct InnerAnswer {
+struct InnerResponseView {
     #[prost(message, optional, tag = "1")]
-    range: Option<ReadAnswer>,
+    range: Option<ReadResponseView>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct TxnAnswer {
+struct TxnResponseView {
     #[prost(message, optional, tag = "1")]
     header: Option<Header>,
     #[prost(bool, tag = "2")]
     succeeded: bool,
     #[prost(message, repeated, tag = "3")]
-    responses: Vec<InnerAnswer>,
+    responses: Vec<InnerResponseView>,
 }
 
-impl TxnAnswer {
+impl TxnResponseView {
     fn revision(&self) -> Result<i64, CallError> {
         revision_of(self.header.as_ref())
     }
 }
 
-/// The revision of a write; every service fills the header of these answers.
+/// The revision of a write; every service fills the header of these responses.
 fn revision_of(header: Option<&Header>) -> Result<i64, CallError> {
     let revision = header.map_or(0, |header| header.revision);
     if revision <= 0 {

@@ -1,4 +1,4 @@
-//! Every request is decoded with the real messages, and every answer made from them.
+//! Tests that decode each request, and build each response, with the full generated message types.
 
 use api::etcdserverpb::{
     LeaseGrantRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest,

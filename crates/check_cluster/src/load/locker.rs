@@ -1,8 +1,8 @@
-//! One client that takes locks, one after the other, and writes under their tokens: it gives a lock back, revokes its
-//! lease, or sleeps past the end of it, and then writes once more, because nobody has told it anything.
+//! A client that repeatedly takes a lock and writes with its token. It then releases the lock, revokes its lease or
+//! sleeps until the lease expires, and writes once more as if it still held the lock.
 //!
-//! Invariant: the fenced keys are written under tokens alone, with the token as value. What the lock service does with
-//! its own keys is not recorded; it shows in the answers, in watches, and in who may write.
+//! Invariant: fenced keys are written only with a token, and the token is the value. The lock service's own writes are
+//! not recorded; they are inferred from responses, from watches and from which writes succeed.
 
 use std::time::Duration;
 
@@ -21,14 +21,14 @@ pub(crate) const FENCED: &str = "fence/";
 const LOCK_COUNT: u64 = 2;
 /// Seconds a lease is granted for. A server may give more.
 const TTL_S: std::ops::Range<u64> = 2..4;
-/// Most writes of a holder before it gives the lock back.
+/// Maximum number of writes before a holder releases the lock.
 const WRITES_MAX: u64 = 4;
-/// Time between two of them, and between two looks at whether the load is over.
+/// Delay between writes, and between checks for the end of the load.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Pause after a cluster that grants no lease.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Delay after a failed lease grant.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// A lock that this client was told it holds.
+/// A lock that was granted to this client.
 struct Held {
     fenced: Bytes,
     key: Bytes,
@@ -42,20 +42,20 @@ struct Held {
 pub(crate) async fn hold(mut worker: Worker) {
     while !worker.shared().is_over() {
         let ttl = (TTL_S.start + worker.below(TTL_S.end - TTL_S.start)).cast_signed();
-        let grant = worker.ask(Request::Lease(Lease::Grant { id: 0, ttl })).await;
+        let grant = worker.call(Request::Lease(Lease::Grant { id: 0, ttl })).await;
         let Some((_, Response::Lease { id: lease, ttl: ttl_s })) = grant else {
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
             continue;
         };
         let lock = worker.below(LOCK_COUNT);
         let name = worker.shared().key(&format!("{LOCKS}{lock}"));
-        // Who waits does not renew: at times the lease ends first.
-        let acquired = worker.ask(Request::Lock(Lock::Acquire { name, lease })).await;
+        // The lease is not renewed while waiting, so it sometimes expires first.
+        let acquired = worker.call(Request::Lock(Lock::Acquire { name, lease })).await;
         if let Some((_, Response::Lock { key, token })) = acquired {
             let fenced = worker.shared().key(&format!("{FENCED}{lock}"));
             use_lock(&mut worker, &Held { fenced, key, token, lease, ttl_s }).await;
         }
-        worker.ask(Request::Lease(Lease::Revoke { id: lease })).await;
+        worker.call(Request::Lease(Lease::Revoke { id: lease })).await;
     }
 }
 
@@ -69,50 +69,50 @@ async fn use_lock(worker: &mut Worker, held: &Held) {
         }
         sleep(PAUSE).await;
         if worker.below(2) == 0 {
-            worker.ask(Request::Lease(Lease::KeepAlive { id: held.lease })).await;
+            worker.call(Request::Lease(Lease::KeepAlive { id: held.lease })).await;
         }
     }
     match worker.below(6) {
-        0 => drop(worker.ask(Request::Lease(Lease::Revoke { id: held.lease })).await),
-        1 => sleep_past_the_end(worker, held).await,
+        0 => drop(worker.call(Request::Lease(Lease::Revoke { id: held.lease })).await),
+        1 => sleep_past_expiry(worker, held).await,
         _ => release(worker, held).await,
     }
-    // So that of all writes of one value at most one is unknown.
+    // This ensures that at most one write of each value has an unknown outcome.
     if written.is_some() {
         write(worker, held).await;
     }
-    // It may be gone by now, or belong to the next.
+    // The lock may already be released, or belong to the next holder.
     release(worker, held).await;
     for name in [LOCKS, FENCED] {
         let range = worker.shared().range(name);
-        worker.ask(Request::Range(range)).await;
+        worker.call(Request::Range(range)).await;
     }
 }
 
 async fn release(worker: &mut Worker, held: &Held) {
-    worker.ask(Request::Lock(Lock::Release { key: held.key.clone() })).await;
+    worker.call(Request::Lock(Lock::Release { key: held.key.clone() })).await;
 }
 
-async fn sleep_past_the_end(worker: &Worker, held: &Held) {
-    let until = Instant::now() + Duration::from_secs(held.ttl_s.max(1).unsigned_abs()) + RETRY_PAUSE;
+async fn sleep_past_expiry(worker: &Worker, held: &Held) {
+    let until = Instant::now() + Duration::from_secs(held.ttl_s.max(1).unsigned_abs()) + RETRY_BACKOFF;
     while Instant::now() < until && !worker.shared().is_over() {
         sleep(PAUSE).await;
     }
 }
 
-/// Writes the token, under a transaction's condition or a fence; says whether that was done, if it is known.
+/// Writes the token, guarded by a comparison or a fence. Returns whether the write was applied, if known.
 async fn write(worker: &mut Worker, held: &Held) -> Option<bool> {
     let target = CompareTarget::Create(held.token);
     let guard = Compare { key: held.key.clone(), range_end: Bytes::default(), result: CompareResult::Equal, target };
     let put = Put { key: held.fenced.clone(), value: held.token.to_string().into(), ..Put::default() };
     let mut txn = Txn { compares: vec![guard], success: vec![Op::Put(put)], failure: Vec::new() };
-    let answer = if worker.below(2) == 0 {
-        worker.ask_fenced(txn).await
+    let response = if worker.below(2) == 0 {
+        worker.call_fenced(txn).await
     } else {
         txn.failure.push(Op::Range(Range { key: held.fenced.clone(), ..Range::default() }));
-        worker.ask(Request::Txn(txn)).await
+        worker.call(Request::Txn(txn)).await
     };
-    match answer {
+    match response {
         Some((_, Response::Txn { succeeded, .. })) => Some(succeeded),
         _ => None,
     }

@@ -1,7 +1,7 @@
-//! The load: what the clients share, and how it begins and ends.
+//! The state that the clients share, and the start and end of the load.
 //!
-//! Invariant: the history has everything that touched the keys of the run: the clients' requests, and at the end a read
-//! of all that is left, by which a lost write shows even if no client came back to it.
+//! Invariant: the history contains every request that touched the run's keys. It ends with a read of all remaining
+//! keys, which exposes a lost write even if no client read it again.
 
 mod lease_holder;
 mod locker;
@@ -34,8 +34,8 @@ pub(crate) const PAIRS: u64 = 50;
 /// Keys of the long fork.
 pub(crate) const FORKS_MAX: u64 = 100;
 
-/// How long to wait for a cluster that answers, at the start and at the end.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for the cluster to respond, at the start and at the end.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the clients share; all run on one thread.
 pub(crate) struct Shared {
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     names: Names,
     /// The store's revision before the run.
     pub(crate) start_revision: Revision,
-    /// The highest revision of any answer.
+    /// The highest revision of any response.
     pub(crate) newest: Cell<Revision>,
     over: Cell<bool>,
     closing: Cell<bool>,
@@ -58,25 +58,25 @@ pub(crate) struct Shared {
 /// How the keys of a run are named.
 #[derive(Debug, Clone)]
 pub(crate) struct Names {
-    /// What all of them begin with.
+    /// The prefix of all keys.
     pub(crate) prefix: String,
-    /// Each key is a directory of its own, so that they lie in several partitions where there are any.
-    pub(crate) are_apart: bool,
+    /// Whether each key is its own directory, so that keys fall into different partitions if there are several.
+    pub(crate) are_spread: bool,
 }
 
 impl Names {
-    /// A run of its own, now.
-    pub(crate) fn new(run: &str, are_apart: bool) -> Self {
+    /// Creates the naming scheme for the run with this ID.
+    pub(crate) fn new(run: &str, are_spread: bool) -> Self {
         Self {
-            prefix: if are_apart { format!("sinew-check:{run}:") } else { format!("sinew-check/{run}/") },
-            are_apart,
+            prefix: if are_spread { format!("sinew-check:{run}:") } else { format!("sinew-check/{run}/") },
+            are_spread,
         }
     }
 
-    /// A key, or what all keys begin with whose names begin like this: then it ends in a slash.
+    /// Returns the key for `name`, or a key prefix if `name` ends in a slash.
     fn key(&self, name: &str) -> Bytes {
         let prefix = &self.prefix;
-        match self.are_apart {
+        match self.are_spread {
             false => format!("{prefix}{name}").into(),
             true if name.ends_with('/') => format!("{prefix}{}", name.replace('/', ":")).into(),
             true => format!("{prefix}{}/", name.replace('/', ":")).into(),
@@ -84,7 +84,7 @@ impl Names {
     }
 }
 
-/// What the header of the history says about a run.
+/// Builds the history header for a run.
 pub(crate) fn header(endpoints: &[String], names: &Names, start_revision: i64) -> Header {
     let under = |name: &str| names.key(&format!("{name}/"));
     let total = 100 * ACCOUNTS.cast_signed();
@@ -131,7 +131,7 @@ impl Shared {
 
     /// Whether most of the load is to be transactions over several keys.
     pub(crate) const fn wants_transactions(&self) -> bool {
-        self.names.are_apart
+        self.names.are_spread
     }
 
     /// All keys that begin with `name`, which ends in a slash.
@@ -155,19 +155,19 @@ impl Shared {
         self.over.get()
     }
 
-    /// Whether everything has been written, so that watches can be asked for the rest.
+    /// Whether all writers have finished, so that the watches can be drained.
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.get()
     }
 }
 
-/// Those who work, by what they wait for.
+/// The client tasks, grouped by when they stop.
 pub(crate) struct Clients {
-    /// Until nothing more is to be written.
+    /// These run until the load is over.
     writers: Vec<JoinHandle<()>>,
-    /// Until everything has been written.
+    /// These run until all writers have finished.
     watchers: Vec<JoinHandle<()>>,
-    /// A number no client has.
+    /// An unused client number.
     next: u64,
 }
 
@@ -176,7 +176,7 @@ pub(crate) async fn start(shared: &Rc<Shared>, arguments: &ClusterArgs) -> Resul
     let ClusterArgs { clients, watchers, lease_holders, lock_holders, seed, .. } = *arguments;
     let mut prng = Prng::new(seed);
     let mut first = Worker::new(Rc::clone(shared), clients, prng.next_u64());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     while !first.open_bank().await {
         if Instant::now() > deadline {
             return Err("no endpoint accepts writes; check that the cluster is healthy".to_owned());
@@ -194,35 +194,35 @@ pub(crate) async fn start(shared: &Rc<Shared>, arguments: &ClusterArgs) -> Resul
     Ok(Clients { writers, watchers, next })
 }
 
-/// Lets the clients finish and reads what is left. Says whether the cluster answered.
+/// Waits for the clients and reads the remaining keys. Returns whether the cluster responded.
 pub(crate) async fn finish(shared: &Rc<Shared>, clients: Clients) -> bool {
     shared.over.set(true);
     for client in clients.writers {
-        // A client that panicked has said so on standard error; the history up to there is still true.
+        // A panic was already reported on standard error, and the history up to that point is still valid.
         let _ = client.await;
     }
     shared.recorder.close_gap();
     shared.closing.set(true);
     for client in clients.watchers {
-        // The same.
+        // A panic is ignored for the same reason.
         let _ = client.await;
     }
     let mut reader = Worker::new(Rc::clone(shared), clients.next, 0);
     let names = ["key/", "list/", "bank/", "pair/", "fork/", lease_holder::KEYS, locker::LOCKS, locker::FENCED];
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     for name in names {
-        while reader.ask(Request::Range(shared.range(name))).await.is_none() {
+        while reader.call(Request::Range(shared.range(name))).await.is_none() {
             if Instant::now() > deadline {
                 return false;
             }
             sleep(Duration::from_millis(50)).await;
         }
     }
-    // What each node has by itself, asked once: some may be down.
+    // Read each node's local state. Try only once, because some may be down.
     for node in 0..shared.endpoints.len() as u64 {
         let mut reader = Worker::new(Rc::clone(shared), node, 0).on_connection(u64::MAX / 2);
         let range = Range { level: Level::Serializable, ..shared.range("key/") };
-        reader.ask(Request::Range(range)).await;
+        reader.call(Request::Range(range)).await;
     }
     true
 }

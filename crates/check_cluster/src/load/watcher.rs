@@ -1,8 +1,8 @@
-//! One client that watches: one watch after the other, from now on, from the past, or on where the last one ended, at
-//! another endpoint after each failure and at times without one.
+//! A client that runs one watch after another. Each starts at the current revision, at a past revision, or where the
+//! previous one ended. The client switches endpoints after each failure, and sometimes at random.
 //!
-//! Invariant: every watch that stood is recorded with all that it delivered, once, when it is over. A watch is over
-//! after some time or so many events, so memory does not grow with the run.
+//! Invariant: every established watch is recorded once, when it ends, with all of its events. A watch is limited in
+//! time and in events, so memory does not grow with the run.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use crate::convert;
 use crate::recorder::Caller;
 
 /// Pause after an endpoint that could not be reached.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Time between two looks at whether the watch is to end.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+/// Interval between checks whether the watch should end.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a watch lasts.
 const LIFE_MS: std::ops::Range<u64> = 500..4000;
-/// Events after which a watch has enough.
+/// Number of events after which a watch ends.
 const EVENTS_MAX: usize = 1000;
-/// How long to wait for the rest when everything has been written.
-const REST_PATIENCE: Duration = Duration::from_secs(3);
+/// How long to wait for the remaining events after the last write.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client that watches.
 pub(crate) struct Watcher {
@@ -47,7 +47,7 @@ impl Watcher {
         while !self.shared.is_closing() {
             let is_broken = self.one_watch().await;
             if is_broken {
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
             }
             if is_broken || self.prng.below(2) == 0 {
                 self.caller.node = (self.caller.node + 1) % self.shared.endpoints.len() as u64;
@@ -56,7 +56,7 @@ impl Watcher {
         }
     }
 
-    /// Watches once; says whether the endpoint failed.
+    /// Runs one watch and returns whether the endpoint failed.
     async fn one_watch(&mut self) -> bool {
         let endpoint = &self.shared.endpoints[self.caller.node as usize];
         let Ok(connection) = Connection::open(&self.shared.settings, endpoint).await else { return true };
@@ -65,8 +65,8 @@ impl Watcher {
         let Ok(mut stream) = connection.watch(&watch).await else { return true };
         let mut batches = Vec::new();
         let is_broken = self.follow(&mut stream, &mut batches).await;
-        self.learn(&batches);
-        // Of a watch that was never said to stand nothing is known.
+        self.advance(&batches);
+        // A watch that received no response is not recorded.
         if let Some(revision) = batches.iter().map(|batch| batch.revision).max() {
             let outcome = Outcome::Done { revision, response: Response::Watch { batches } };
             self.shared.recorder.add(self.caller, invoked, Request::Watch(watch), outcome);
@@ -76,7 +76,7 @@ impl Watcher {
 
     /// What to watch, and from where.
     fn choose(&mut self) -> Watch {
-        // Each client watches the same keys all the time, so that its watches can go on where another one ended.
+        // Each client always watches the same keys, so that a watch can resume where the previous one ended.
         let names = ["", "key/", lease_holder::KEYS];
         let range = self.shared.range(names[(self.caller.client % names.len() as u64) as usize]);
         let first = self.shared.start_revision + 1;
@@ -93,7 +93,7 @@ impl Watcher {
         Watch { key: range.key, range_end: range.range_end, start_revision, prev_kv, ..Watch::default() }
     }
 
-    /// Takes what comes until the watch has lasted long enough; says whether it broke before.
+    /// Receives events until the watch reaches a limit. Returns whether it failed before that.
     async fn follow(&mut self, stream: &mut WatchStream, batches: &mut Vec<WatchBatch>) -> bool {
         let life = LIFE_MS.start + self.prng.below(LIFE_MS.end - LIFE_MS.start);
         let mut until = Instant::now() + Duration::from_millis(life);
@@ -101,10 +101,10 @@ impl Watcher {
         while events < EVENTS_MAX && Instant::now() < until {
             if self.shared.is_closing() && !is_last {
                 is_last = true;
-                until = Instant::now() + REST_PATIENCE;
-                stream.ask_progress();
+                until = Instant::now() + DRAIN_TIMEOUT;
+                stream.request_progress();
             }
-            let response = match timeout(LOOK_INTERVAL, stream.responses.message()).await {
+            let response = match timeout(POLL_INTERVAL, stream.responses.message()).await {
                 Err(_) => continue,
                 Ok(Ok(Some(response))) => response,
                 Ok(Ok(None) | Err(_)) => return true,
@@ -115,24 +115,24 @@ impl Watcher {
             events += count;
             match (is_end, is_created, count) {
                 (true, ..) => return true,
-                // It has told how far it is, which is all there is to wait for.
+                // The progress notification confirms that there is nothing left to receive.
                 (false, false, 0) if is_last => return false,
-                _ if self.prng.below(50) == 0 => stream.ask_progress(),
+                _ if self.prng.below(50) == 0 => stream.request_progress(),
                 _ => {}
             }
         }
         false
     }
 
-    /// Remembers from where to go on.
-    fn learn(&mut self, batches: &[WatchBatch]) {
+    /// Records the revision to resume from.
+    fn advance(&mut self, batches: &[WatchBatch]) {
         for batch in batches {
-            let told = match (batch.events.last(), batch.compact_revision) {
+            let next = match (batch.events.last(), batch.compact_revision) {
                 (Some(last), _) => last.revision() + 1,
                 (None, 0) if batch.cancelled.is_none() && !batch.created => batch.revision + 1,
                 (None, floor) => floor,
             };
-            self.next = self.next.max(told);
+            self.next = self.next.max(next);
         }
     }
 }

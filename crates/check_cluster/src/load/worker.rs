@@ -1,7 +1,7 @@
-//! One client of the load: one request in flight, another endpoint after each failure.
+//! A client of the load. It has one request in flight, and switches endpoints after each failure.
 //!
-//! Invariant: every request that leaves is recorded with its answer, exactly once. All keys begin with the prefix of
-//! the run. Values are unique, so that an answer tells which write it saw.
+//! Invariant: every request that is sent is recorded exactly once, with its outcome. All keys have the run's prefix.
+//! Values are unique, so a response identifies the write that it observed.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::connection::Connection;
 use crate::recorder::Caller;
 
 /// Pause after an endpoint that could not be reached.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A client.
 pub(crate) struct Worker {
@@ -28,7 +28,7 @@ pub(crate) struct Worker {
     connection: Option<Connection>,
     /// The number of the next value.
     next: u64,
-    /// The last revision it was told of.
+    /// The highest revision that this client has received.
     seen: Revision,
 }
 
@@ -68,17 +68,17 @@ impl Worker {
         }
     }
 
-    /// Asks; `None` if the answer is not there or is a refusal.
-    pub(crate) async fn ask(&mut self, request: Request) -> Option<(Revision, Response)> {
-        self.ask_by(request, false).await
+    /// Sends and records a request. Returns `None` if it failed or its outcome is unknown.
+    pub(crate) async fn call(&mut self, request: Request) -> Option<(Revision, Response)> {
+        self.send_and_record(request, false).await
     }
 
-    /// The same for a write under a token, with the token in the request's metadata.
-    pub(crate) async fn ask_fenced(&mut self, txn: Txn) -> Option<(Revision, Response)> {
-        self.ask_by(Request::Txn(txn), true).await
+    /// Like [`Self::call`], for a write that carries its fencing token as metadata.
+    pub(crate) async fn call_fenced(&mut self, txn: Txn) -> Option<(Revision, Response)> {
+        self.send_and_record(Request::Txn(txn), true).await
     }
 
-    async fn ask_by(&mut self, request: Request, is_fenced: bool) -> Option<(Revision, Response)> {
+    async fn send_and_record(&mut self, request: Request, is_fenced: bool) -> Option<(Revision, Response)> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
@@ -86,8 +86,8 @@ impl Worker {
                 match Connection::open(&self.shared.settings, endpoint).await {
                     Ok(connection) => connection,
                     Err(_) => {
-                        self.move_on();
-                        sleep(RETRY_PAUSE).await;
+                        self.next_endpoint();
+                        sleep(RETRY_BACKOFF).await;
                         return None;
                     }
                 }
@@ -101,8 +101,8 @@ impl Worker {
         self.shared.recorder.add(self.caller, invoked, request, answer.outcome.clone());
         if answer.is_broken {
             drop(connection);
-            self.move_on();
-            sleep(RETRY_PAUSE).await;
+            self.next_endpoint();
+            sleep(RETRY_BACKOFF).await;
         } else {
             self.connection = Some(connection);
         }
@@ -116,8 +116,8 @@ impl Worker {
         }
     }
 
-    /// Turns to the next endpoint.
-    fn move_on(&mut self) {
+    /// Switches to the next endpoint.
+    fn next_endpoint(&mut self) {
         self.caller.node = (self.caller.node + 1) % self.shared.endpoints.len() as u64;
         self.caller.connection += 1;
     }
@@ -137,7 +137,7 @@ impl Worker {
             25..=32 => {
                 let prev_kv = self.prng.below(2) == 0;
                 let delete = DeleteRange { key, prev_kv, ..DeleteRange::default() };
-                self.ask(Request::DeleteRange(delete)).await;
+                self.call(Request::DeleteRange(delete)).await;
             }
             33..=47 => self.get(single(key)).await,
             48..=55 => self.get_weakly(single(key)).await,
@@ -162,10 +162,10 @@ impl Worker {
     }
 
     async fn get(&mut self, range: Range) {
-        self.ask(Request::Range(range)).await;
+        self.call(Request::Range(range)).await;
     }
 
-    /// Reads at one of the levels below strict. A session goes on from what any client has seen, at any member.
+    /// Reads at a level weaker than strict. A session read requires the highest revision that any client has seen.
     async fn get_weakly(&mut self, range: Range) {
         let level = match self.prng.below(3) {
             0 => Level::Session { min_revision: self.shared.newest.get() },
@@ -177,25 +177,25 @@ impl Worker {
 
     async fn put(&mut self, key: Bytes, prev_kv: bool) {
         let value = self.value();
-        self.ask(Request::Put(Put { key, value, prev_kv, ..Put::default() })).await;
+        self.call(Request::Put(Put { key, value, prev_kv, ..Put::default() })).await;
     }
 
     /// Reads the pairs of a range.
     async fn read(&mut self, range: Range) -> Option<Vec<KeyValue>> {
-        match self.ask(Request::Range(range)).await? {
+        match self.call(Request::Range(range)).await? {
             (_, Response::Range { kvs, .. }) => Some(kvs),
             _ => None,
         }
     }
 
-    /// Changes a key unless somebody else did since it was read.
+    /// Writes a key unless another client has changed it since it was read.
     async fn swap(&mut self, key: Bytes) {
         let Some(pairs) = self.read(single(key.clone())).await else { return };
         let revision = pairs.first().map_or(0, |pair| pair.mod_revision);
         let value = self.value();
         let compares = vec![unchanged(&key, revision)];
         let failure = vec![Op::Range(single(key.clone()))];
-        self.ask(Request::Txn(Txn { compares, success: vec![put_op(key, value)], failure })).await;
+        self.call(Request::Txn(Txn { compares, success: vec![put_op(key, value)], failure })).await;
     }
 
     /// Reads some lists and appends to some of them, as one transaction.
@@ -220,17 +220,17 @@ impl Worker {
                 txn.success.push(put_op(key, longer.into()));
             }
         }
-        self.ask(Request::Txn(txn)).await;
+        self.call(Request::Txn(txn)).await;
     }
 
-    /// Opens the bank; says whether it is open.
+    /// Creates the accounts and returns whether they exist.
     pub(crate) async fn open_bank(&mut self) -> bool {
         let first = self.shared.key("bank/0");
         let compares = vec![unchanged(&first, 0)];
         let account = |account: u64| put_op(self.shared.key(&format!("bank/{account}")), "100".into());
         let success = (0..ACCOUNTS).map(account).collect();
         let failure = vec![Op::Range(self.shared.range("bank/"))];
-        self.ask(Request::Txn(Txn { compares, success, failure })).await.is_some()
+        self.call(Request::Txn(Txn { compares, success, failure })).await.is_some()
     }
 
     /// Moves money between two accounts.
@@ -247,10 +247,11 @@ impl Worker {
             txn.compares.push(unchanged(&pair.key, pair.mod_revision));
             txn.success.push(put_op(pair.key.clone(), (balance + amount).to_string().into()));
         }
-        self.ask(Request::Txn(txn)).await;
+        self.call(Request::Txn(txn)).await;
     }
 
-    /// Creates one key of a pair if it sees neither; of every other pair, if it sees nothing where both would be.
+    /// Creates one key of a pair if neither exists. Even pairs compare both keys; odd pairs compare the range that
+    /// would contain them.
     async fn create_one_of_a_pair(&mut self) {
         let pair = self.prng.below(PAIRS);
         let stem = format!("pair/{pair}");
@@ -263,15 +264,16 @@ impl Worker {
             vec![Compare { range_end, ..unchanged(&key, 0) }]
         };
         let failure = keys.iter().map(|key| Op::Range(single(key.clone()))).collect();
-        self.ask(Request::Txn(Txn { compares, success: vec![put_op(chosen, "1".into())], failure })).await;
+        self.call(Request::Txn(Txn { compares, success: vec![put_op(chosen, "1".into())], failure })).await;
     }
 
-    /// Creates a key that stays, or looks at those that are there.
+    /// Creates a key that is never deleted, or reads all such keys.
     async fn fork(&mut self) {
         if self.prng.below(2) == 0 {
             let key = self.shared.key(&format!("fork/{}", self.prng.below(FORKS_MAX)));
             let compares = vec![unchanged(&key, 0)];
-            self.ask(Request::Txn(Txn { compares, success: vec![put_op(key, "1".into())], failure: Vec::new() })).await;
+            self.call(Request::Txn(Txn { compares, success: vec![put_op(key, "1".into())], failure: Vec::new() }))
+                .await;
             return;
         }
         let level = if self.prng.below(2) == 0 { Level::Strict } else { Level::Serializable };

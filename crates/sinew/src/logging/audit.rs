@@ -1,4 +1,4 @@
-//! The file of the audit log: rotated and opened again like the log of the program.
+//! The audit log file, which is rotated and reopened like the server log.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::Rotation;
 use super::file::LogFile;
 
-/// Shared by the writer and by whoever hears of a rotation.
+/// Shared by the writer and the SIGHUP handler.
 #[derive(Clone)]
 pub(crate) struct AuditFile(Arc<Mutex<LogFile>>);
 
@@ -18,7 +18,7 @@ impl AuditFile {
         LogFile::open(path, Some(rotation)).map(|file| Self(Arc::new(Mutex::new(file))))
     }
 
-    /// Goes on in the file that has the name now.
+    /// Reopens the file by name.
     pub(crate) fn reopen(&self) {
         if let Err(error) = self.0.lock().reopen() {
             tracing::warn!(%error, "cannot reopen the audit log; continuing with the old file");

@@ -1,7 +1,7 @@
-//! A log file: opened again when somebody has moved it away, and moved away by itself when it is full.
+//! A log file that rotates itself when full, and can be reopened after external rotation.
 //!
-//! Rotation is etcd's (`--enable-log-rotation`), with its settings and its names for old files, `etcd-TIME.log` beside
-//! `etcd.log`, so that what looks after those files goes on doing so.
+//! Rotation follows etcd (`--enable-log-rotation`) in its settings and in naming old files `etcd-TIME.log` next to
+//! `etcd.log`, so existing tools for those files keep working.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -13,11 +13,11 @@ use serde::Deserialize;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime as _;
 
-/// The size of a file if none is given, in megabytes.
+/// Default maximum file size, in megabytes.
 const SIZE_DEFAULT_MB: u64 = 100;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// When a file is full, and what becomes of the old ones: `--log-rotation-config-json`.
+/// The settings of `--log-rotation-config-json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rotation {
     bytes_max: u64,
@@ -33,7 +33,7 @@ impl Rotation {
     /// megabytes, days and files; 0 is the default size, and no limit for the others.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns a message that describes the invalid setting.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         #[derive(Deserialize, Default)]
         #[serde(default)]
@@ -49,7 +49,7 @@ impl Rotation {
                  {{\"maxsize\": 100, \"maxbackups\": 5}}"
             )
         };
-        // As etcd does, names are taken in capitals too.
+        // As in etcd, keys are case-insensitive.
         let object: serde_json::Map<String, serde_json::Value> = serde_json::from_str(text).map_err(wrong)?;
         let object = object.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
         let settings: Settings = serde_json::from_value(serde_json::Value::Object(object)).map_err(wrong)?;
@@ -74,7 +74,7 @@ pub(super) struct LogFile {
 impl LogFile {
     pub(super) fn open(path: PathBuf, rotation: Option<Rotation>) -> io::Result<Self> {
         let (file, bytes) = append_to(&path)?;
-        // Nobody may move /dev/null away.
+        // Never rotate a device such as /dev/null.
         let rotation = if file.metadata()?.is_file() { rotation } else { None };
         Ok(Self { path, file, bytes, rotation })
     }
@@ -83,24 +83,24 @@ impl LogFile {
         &self.path
     }
 
-    /// Goes on in the file that has the name now, which is made if there is none.
+    /// Reopens the file by name, creating it if necessary.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
         (self.file, self.bytes) = append_to(&self.path)?;
         Ok(())
     }
 
-    /// Moves the full file away and begins a new one.
+    /// Renames the full file and starts a new one.
     fn rotate(&mut self, rotation: Rotation) -> io::Result<()> {
         let old = Backups::of(&self.path);
         fs::rename(&self.path, old.new_name()?)?;
         self.reopen()?;
-        // Compressing takes seconds, and whoever writes a line must not wait for that.
-        let tidy = move || {
-            if let Err(error) = old.tidy(rotation) {
+        // Compression takes seconds and must not block logging.
+        let clean_up = move || {
+            if let Err(error) = old.clean_up(rotation) {
                 tracing::warn!(%error, "cannot compress or remove old log files");
             }
         };
-        std::thread::Builder::new().name("log-rotation".to_owned()).spawn(tidy).map(drop)
+        std::thread::Builder::new().name("log-rotation".to_owned()).spawn(clean_up).map(drop)
     }
 }
 
@@ -118,7 +118,7 @@ impl Write for LogFile {
             }
             _ => Ok(()),
         };
-        // A file that cannot be moved away still takes the line.
+        // Write the line even if the rotation failed.
         self.file.write_all(line)?;
         self.bytes += line.len() as u64;
         rotated.map(|()| line.len())
@@ -132,12 +132,12 @@ impl Write for LogFile {
 /// The old files of one log.
 struct Backups {
     directory: PathBuf,
-    /// What their names begin and end with.
+    /// The start of their names.
     stem: String,
     extension: String,
 }
 
-/// What follows the name of a compressed file.
+/// Suffix of a compressed file.
 const COMPRESSED: &str = ".gz";
 
 impl Backups {
@@ -148,16 +148,16 @@ impl Backups {
         Self { directory: directory.to_owned(), stem: format!("{}-", text(path.file_stem())), extension }
     }
 
-    /// A name with the time of now that no file has.
+    /// Returns an unused name that contains the current time.
     fn new_name(&self) -> io::Result<PathBuf> {
         loop {
             let mut time = String::new();
             let format = tracing_subscriber::fmt::time::SystemTime.format_time(&mut Writer::new(&mut time));
             format.map_err(io::Error::other)?;
-            // 2026-01-02T03:04:05.678901Z is 2026-01-02T03-04-05.678 there.
-            let time: String = time.replace(':', "-").chars().take(TIME.len()).collect();
+            // etcd writes 2026-01-02T03:04:05.678901Z as 2026-01-02T03-04-05.678.
+            let time: String = time.replace(':', "-").chars().take(TIME_PATTERN.len()).collect();
             let path = |ending: &str| self.directory.join(format!("{}{time}{}{ending}", self.stem, self.extension));
-            // In this order: a file that is being compressed goes after its compressed self has come.
+            // The order matters: compression removes the original only after the compressed file exists.
             if !path("").try_exists()? && !path(COMPRESSED).try_exists()? {
                 return Ok(path(""));
             }
@@ -179,16 +179,16 @@ impl Backups {
         Ok(names.into_iter().map(|name| self.directory.join(name)).collect())
     }
 
-    /// Removes what is too old or too much, and compresses the rest if that is wanted.
-    fn tidy(&self, rotation: Rotation) -> io::Result<()> {
-        // When files fill up fast, the next one is moved away before the last is compressed.
+    /// Removes the files that exceed the age or count limit, and compresses the rest if enabled.
+    fn clean_up(&self, rotation: Rotation) -> io::Result<()> {
+        // If files fill up quickly, the next rotation starts before the previous compression ends.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _turn = ONE_AT_A_TIME.lock();
+        let _guard = ONE_AT_A_TIME.lock();
         for (number, path) in self.list()?.into_iter().enumerate() {
             let age = || Ok::<_, io::Error>(SystemTime::now().duration_since(path.metadata()?.modified()?).ok());
-            let too_many = rotation.files_max.is_some_and(|most| number >= most);
+            let too_many = rotation.files_max.is_some_and(|max| number >= max);
             let too_old = match rotation.age_max {
-                Some(most) => age()?.is_some_and(|age| age > most),
+                Some(max) => age()?.is_some_and(|age| age > max),
                 None => false,
             };
             if too_many || too_old {
@@ -201,15 +201,15 @@ impl Backups {
     }
 }
 
-/// The time in the name of an old file.
-const TIME: &str = "0000-00-00T00-00-00.000";
+/// Pattern of the time in the name of an old file.
+const TIME_PATTERN: &str = "0000-00-00T00-00-00.000";
 
 fn is_time(text: &str) -> bool {
     let like = |(found, pattern): (u8, u8)| if pattern == b'0' { found.is_ascii_digit() } else { found == pattern };
-    text.len() == TIME.len() && text.bytes().zip(TIME.bytes()).all(like)
+    text.len() == TIME_PATTERN.len() && text.bytes().zip(TIME_PATTERN.bytes()).all(like)
 }
 
-/// Replaces a file by its compressed self, which appears whole or not at all.
+/// Replaces a file with a compressed copy, which appears atomically.
 fn compress(path: &Path) -> io::Result<()> {
     let with = |ending: &str| {
         let mut name = path.to_owned().into_os_string();
@@ -268,8 +268,8 @@ mod tests {
         }
         assert_eq!(fs::read_to_string(&path).expect("readable"), "line 4\n");
         let backups = Backups::of(&path);
-        // The threads that do it may not have begun; what they find afterwards is tidy.
-        backups.tidy(rotation).expect("tidied up");
+        // The background threads may not have run yet. They will find nothing left to do.
+        backups.clean_up(rotation).expect("tidied up");
         let mut texts = Vec::new();
         for file in backups.list().expect("a list") {
             let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Log lines as JSON: the keys of `tracing`, and beside them those that pipelines for etcd's logs read.
+//! JSON log lines, with the keys of `tracing` and those that pipelines for etcd's logs expect.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ pub(super) struct WithEtcdKeys {
 
 impl WithEtcdKeys {
     pub(super) fn new(rest: Format<Json>) -> Self {
-        // One look at the clock serves both keys.
+        // Read the clock once for both time keys.
         Self { rest: rest.without_time() }
     }
 }

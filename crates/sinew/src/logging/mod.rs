@@ -1,4 +1,4 @@
-//! Logs of `serve` and `demo`, through `tracing`.
+//! Logging through `tracing`, for `serve`, `demo` and periodic snapshots.
 
 mod audit;
 mod file;
@@ -17,11 +17,11 @@ pub(crate) use audit::AuditFile;
 use file::LogFile;
 pub(crate) use file::Rotation;
 
-/// Installs the logger for the whole process. `outputs` is a comma list of `stderr`, `stdout` and file names; files are
-/// rotated if `rotation` says how.
+/// Installs the global logger. `outputs` is a comma-separated list of `stderr`, `stdout` and file paths. Files are
+/// rotated if `rotation` is set.
 ///
 /// # Errors
-/// A value that makes no sense, or a file that cannot be opened.
+/// Fails if a value is invalid or a file cannot be opened.
 pub(crate) fn install(
     level: &str,
     format: &str,
@@ -45,7 +45,7 @@ pub(crate) fn install(
     Ok(outputs)
 }
 
-/// etcd knows levels above error, which end the program there; here they only mean: nothing but errors.
+/// etcd's levels above `error` are accepted and treated as `error`.
 fn parse_level(text: &str) -> Result<LevelFilter, String> {
     match text.to_lowercase().as_str() {
         "trace" => Ok(LevelFilter::TRACE),
@@ -57,7 +57,7 @@ fn parse_level(text: &str) -> Result<LevelFilter, String> {
     }
 }
 
-/// One place that lines go to.
+/// One log destination.
 enum Output {
     Stderr(io::Stderr),
     Stdout(io::Stdout),
@@ -74,7 +74,7 @@ impl Output {
     }
 }
 
-/// Everything a log line goes to.
+/// All log destinations.
 pub(crate) struct Outputs {
     all: Mutex<Vec<Output>>,
     only_terminal: bool,
@@ -85,11 +85,11 @@ impl Outputs {
         let mut all = Vec::new();
         let mut only_terminal = true;
         let names = list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(|name| match name {
-            // The journal takes what a service writes to stderr.
+            // The journal captures the standard error of a service.
             "default" | "systemd/journal" => "stderr",
             other => other,
         });
-        // However often a place is named, it gets a line once.
+        // A destination that is listed twice receives each line once.
         for name in names.collect::<BTreeSet<_>>() {
             match name {
                 "stderr" => {
@@ -118,7 +118,7 @@ impl Outputs {
         self.only_terminal
     }
 
-    /// Opens the files under their names again, since somebody has moved them away.
+    /// Reopens the files by name, after external rotation.
     pub(crate) fn reopen(&self) {
         let mut outcomes = Vec::new();
         for output in self.all.lock().iter_mut() {
@@ -126,7 +126,7 @@ impl Outputs {
                 outcomes.push((file.path().display().to_string(), file.reopen()));
             }
         }
-        // Said only now, when the outputs are free to take it.
+        // Log only after releasing the lock, which logging also takes.
         for (file, outcome) in outcomes {
             match outcome {
                 Ok(()) => tracing::info!(file, "reopened the log file"),
@@ -135,8 +135,8 @@ impl Outputs {
         }
     }
 
-    /// Has each output act. One that fails (a closed pipe, a full disk) must not silence the others, so the first error
-    /// is reported only after all had their turn.
+    /// Applies `act` to each output. A failing output (a closed pipe, a full disk) must not silence the others, so the
+    /// first error is returned only after all have been tried.
     fn each(&self, mut act: impl FnMut(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let mut result = Ok(());
         for output in self.all.lock().iter_mut() {
@@ -150,8 +150,8 @@ impl Outputs {
 }
 
 impl Write for &Outputs {
-    /// Takes one event at a time, which becomes one line: names in it may come from strangers, who could otherwise add
-    /// lines of their own.
+    /// Writes one event as exactly one line. Events can contain untrusted names, which must not be able to forge log
+    /// lines.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let line = one_line(event);
         self.each(|writer| writer.write_all(&line)).map(|()| event.len())
@@ -162,7 +162,7 @@ impl Write for &Outputs {
     }
 }
 
-/// The event with its line breaks written out, but for the last.
+/// Escapes all line breaks except the final one.
 fn one_line(event: &[u8]) -> Cow<'_, [u8]> {
     let (text, end) = event.split_at(event.len() - usize::from(event.ends_with(b"\n")));
     if !text.iter().any(|byte| matches!(byte, b'\n' | b'\r')) {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line_whatever_a_stranger_calls_himself() {
+    fn an_event_is_one_line_whatever_it_contains() {
         for (event, line) in [
             ("a name\n", "a name\n"),
             ("a\nWARN forged\n", "a\\nWARN forged\n"),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_go_to_every_output_and_to_the_new_file_once_it_is_opened_again() {
+    fn lines_go_to_every_output_and_to_the_new_file_after_a_reopen() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let path = |name: &str| directory.path().join(name).to_str().expect("text").to_owned();
         let outputs = Outputs::open(&format!("{},{},{}", path("a"), path("b"), path("a")), None).expect("opens");

@@ -1,24 +1,24 @@
-//! etcd's flags that have no effect here: all are accepted, none silently.
+//! etcd flags that have no effect in Sinew. All are recognised, and none is ignored silently.
 //!
-//! Invariant: a flag whose loss would hurt (access, another cluster) is an error; any other is a warning, with what to
-//! do instead where somebody may miss it. A flag set to a value that describes what Sinew does anyway is neither.
+//! Invariant: a flag that is unsafe to ignore (access control, choice of cluster) is an error. Any other produces a
+//! warning, with an alternative where one is useful. A value that matches what Sinew does anyway produces neither.
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-/// What a flag takes.
+/// The kind of value that a flag takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Takes {
+enum ValueKind {
     /// Nothing, or `=true` and `=false`.
     Switch,
     /// Any text.
     Value,
 }
-use Takes::{Switch, Value};
+use ValueKind::{Switch, Value};
 
 /// What happens when it is set.
 #[derive(Clone, Copy)]
-enum Fate {
+enum Handling {
     /// A warning.
     Warn,
     /// A warning with this advice.
@@ -26,7 +26,7 @@ enum Fate {
     /// An error with this advice.
     Refuse(&'static str),
 }
-use Fate::{Advise, Refuse, Warn};
+use Handling::{Advise, Refuse, Warn};
 
 const PEER_PORTS: &str = "members communicate only through their peer ports; use --peer-cert-file";
 const NO_DISCOVERY: &str = "discovery is not available; list the members with --initial-cluster";
@@ -39,8 +39,8 @@ const NO_JSON: &str = "the JSON gateway is not supported; use gRPC";
 const ALWAYS_STRICT: &str = "membership changes that could cause a loss of quorum are always rejected";
 const CHECKSUMS: &str = "checksums always detect corrupt files; use --corrupt-check-time to compare the members' data";
 
-/// Flag, what it takes, what happens, and the values that describe what Sinew does anyway.
-type Row = (&'static str, Takes, Fate, &'static [&'static str]);
+/// Flag name, kind of value, handling, and the values that match what Sinew does anyway.
+type Row = (&'static str, ValueKind, Handling, &'static [&'static str]);
 
 const OFF: &[&str] = &["false"];
 const ON: &[&str] = &["true"];
@@ -48,15 +48,15 @@ const BOTH: &[&str] = &["true", "false"];
 const NONE: &[&str] = &[""];
 
 const TABLE: &[Row] = &[
-    // Who may connect.
+    // Access control.
     ("client-cert-file", Value, Advise(PEER_PORTS), NONE),
     ("client-key-file", Value, Advise(PEER_PORTS), NONE),
-    // A member is told by its certificate and its greeting, not by the address it comes from.
+    // A member is identified by its certificate and its handshake, not by its source address.
     ("peer-skip-client-san-verification", Switch, Warn, BOTH),
     ("experimental-peer-skip-client-san-verification", Switch, Warn, BOTH),
     ("host-whitelist", Value, Refuse(NO_WHITELIST), &["*", ""]),
     ("cors", Value, Warn, &["*", ""]),
-    // Which cluster, which disk.
+    // Discovery and the v2 API.
     ("discovery", Value, Refuse(NO_DISCOVERY), NONE),
     ("discovery-token", Value, Refuse(NO_DISCOVERY), NONE),
     ("discovery-endpoints", Value, Refuse(NO_DISCOVERY), NONE),
@@ -84,7 +84,7 @@ const TABLE: &[Row] = &[
     ("enable-v2", Switch, Advise(NO_V2), OFF),
     ("experimental-enable-v2v3", Value, Advise(NO_V2), NONE),
     ("v2-deprecation", Value, Warn, &["gone"]),
-    // How it works inside.
+    // Internals.
     ("strict-reconfig-check", Switch, Advise(ALWAYS_STRICT), ON),
     ("pre-vote", Switch, Warn, ON),
     ("initial-election-tick-advance", Switch, Warn, ON),
@@ -126,7 +126,7 @@ const TABLE: &[Row] = &[
     ("grpc-keepalive-min-time", Value, Warn, NONE),
     ("enable-grpc-gateway", Switch, Advise(NO_JSON), OFF),
     ("experimental-stop-grpc-service-on-defrag", Switch, Warn, OFF),
-    // Observation.
+    // Observability.
     ("metrics", Value, Warn, &["basic"]),
     ("enable-pprof", Switch, Warn, OFF),
     ("logger", Value, Warn, &["zap"]),
@@ -145,17 +145,17 @@ const TABLE: &[Row] = &[
     ("experimental-distributed-tracing-sampling-rate", Value, Warn, NONE),
 ];
 
-/// Teaches `command` the flags of the table, and to read numbers as etcd does. The flags stay out of `--help`, which
-/// shows what has an effect.
+/// Adds the flags of the table to `command`, and makes it parse numbers as etcd does. The flags are hidden from
+/// `--help`, which lists only flags that have an effect.
 pub(crate) fn with_compatibility(command: Command) -> Command {
-    TABLE.iter().fold(command.mut_args(connect::flags::go_number), |command, (name, takes, fate, harmless)| {
+    TABLE.iter().fold(command.mut_args(connect::flags::go_number), |command, (name, kind, handling, harmless)| {
         let argument = Arg::new(*name).long(*name).hide(true);
-        let (fate, harmless, name) = (*fate, *harmless, *name);
-        let check = move |value: &str| match fate {
+        let (handling, harmless, name) = (*handling, *harmless, *name);
+        let check = move |value: &str| match handling {
             Refuse(advice) if !harmless.contains(&value) => Err(format!("--{name}: {advice}")),
             Refuse(_) | Advise(_) | Warn => Ok(value.to_owned()),
         };
-        command.arg(match takes {
+        command.arg(match kind {
             Value => argument.action(ArgAction::Set).allow_hyphen_values(true).value_parser(check),
             Switch => argument
                 .action(ArgAction::Set)
@@ -173,28 +173,28 @@ pub(crate) fn with_compatibility(command: Command) -> Command {
 /// A warning for each flag that was set to something this version does not do.
 pub(crate) fn ignored_flags(matches: &ArgMatches) -> Vec<String> {
     let is_set = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
-    let says_something =
+    let is_significant =
         |row: &&Row| matches.get_one::<String>(row.0).is_some_and(|value| !row.3.contains(&value.as_str()));
-    let warning = |(name, _, fate, _): &Row| match fate {
+    let warning = |(name, _, handling, _): &Row| match handling {
         Advise(advice) => format!("accepted for compatibility, has no effect in this version: --{name}: {advice}"),
         Warn | Refuse(_) => format!("accepted for compatibility, has no effect in this version: --{name}"),
     };
-    TABLE.iter().filter(|row| is_set(row.0)).filter(says_something).map(warning).collect()
+    TABLE.iter().filter(|row| is_set(row.0)).filter(is_significant).map(warning).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parse(words: &[&str]) -> Result<Vec<String>, String> {
+    fn parse(args: &[&str]) -> Result<Vec<String>, String> {
         let command = with_compatibility(Command::new("serve")).no_binary_name(true);
-        command.try_get_matches_from(words).map(|matches| ignored_flags(&matches)).map_err(|error| error.to_string())
+        command.try_get_matches_from(args).map(|matches| ignored_flags(&matches)).map_err(|error| error.to_string())
     }
 
     #[test]
     fn harmless_flags_are_reported() {
-        let words = ["--snapshot-count=10", "--pre-vote=false", "--enable-v2", "--cors", "x"];
-        let warnings = parse(&words).expect("accepted");
+        let args = ["--snapshot-count=10", "--pre-vote=false", "--enable-v2", "--cors", "x"];
+        let warnings = parse(&args).expect("accepted");
         let expected = ["cors", "enable-v2: the v2 API", "pre-vote", "snapshot-count"];
         assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
         for (warning, expected) in warnings.iter().zip(expected) {
@@ -204,19 +204,19 @@ mod tests {
 
     #[test]
     fn flags_that_ask_for_what_is_done_anyway_are_not_reported() {
-        let words = ["--pre-vote", "--logger=zap", "--peer-skip-client-san-verification", "--proxy=off"];
-        assert_eq!(parse(&words), Ok(vec![]));
+        let args = ["--pre-vote", "--logger=zap", "--peer-skip-client-san-verification", "--proxy=off"];
+        assert_eq!(parse(&args), Ok(vec![]));
     }
 
     #[test]
     fn flags_that_must_not_be_lost_are_refused_with_advice() {
-        for (word, advice) in [
+        for (arg, advice) in [
             ("--discovery-srv=x", "--initial-cluster"),
             ("--proxy=on", "point clients at the members"),
             ("--host-whitelist=a", "firewall"),
         ] {
-            let error = parse(&[word]).expect_err(word);
-            assert!(error.contains(advice), "{word}: {error}");
+            let error = parse(&[arg]).expect_err(arg);
+            assert!(error.contains(advice), "{arg}: {error}");
         }
         assert!(parse(&["--pre-vote=maybe"]).is_err());
     }

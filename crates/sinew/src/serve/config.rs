@@ -1,6 +1,6 @@
-//! From flags to [`server::Config`]: every check an operator can fail, before anything is opened.
+//! Validates the flags and converts them to a [`server::Config`], before anything is opened.
 //!
-//! Each error names the flag, what is wrong and what to write instead.
+//! Each error names the flag, the problem and the fix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -15,11 +15,11 @@ use super::flags::ServeFlags;
 use super::tls_flags::{self, Urls};
 use super::urls::{self, Url};
 
-/// Shortest history that may be kept by time.
+/// Minimum retention in periodic mode.
 const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
-/// Shortest time between pings to a client, and for its answer.
+/// Minimum keepalive interval and timeout.
 const CLIENT_PING_MIN: Duration = Duration::from_secs(1);
-/// What bcrypt can do.
+/// The costs that bcrypt supports.
 const BCRYPT_COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 /// Default port for members.
 const PEER_PORT: u16 = 2380;
@@ -54,7 +54,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     let advertise_client = advertised_client_urls(flags, client_urls.clone())?;
     let data_dir = flags.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.sinew", flags.name)));
     let (advertise_peer, cluster) = match initial_cluster(flags, peer_urls.clone()) {
-        Ok(told) => told,
+        Ok(initial) => initial,
         Err(problem) if server::knows_its_cluster(&data_dir) => {
             tracing::warn!(%problem, "ignoring the initial cluster flags: the data directory already belongs to a cluster");
             Default::default()
@@ -112,7 +112,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     })
 }
 
-/// How clients prove who they are.
+/// The authentication settings.
 fn access(flags: &ServeFlags) -> Result<AccessConfig, String> {
     let token =
         TokenKind::parse(&flags.auth_token, &go_duration).map_err(|problem| format!("--auth-token: {problem}"))?;
@@ -133,7 +133,7 @@ fn access(flags: &ServeFlags) -> Result<AccessConfig, String> {
     Ok(AccessConfig { token, token_ttl, bcrypt_cost, certificates_name_users, ..defaults })
 }
 
-/// Where the others reach this member, and who all members are: what a cluster is founded or joined with.
+/// This member's advertised peer URLs and the initial members, which are used to create or join a cluster.
 fn initial_cluster(flags: &ServeFlags, listened: Vec<Url>) -> Result<(Vec<Url>, Cluster), String> {
     let cluster = flags.initial_cluster.as_deref().map(parse_cluster).transpose()?;
     let advertised = advertised_peer_urls(flags, cluster.as_ref(), listened)?;
@@ -147,7 +147,7 @@ fn initial_cluster(flags: &ServeFlags, listened: Vec<Url>) -> Result<(Vec<Url>, 
     Ok((advertised, cluster))
 }
 
-/// What is kept of history, in etcd's words: a bare number counts hours, or revisions; 0 keeps everything.
+/// Parses the retention as etcd does: a bare number means hours or revisions, and 0 keeps everything.
 fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, String> {
     const FLAG: &str = "auto-compaction-retention";
     let number = retention.parse::<u32>().ok();
@@ -220,26 +220,29 @@ fn timing(flags: &ServeFlags) -> Result<(Duration, Duration), String> {
     Ok((Duration::from_millis(heartbeat), election))
 }
 
-/// 0 is the default; less than the minimum is the minimum, as in etcd.
+/// Zero disables the check.
 fn corrupt_check_interval(flags: &ServeFlags) -> Option<Duration> {
     let given = flags.corrupt_check_time.or(flags.experimental_corrupt_check_time);
     given.filter(|interval| !interval.is_zero())
 }
 
-/// At least as often as asked: a firewall between may forget a connection that is silent for longer. 0 is the default.
+/// Pings at least as often as requested, because a firewall may drop a connection that is idle for longer. Zero selects
+/// the default.
 fn client_ping(flags: &ServeFlags) -> ClientPing {
-    let asked = |asked: Option<Duration>| asked.filter(|time| !time.is_zero());
+    let requested = |requested: Option<Duration>| requested.filter(|time| !time.is_zero());
     let default = ClientPing::default();
     ClientPing {
-        interval: asked(flags.grpc_keepalive_interval)
+        interval: requested(flags.grpc_keepalive_interval)
             .map_or(default.interval, |interval| interval.clamp(CLIENT_PING_MIN, default.interval)),
-        timeout: asked(flags.grpc_keepalive_timeout).map_or(default.timeout, |timeout| timeout.max(CLIENT_PING_MIN)),
+        timeout: requested(flags.grpc_keepalive_timeout)
+            .map_or(default.timeout, |timeout| timeout.max(CLIENT_PING_MIN)),
     }
 }
 
+/// Zero selects the default, and a value below the minimum is raised to it, as in etcd.
 fn watch_progress_interval(flags: &ServeFlags) -> Duration {
-    let asked = flags.watch_progress_notify_interval.or(flags.experimental_watch_progress_notify_interval);
-    match asked {
+    let requested = flags.watch_progress_notify_interval.or(flags.experimental_watch_progress_notify_interval);
+    match requested {
         None | Some(Duration::ZERO) => limits::WATCH_PROGRESS_INTERVAL,
         Some(interval) => interval.max(limits::WATCH_PROGRESS_INTERVAL_MIN),
     }
@@ -253,8 +256,8 @@ fn cluster_state(text: &str) -> Result<ClusterState, String> {
     }
 }
 
-/// Where health and metrics alone are served, by flag; nowhere by default. A URL that cannot be served is left out with
-/// a warning: the first release ignored these flags, so members run with any value in them.
+/// The URLs that serve only health and metrics, by flag. An unusable URL is skipped with a warning: the first release
+/// ignored these flags, so existing members may have any value in them.
 fn http_urls(flags: &ServeFlags) -> Vec<(&'static str, Vec<Url>)> {
     let usable = |flag: &str, text: &str| {
         let url = urls::parse(flag, text).and_then(|url| {
@@ -279,7 +282,7 @@ fn http_urls(flags: &ServeFlags) -> Vec<(&'static str, Vec<Url>)> {
     by_flag.into()
 }
 
-/// The addresses for that. Where clients are served, health and metrics are served anyway.
+/// The addresses to bind for those URLs. Client addresses are omitted, because they already serve health and metrics.
 fn listen_http(urls: &[(&str, Vec<Url>)], listen_client: &[Listen]) -> Result<Vec<Listen>, String> {
     let mut all: Vec<Listen> = Vec::new();
     for (flag, urls) in urls {
@@ -297,8 +300,8 @@ fn advertised_client_urls(flags: &ServeFlags, listened: Vec<Url>) -> Result<Vec<
     const FLAG: &str = "advertise-client-urls";
     if let Some(text) = &flags.advertise_client_urls {
         let urls = urls::parse_list(FLAG, text)?;
-        // Clients that are told the endpoints do without; those that ask for them find this one.
-        warn_of_useless(FLAG, urls.iter().filter(|url| url.is_wildcard()));
+        // Clients with configured endpoints do not need this URL, but clients that discover endpoints use it.
+        warn_unreachable(FLAG, urls.iter().filter(|url| url.is_wildcard()));
         return Ok(urls);
     }
     if listened.iter().any(Url::is_wildcard) {
@@ -311,12 +314,12 @@ fn advertised_client_urls(flags: &ServeFlags, listened: Vec<Url>) -> Result<Vec<
     Ok(listened)
 }
 
-/// What this member calls itself: as told, else as in the cluster list, else where it listens.
+/// This member's peer URLs: from the flag, else from the cluster list, else the listen URLs.
 fn advertised_peer_urls(flags: &ServeFlags, cluster: Option<&Cluster>, listened: Vec<Url>) -> Result<Vec<Url>, String> {
     const FLAG: &str = "initial-advertise-peer-urls";
     if let Some(text) = &flags.initial_advertise_peer_urls {
         let urls = urls::parse_list(FLAG, text)?;
-        warn_of_useless(FLAG, urls.iter().filter(|url| url.is_only_to_listen()));
+        warn_unreachable(FLAG, urls.iter().filter(|url| url.is_listen_only()));
         return Ok(urls);
     }
     if let Some(own) = cluster.and_then(|cluster| cluster.get(&flags.name)) {
@@ -325,8 +328,8 @@ fn advertised_peer_urls(flags: &ServeFlags, cluster: Option<&Cluster>, listened:
     if flags.listen_peer_urls.is_none() {
         return Ok(vec![urls::localhost(PEER_PORT)]);
     }
-    if listened.iter().any(Url::is_only_to_listen) {
-        // Alone it needs no address that others can reach, and etcd's default makes the same member each time.
+    if listened.iter().any(Url::is_listen_only) {
+        // A single member needs no reachable address, and etcd's default yields the same member ID on every start.
         let own = urls::localhost(PEER_PORT);
         tracing::warn!("other members cannot reach this member at {own}; set --{FLAG} before adding any");
         return Ok(vec![own]);
@@ -334,8 +337,8 @@ fn advertised_peer_urls(flags: &ServeFlags, cluster: Option<&Cluster>, listened:
     Ok(listened)
 }
 
-/// Says which URLs nobody on another machine can connect to. A member that runs alone works with them all the same.
-fn warn_of_useless<'a>(flag: &str, urls: impl Iterator<Item = &'a Url>) {
+/// Warns about URLs that other machines cannot connect to. They still work for a single member.
+fn warn_unreachable<'a>(flag: &str, urls: impl Iterator<Item = &'a Url>) {
     for url in urls {
         tracing::warn!("--{flag}: other machines cannot connect to {url}; use an address like {}", urls::example(flag));
     }
@@ -366,13 +369,13 @@ fn parse_cluster(text: &str) -> Result<Cluster, String> {
         if let Some(url) = owners.keys().find(|url| url.has_any_port()) {
             return Err(format!("--{FLAG}: {url} has port 0, which other members cannot connect to; use a fixed port"));
         }
-        warn_of_useless(FLAG, owners.keys().filter(|url| url.is_wildcard()));
+        warn_unreachable(FLAG, owners.keys().filter(|url| url.is_wildcard()));
     }
     cluster.values_mut().for_each(|urls| urls.sort());
     Ok(cluster)
 }
 
-/// The member must find itself in the list: ids are made from it, and everyone must make the same.
+/// Checks that the member is in the list. Member IDs are derived from the list, and all members must derive the same.
 fn check_own_entry(name: &str, cluster: &Cluster, advertised: &[Url]) -> Result<(), String> {
     let Some(listed) = cluster.get(name) else {
         let names: Vec<&str> = cluster.keys().map(String::as_str).collect();
@@ -403,10 +406,10 @@ mod tests {
 
     use super::*;
 
-    fn convert(words: &[&str]) -> Result<Config, String> {
+    fn convert(args: &[&str]) -> Result<Config, String> {
         let command = crate::serve::with_compatibility(ServeFlags::augment_args(Command::new("serve")));
         let command = connect::flags::go_style(command).no_binary_name(true);
-        let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
+        let matches = command.try_get_matches_from(args).map_err(|error| error.to_string())?;
         from_flags(&ServeFlags::from_arg_matches(&matches).map_err(|error| error.to_string())?)
     }
 
@@ -414,9 +417,9 @@ mod tests {
         Listen { address: address.parse().expect("address"), speaks: Speaks::Plain }
     }
 
-    fn refused(words: &[&str], expected: &str) {
-        let error = convert(words).map(|_| ()).expect_err(&format!("{words:?}"));
-        assert!(error.contains(expected), "{words:?}: {error}");
+    fn refused(args: &[&str], expected: &str) {
+        let error = convert(args).map(|_| ()).expect_err(&format!("{args:?}"));
+        assert!(error.contains(expected), "{args:?}: {error}");
     }
 
     #[test]
@@ -463,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn own_addresses_are_found_where_they_stand() {
+    fn own_addresses_are_found_in_the_other_flags() {
         let cluster = "--initial-cluster=default=http://127.0.0.1:7777,default=http://127.0.0.2:7777";
         let config = convert(&[cluster, "--listen-peer-urls=http://0.0.0.0:7777"]).expect("fine");
         assert_eq!(config.initial_advertise_peer_urls, ["http://127.0.0.1:7777", "http://127.0.0.2:7777"]);
@@ -476,16 +479,16 @@ mod tests {
     #[test]
     fn health_and_metrics_are_served_where_asked() {
         assert_eq!(convert(&[]).expect("fine").listen_http, []);
-        let words = ["--listen-metrics-urls=http://127.0.0.1:2381", "--listen-client-http-urls=http://127.0.0.1:2382"];
+        let args = ["--listen-metrics-urls=http://127.0.0.1:2381", "--listen-client-http-urls=http://127.0.0.1:2382"];
         let expected = ["127.0.0.1:2381", "127.0.0.1:2382"].map(plain);
-        assert_eq!(convert(&words).expect("fine").listen_http, expected);
+        assert_eq!(convert(&args).expect("fine").listen_http, expected);
         let where_clients_are = "--listen-metrics-urls=http://127.0.0.1:2379,http://127.0.0.1:2381";
-        assert_eq!(convert(&[where_clients_are, words[0]]).expect("fine").listen_http, expected[..1]);
+        assert_eq!(convert(&[where_clients_are, args[0]]).expect("fine").listen_http, expected[..1]);
     }
 
     #[test]
     fn a_request_is_slow_when_the_operator_says_so() {
-        let slow = |words: &[&str]| convert(words).expect("fine").slow_request.as_millis();
+        let slow = |args: &[&str]| convert(args).expect("fine").slow_request.as_millis();
         assert_eq!(slow(&[]), 500);
         assert_eq!(slow(&["--warning-unary-request-duration=2s"]), 2000);
         assert_eq!(slow(&["--experimental-warning-unary-request-duration=0"]), 0);
@@ -494,8 +497,8 @@ mod tests {
 
     #[test]
     fn clients_are_pinged_at_least_as_often_as_asked() {
-        let ping = |words: &[&str]| {
-            let ping = convert(words).expect("fine").client_ping;
+        let ping = |args: &[&str]| {
+            let ping = convert(args).expect("fine").client_ping;
             (ping.interval.as_secs(), ping.timeout.as_secs())
         };
         assert_eq!(ping(&[]), (60, 20));
@@ -514,7 +517,7 @@ mod tests {
 
     #[test]
     fn a_lone_member_needs_no_address_that_others_can_reach() {
-        // Word for word what etcd's release notes tell people to run in a container.
+        // The exact command that etcd's release notes give for running in a container.
         let config = convert(&[
             "--name=s1",
             "--data-dir=/etcd-data",
@@ -577,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn senseless_values_are_refused() {
+    fn invalid_values_are_refused() {
         refused(&["--auth-token=magic"], "--auth-token: 'magic' is neither");
         refused(&["--auth-token=jwt,sign-method=RS256,priv-key=nowhere"], "priv-key: cannot read nowhere");
         assert_eq!(convert(&["--bcrypt-cost=99"]).expect("fine").access.bcrypt_cost, 10, "as in etcd");

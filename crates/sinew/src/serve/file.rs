@@ -1,9 +1,10 @@
-//! etcd's configuration file (`--config-file`): YAML whose keys are the names of flags.
+//! etcd's configuration file (`--config-file`): YAML whose keys are flag names.
 //!
-//! Three sections hold flags under shorter names. Times are numbers of nanoseconds there, since that is how etcd reads
-//! them; here they may have a unit as well. Keys without a value, and unknown ones, change nothing, as in etcd.
+//! Nested sections hold some flags under shorter names. As in etcd, a duration is a number of nanoseconds; Sinew also
+//! accepts a unit. Unknown keys and keys without a value have no effect, as in etcd.
 //!
-//! Invariant: a setting in a security section is either used or stops the start. Ignoring one could leave a port open.
+//! Invariant: a setting in a security section is either applied or fails the startup. Ignoring one could leave a port
+//! unprotected.
 
 use std::any::TypeId;
 use std::collections::BTreeSet;
@@ -16,12 +17,12 @@ use clap::{ArgAction, Command};
 use saphyr::{Mapping, Scalar, ScalarStyle, Yaml, YamlLoader};
 use saphyr_parser::Parser;
 
-/// Far above what a person writes.
+/// Far larger than any hand-written file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const SECURITY_SECTIONS: [&str; 2] = ["client-transport-security", "peer-transport-security"];
 
-/// Section, key in it, and the flag that is meant.
+/// Section, key within it, and the corresponding flag.
 const SECTIONS: &[(&str, &str, &str)] = &[
     ("client-transport-security", "cert-file", "cert-file"),
     ("client-transport-security", "key-file", "key-file"),
@@ -46,31 +47,31 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     ("discovery-config", "token", "discovery-token"),
 ];
 
-/// What a file says.
+/// The contents of a configuration file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Settings {
-    /// Flag, the key it stands under, and its value.
+    /// Flag name, key in the file, and value.
     pub(super) flags: Vec<(String, String, String)>,
-    /// Keys that mean nothing here.
+    /// Keys that match no flag.
     pub(super) unknown: Vec<String>,
 }
 
 /// Reads a file for the flags of `command`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Fails if the file is unreadable, too large or invalid.
 pub(super) fn read(path: &Path, command: &Command) -> Result<Settings, String> {
-    let complain = |what: String| format!("--config-file: {}: {what}", path.display());
+    let with_path = |what: String| format!("--config-file: {}: {what}", path.display());
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|error| complain(error.to_string()))?;
+    read.map_err(|error| with_path(error.to_string()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(complain(format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes")));
+        return Err(with_path(format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes")));
     }
-    parse(&decode(&bytes).map_err(&complain)?, command).map_err(complain)
+    parse(&decode(&bytes).map_err(&with_path)?, command).map_err(with_path)
 }
 
-/// Text as editors save it: UTF-8, or UTF-16 that says so.
+/// Decodes UTF-8, or UTF-16 with a byte order mark.
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let wide = |unit: fn([u8; 2]) -> u16, bytes: &[u8]| {
         let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
@@ -88,7 +89,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 
 fn parse(text: &str, command: &Command) -> Result<Settings, String> {
     let mut loader = YamlLoader::<Yaml<'_>>::default();
-    // Only the flag can tell whether `01` is a number or a name.
+    // Whether `01` is a number or a name depends on the flag.
     loader.early_parse(false);
     let loaded = Parser::new_from_str(text).load(&mut loader, true);
     if let Some(error) = loaded.as_ref().err().or(loader.error()) {
@@ -163,7 +164,7 @@ impl Settings {
         let mut text =
             text.ok_or_else(|| format!("'{key}' must be a string, a number, or a list of strings or numbers"))?;
         if matches!(argument.get_action(), ArgAction::SetTrue) || is_switch(argument) {
-            // What older YAML calls a truth value.
+            // The booleans of YAML 1.1.
             text = match text.to_lowercase().as_str() {
                 "y" | "yes" | "on" => "true".to_owned(),
                 "n" | "no" | "off" => "false".to_owned(),
@@ -173,7 +174,7 @@ impl Settings {
         if kind == TypeId::of::<Duration>() && matches!(resolve(value), Some(Scalar::Integer(_))) {
             text.push_str("ns");
         }
-        // Where etcd has a default, an empty text leaves it.
+        // As in etcd, an empty string leaves the default in place.
         if !text.is_empty() {
             self.flags.push((flag.to_owned(), key, text));
         }
@@ -181,12 +182,12 @@ impl Settings {
     }
 }
 
-/// A flag that can stand without a value.
+/// Whether the flag can be used without a value.
 fn is_switch(argument: &clap::Arg) -> bool {
     argument.get_num_args().is_some_and(|count| count.min_values() == 0)
 }
 
-/// What YAML makes of a scalar.
+/// Resolves the YAML type of a scalar.
 fn resolve<'y>(value: &Yaml<'y>) -> Option<Scalar<'y>> {
     let Yaml::Representation(text, style, tag) = value else { return None };
     Scalar::parse_from_cow_and_metadata(text.clone(), *style, tag.as_ref())
@@ -294,7 +295,7 @@ peer-transport-security:
     }
 
     #[test]
-    fn files_that_are_none_say_so() {
+    fn invalid_files_are_rejected_with_a_reason() {
         for (text, expected) in [
             ("name: [", "not valid YAML"),
             ("--name=one", "not a list of settings"),

@@ -1,4 +1,4 @@
-//! The flags of `sinew serve` that do something. Where etcd has a flag, name, meaning and default are etcd's.
+//! The flags of `sinew serve` that have an effect. A flag that etcd also has keeps etcd's name, meaning and default.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! `sinew serve`: one member of a cluster, started with etcd's flags.
+//! `sinew serve`: runs one cluster member, configured with etcd's flags.
 //!
 //! ```text
-//! words, variables, file -> flags -> config (checks) -> server::Config -> a running member -> signal or fault -> code
+//! arguments, variables, file -> flags -> server::Config -> running member -> signal or fault -> exit code
 //! ```
 
 mod compatibility;
@@ -29,16 +29,16 @@ use systemd::ServiceManager;
 
 use crate::logging::{self, AuditFile, Outputs, Rotation};
 use crate::running_server::Member;
-use crate::signals::{Reason, Signals};
+use crate::signals::{Signals, StopReason};
 use sources::unknown_variables;
 
 /// The checked configuration that these flags of `sinew serve` describe.
 ///
 /// # Errors
-/// Flags that make no sense.
-pub(crate) fn config_of(words: &[String]) -> Result<server::Config, Failure> {
+/// Fails if the flags are invalid.
+pub(crate) fn config_of(args: &[String]) -> Result<server::Config, Failure> {
     let command = ServeFlags::augment_args(clap::Command::new("serve").no_binary_name(true));
-    let matches = command.try_get_matches_from(words).map_err(|error| Failure::Usage(error.to_string()))?;
+    let matches = command.try_get_matches_from(args).map_err(|error| Failure::Usage(error.to_string()))?;
     let flags = ServeFlags::from_arg_matches(&matches).map_err(|error| Failure::Usage(error.to_string()))?;
     config::from_flags(&flags).map_err(Failure::Usage)
 }
@@ -46,16 +46,16 @@ pub(crate) fn config_of(words: &[String]) -> Result<server::Config, Failure> {
 /// Runs a member until a signal or a fault ends it.
 ///
 /// # Errors
-/// Settings that make no sense; a member that does not start; a fault while it runs.
+/// Fails if the settings are invalid, the member cannot start, or a fault stops it.
 pub(crate) fn run(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     if flags.version {
-        return tell_version();
+        return print_version();
     }
-    serve(flags, sources).map_err(|failure| sources.retell_failure(failure))
+    serve(flags, sources).map_err(|failure| sources.substitute_in_failure(failure))
 }
 
 /// The first line is etcd's: scripts read the version from it.
-fn tell_version() -> Result<(), Failure> {
+fn print_version() -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     Ok(writeln!(out, "etcd Version: {}\nSinew Version: {}", server::API_VERSION, env!("CARGO_PKG_VERSION"))?)
 }
@@ -63,7 +63,7 @@ fn tell_version() -> Result<(), Failure> {
 fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     private_files::by_default();
     let outputs = start_log(flags)?;
-    warn(sources);
+    warn_about_ignored_settings(sources);
     rlimit::raise_for_members()?;
     let mut config = config::from_flags(flags).map_err(Failure::Usage)?;
     let audit = start_audit(flags)?;
@@ -71,7 +71,7 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
         let log = AuditLog::start(file.clone()).map_err(|error| Failure::Request(format!("--audit-log: {error}")))?;
         config.access.audit_log = Some(log);
     }
-    // Installed first: a signal during the start must stop it in order, too.
+    // Install the handlers first, so that a signal during startup also causes a graceful shutdown.
     let signals = Signals::install(Some(move || {
         outputs.reopen();
         audit.iter().for_each(AuditFile::reopen);
@@ -83,13 +83,13 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     signals.watch(&flags.name, member.ended())?;
     let reason = signals.wait();
     manager.stopping();
-    if reason == Reason::Signal {
+    if reason == StopReason::Signal {
         tracing::info!("stopping; a second signal exits immediately");
     }
     member.stop();
     match reason {
-        Reason::Signal => Ok(()),
-        Reason::Fault(_, fault) => Err(Failure::Request(fault)),
+        StopReason::Signal => Ok(()),
+        StopReason::Fault(_, fault) => Err(Failure::Request(fault)),
     }
 }
 
@@ -107,8 +107,8 @@ fn start_audit(flags: &ServeFlags) -> Result<Option<AuditFile>, Failure> {
     opened.map(Some).map_err(|error| Failure::Usage(format!("--audit-log: cannot open {}: {error}", path.display())))
 }
 
-/// Says what of the settings does not do what it says.
-fn warn(sources: &Sources) {
+/// Warns about settings that are ignored.
+fn warn_about_ignored_settings(sources: &Sources) {
     for note in &sources.notes {
         tracing::warn!("{note}");
     }

@@ -1,6 +1,6 @@
-//! Who is told that a member is ready, and what it waits for until then.
+//! Reports startup progress and readiness to the log and the service manager.
 //!
-//! Invariant: nobody hears "ready" before requests succeed. Scripts wait for the words in the log.
+//! Invariant: readiness is never reported before requests can succeed. Scripts wait for the text of the log line.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,33 +15,35 @@ use tokio::time::timeout;
 
 use super::systemd::ServiceManager;
 
-/// How often the service manager hears that the start makes progress, and how much time each word asks for.
-const PROGRESS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
+/// Interval between progress notifications to the service manager.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How far each progress notification extends the startup timeout.
+const TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 const READY: &str = "ready to serve client requests";
 const NO_LEADER: &str = "waiting for a leader: a majority of the members must be running and able to reach each other";
 const CATCHING_UP: &str = "catching up with the other members";
 
-/// Tells the log and the service manager how the start goes, from a thread of its own.
+/// Reports startup progress from a background thread.
 ///
 /// # Errors
-/// The system refuses the thread.
+/// Fails if the thread cannot be spawned.
 pub(super) fn announce(
     readiness: watch::Receiver<Readiness>,
     clients: Vec<SocketAddr>,
     manager: Arc<ServiceManager>,
 ) -> Result<(), Failure> {
-    apart(async move { follow(readiness, &clients, &manager).await })
+    spawn(async move { follow(readiness, &clients, &manager).await })
 }
 
-/// Runs `then` once all are ready; never if one of them stops before.
+/// Runs `then` once all members are ready. It never runs if one of them stops first.
 ///
 /// # Errors
-/// The system refuses the thread.
+/// Fails if the thread cannot be spawned.
 pub(crate) fn when_ready(
     members: Vec<watch::Receiver<Readiness>>,
     then: impl FnOnce() + Send + 'static,
 ) -> Result<(), Failure> {
-    apart(async move {
+    spawn(async move {
         for mut member in members {
             if member.wait_for(|readiness| readiness.is_reached()).await.is_err() {
                 return;
@@ -51,7 +53,7 @@ pub(crate) fn when_ready(
     })
 }
 
-fn apart(work: impl Future<Output = ()> + Send + 'static) -> Result<(), Failure> {
+fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Result<(), Failure> {
     let cannot = |error: std::io::Error| Failure::Request(format!("cannot monitor readiness: {error}"));
     let runtime = Builder::new_current_thread().enable_time().build().map_err(cannot)?;
     thread::Builder::new().name("ready".to_owned()).spawn(move || runtime.block_on(work)).map_err(cannot)?;
@@ -59,10 +61,10 @@ fn apart(work: impl Future<Output = ()> + Send + 'static) -> Result<(), Failure>
 }
 
 async fn follow(mut readiness: watch::Receiver<Readiness>, clients: &[SocketAddr], manager: &ServiceManager) {
-    let mut told = None;
+    let mut reported = None;
     loop {
         let now = *readiness.borrow_and_update();
-        let is_news = told.replace(now) != Some(now);
+        let has_changed = reported.replace(now) != Some(now);
         match now {
             Readiness::Ready => {
                 tracing::info!(?clients, "{READY}");
@@ -75,18 +77,18 @@ async fn follow(mut readiness: watch::Receiver<Readiness>, clients: &[SocketAddr
                 );
                 return manager.ready("ready, as a learner");
             }
-            // As with etcd, for as long as the unit allows: whether to wait for the others is not ours to say.
-            Readiness::NoLeader if is_news => manager.starting(NO_LEADER),
+            // As with etcd, the unit's own timeout decides how long to wait for the other members.
+            Readiness::NoLeader if has_changed => manager.starting(NO_LEADER),
             Readiness::NoLeader => {}
-            Readiness::CatchingUp => manager.progressing(CATCHING_UP, PROGRESS.1),
+            Readiness::CatchingUp => manager.progressing(CATCHING_UP, TIMEOUT_EXTENSION),
         }
-        match timeout(PROGRESS.0, readiness.changed()).await {
+        match timeout(PROGRESS_INTERVAL, readiness.changed()).await {
             Ok(Ok(())) => {}
             // The member has stopped.
             Ok(Err(_)) => return,
-            // Said once: whoever looks at the log must see what is missing.
-            Err(_) if is_news && now == Readiness::NoLeader => tracing::warn!("not ready: {NO_LEADER}"),
-            Err(_) if is_news => tracing::info!("not ready: {CATCHING_UP}"),
+            // Log once what the member is waiting for.
+            Err(_) if has_changed && now == Readiness::NoLeader => tracing::warn!("not ready: {NO_LEADER}"),
+            Err(_) if has_changed => tracing::info!("not ready: {CATCHING_UP}"),
             Err(_) => {}
         }
     }
@@ -98,24 +100,24 @@ mod tests {
 
     use super::*;
 
-    /// Without a word in time a service manager ends the start, and the next one begins with nothing.
+    /// Without a timely notification the service manager aborts the startup, and the next attempt starts from scratch.
     #[test]
     fn a_start_that_takes_long_asks_for_more_time_as_long_as_there_is_progress() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("notify");
         let listener = UnixDatagram::bind(&path).expect("a socket");
-        let heard = || {
+        let receive = || {
             let mut bytes = [0; 200];
-            let length = listener.recv(&mut bytes).expect("words");
+            let length = listener.recv(&mut bytes).expect("a notification");
             String::from_utf8_lossy(&bytes[..length]).into_owned()
         };
         let manager = ServiceManager::at(path.as_os_str()).expect("an address");
         let (stages, readiness) = watch::channel(Readiness::NoLeader);
         announce(readiness, Vec::new(), Arc::new(manager)).expect("a thread");
-        assert!(!heard().contains("EXTEND_TIMEOUT_USEC"), "waiting for a leader is not progress");
+        assert!(!receive().contains("EXTEND_TIMEOUT_USEC"), "waiting for a leader is not progress");
         stages.send_replace(Readiness::CatchingUp);
-        assert!(heard().contains("\nEXTEND_TIMEOUT_USEC=30000000"));
+        assert!(receive().contains("\nEXTEND_TIMEOUT_USEC=30000000"));
         stages.send_replace(Readiness::Ready);
-        assert!(heard().starts_with("READY=1\n"));
+        assert!(receive().starts_with("READY=1\n"));
     }
 }

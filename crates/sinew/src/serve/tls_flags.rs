@@ -1,7 +1,7 @@
-//! The flags about certificates, and what is served because of them. Names, meaning and defaults are etcd's.
+//! The TLS flags and the settings derived from them. Names, meanings and defaults are etcd's.
 //!
-//! Invariant: a URL decides whether TLS is spoken there, never a certificate. So certificates may be in place before
-//! the URLs change from `http://` to `https://`.
+//! Invariant: the URL alone determines whether a port uses TLS. Certificates can therefore be installed before the URLs
+//! change from `http://` to `https://`.
 
 use std::path::{Path, PathBuf};
 
@@ -104,11 +104,11 @@ struct Group<'a> {
     revoked: &'a Option<PathBuf>,
     allowed: Allowed,
     is_automatic: bool,
-    /// The folder of certificates that are made.
+    /// The directory for self-signed certificates.
     folder: &'static str,
 }
 
-/// Where TLS is to be spoken.
+/// The URLs that determine where TLS is used.
 pub(super) struct Urls<'a> {
     /// Where clients are served.
     pub(super) client: &'a [Url],
@@ -116,7 +116,7 @@ pub(super) struct Urls<'a> {
     pub(super) probes: &'a [Url],
     /// Where members are served.
     pub(super) peer: &'a [Url],
-    /// Where others reach this member: its own certificates are made for these hosts as well.
+    /// The advertised URLs. Self-signed certificates also cover these hosts.
     pub(super) advertised: &'a [Url],
 }
 
@@ -145,7 +145,7 @@ pub(super) fn settings(
     let client = Group {
         flag: "--",
         pair: (&flags.cert_file, &flags.key_file),
-        // Members speak to each other at their peer ports only.
+        // Members connect only to each other's peer ports.
         when_dialling: (&None, &None),
         asks_for_certificate: flags.client_cert_auth,
         trusted: &flags.trusted_ca_file,
@@ -177,7 +177,7 @@ pub(super) fn settings(
     };
     let clients = group_settings(&client, urls.client, made(&client, urls.client), &suites)?;
     let members = group_settings(&peer, urls.peer, made(&peer, urls.peer), &suites)?;
-    // A member dials others with TLS as soon as their URLs say so, whatever it speaks itself.
+    // A member connects with TLS whenever the peer's URL requires it, regardless of its own listeners.
     let dials_members = peer.trusted.is_some() || members.certificate != Certificate::None;
     let serves_clients = urls.client.iter().chain(urls.probes).any(Url::is_secure);
     match parsed {
@@ -217,7 +217,7 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
             None => Certificate::None,
         },
     };
-    // As in etcd, nothing of the other flags counts for a certificate that signed itself.
+    // As in etcd, the other flags do not apply to a self-signed certificate.
     let given = |file: &Option<PathBuf>| file.clone().filter(|file| !is_automatic && !file.as_os_str().is_empty());
     Ok(Settings {
         certificate,
@@ -246,7 +246,7 @@ fn pair(
     }
 }
 
-/// The hosts for which a certificate is made, this machine's own names included.
+/// The hosts that a self-signed certificate is valid for, including the loopback names.
 fn hosts_of<'a>(urls: impl Iterator<Item = &'a Url>) -> Vec<String> {
     let named = urls.filter(|url| !url.is_wildcard()).map(|url| url.host().to_owned());
     let mut hosts: Vec<String> = named.chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).collect();
@@ -262,10 +262,10 @@ mod tests {
     use super::*;
     use crate::serve::urls;
 
-    /// What is served to clients and to members, in a few words.
-    fn served(client: &str, peer: &str, words: &[&str]) -> Result<(String, String), String> {
+    /// Summarises the client and peer settings.
+    fn served(client: &str, peer: &str, args: &[&str]) -> Result<(String, String), String> {
         let command = connect::flags::go_style(TlsFlags::augment_args(Command::new("serve").no_binary_name(true)));
-        let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
+        let matches = command.try_get_matches_from(args).map_err(|error| error.to_string())?;
         let flags = TlsFlags::from_arg_matches(&matches).map_err(|error| error.to_string())?;
         let (client, peer) = (urls::parse_list("c", client)?, urls::parse_list("p", peer)?);
         let urls = Urls { client: &client, probes: &[], peer: &peer, advertised: &[] };
@@ -300,7 +300,7 @@ mod tests {
             "--peer-trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt",
             "--trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt",
         ];
-        for (client_url, peer_url, words, client, members) in [
+        for (client_url, peer_url, args, client, members) in [
             (plain, plain, &[][..], "nothing", "nothing"),
             (secure, secure, &kubeadm, "files, asks", "files, asks"),
             (plain, plain, &own, "nothing", "nothing"),
@@ -313,16 +313,16 @@ mod tests {
             (secure, plain, &[own[0], own[1], "--trusted-ca-file="], "files", "nothing"),
         ] {
             let expected = Ok((client.to_owned(), members.to_owned()));
-            assert_eq!(served(client_url, peer_url, words), expected, "{client_url} {peer_url} {words:?}");
+            assert_eq!(served(client_url, peer_url, args), expected, "{client_url} {peer_url} {args:?}");
         }
-        for (client_url, words, expected) in [
+        for (client_url, args, expected) in [
             (secure, &[][..], "set --cert-file and --key-file, or --auto-tls"),
             (plain, &["--cert-file=a"], "--cert-file needs --key-file"),
             (plain, &["--peer-key-file=a"], "--peer-key-file needs --peer-cert-file"),
             (plain, &["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"], "mutually exclusive"),
             (secure, &["--auto-tls", "--tls-min-version=TLS1.0"], "--tls-min-version"),
         ] {
-            let error = served(client_url, plain, words).expect_err(expected);
+            let error = served(client_url, plain, args).expect_err(expected);
             assert!(error.contains(expected), "{error}");
         }
     }

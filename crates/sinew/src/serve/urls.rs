@@ -1,6 +1,6 @@
-//! URLs of members: `http://host:port` or `https://host:port`, in comma lists.
+//! Member URLs: comma-separated lists of `http://host:port` or `https://host:port`.
 //!
-//! Invariant: a [`Url`] has a host and a port, and no path. Errors say what to write instead.
+//! Invariant: a [`Url`] has a host and a port, and no path. Errors show the expected form.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
@@ -11,7 +11,7 @@ use server::{Listen, Speaks};
 pub(super) struct Url {
     host: String,
     port: u16,
-    /// TLS is spoken there.
+    /// Whether the scheme is `https`.
     is_secure: bool,
 }
 
@@ -21,7 +21,7 @@ impl Url {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the scheme is `https`.
     pub(super) fn is_secure(&self) -> bool {
         self.is_secure
     }
@@ -31,17 +31,17 @@ impl Url {
         self.host.trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// True if it means "every address of this machine", which nobody else can connect to.
+    /// Whether the host is the wildcard address, which other machines cannot connect to.
     pub(super) fn is_wildcard(&self) -> bool {
         self.host().parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
     }
 
-    /// True if nobody else can connect to it: it stands for every address, or for a port that the system picks.
-    pub(super) fn is_only_to_listen(&self) -> bool {
+    /// Whether the URL is usable only for listening, because it has a wildcard address or port 0.
+    pub(super) fn is_listen_only(&self) -> bool {
         self.is_wildcard() || self.has_any_port()
     }
 
-    /// True if the system is to pick a port that is free.
+    /// Whether the operating system chooses the port.
     pub(super) fn has_any_port(&self) -> bool {
         self.port == 0
     }
@@ -64,7 +64,7 @@ impl std::fmt::Display for Url {
     }
 }
 
-/// What the URLs of `flag` look like.
+/// An example URL for `flag`.
 pub(super) fn example(flag: &str) -> &'static str {
     if flag.contains("client") { "http://10.0.0.1:2379" } else { "http://10.0.0.1:2380" }
 }
@@ -105,7 +105,7 @@ pub(super) fn parse(flag: &str, text: &str) -> Result<Url, String> {
     Ok(Url { host: host.to_lowercase(), port, is_secure })
 }
 
-/// Parses a comma list of `flag`: at least one; sorted, and each once however often it stands there.
+/// Parses the comma-separated list of `flag`. The result is non-empty, sorted and free of duplicates.
 pub(super) fn parse_list(flag: &str, text: &str) -> Result<Vec<Url>, String> {
     let mut urls = Vec::new();
     for item in text.split(',').filter(|item| !item.trim().is_empty()) {
@@ -119,8 +119,8 @@ pub(super) fn parse_list(flag: &str, text: &str) -> Result<Vec<Url>, String> {
     Ok(urls)
 }
 
-/// Where to bind for `urls`: one address each, IPv4 if the host has one; one for two names of the same place. If one of
-/// them has TLS and the other has not, both are spoken there.
+/// The addresses to bind for `urls`, preferring IPv4. URLs that resolve to the same address share a listener, which
+/// accepts both TLS and plaintext if their schemes differ.
 pub(super) fn listen_addresses(flag: &str, urls: &[Url]) -> Result<Vec<Listen>, String> {
     let mut bound: Vec<Listen> = Vec::new();
     for url in urls {
@@ -136,7 +136,7 @@ pub(super) fn listen_addresses(flag: &str, urls: &[Url]) -> Result<Vec<Listen>, 
     Ok(bound)
 }
 
-/// Two addresses that cannot be bound at the same time.
+/// Whether two addresses cannot be bound at the same time.
 pub(super) fn collide(one: SocketAddr, other: SocketAddr) -> bool {
     let everywhere = |address: SocketAddr| address.ip().is_unspecified();
     let same_family = one.is_ipv4() == other.is_ipv4();

@@ -1,4 +1,4 @@
-//! `sinew compare-protocols --commit`: the same faults under every commit protocol of transactions, as a table.
+//! `sinew compare-protocols --commit`: tabulates how each commit protocol handles the same faults.
 
 use std::io::{self, Write as _};
 
@@ -15,7 +15,7 @@ locked: longest time that the fault held locks in healthy partitions; 12 s is th
 done, unknown: transactions per run, during the fault, that completed or whose outcome is unknown
 ";
 
-/// Plays all faults under all protocols.
+/// Runs every fault under every protocol.
 ///
 /// # Errors
 /// A check of the simulator failed in some run.

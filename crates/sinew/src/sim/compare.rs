@@ -1,4 +1,4 @@
-//! `sinew compare-protocols`: the same faults under every consensus protocol, as a table and as a page.
+//! `sinew compare-protocols`: compares how the consensus protocols handle the same faults, as a table or in HTML.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
@@ -70,7 +70,7 @@ fn parse_script(name: &str) -> Result<Script, String> {
     })
 }
 
-/// Plays the scripts.
+/// Runs the scripts.
 ///
 /// # Errors
 /// A check of the simulator failed in some run; the page cannot be written.
@@ -121,7 +121,7 @@ pub(super) fn progress(runs: usize) -> ProgressBar {
     ProgressBar::new(runs as u64).with_style(style)
 }
 
-/// The columns behind the protocol's name.
+/// The columns after the protocol name.
 pub(super) const COLUMNS: [&str; 11] = [
     "new leader",
     "preferred",
@@ -162,7 +162,7 @@ fn as_text(script: Script, rows: &[Row]) -> String {
     format!("{}: {}\n{}\n", script.name(), script.story(), aligned(&table))
 }
 
-/// A table whose columns are as wide as what is in them.
+/// Formats a table with each column as wide as its widest cell.
 pub(super) fn aligned(table: &[Vec<String>]) -> String {
     let columns = table.first().map_or(0, Vec::len);
     let widths: Vec<usize> =

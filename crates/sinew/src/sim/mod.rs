@@ -1,6 +1,6 @@
-//! `sinew sim`: whole clusters in virtual time, with faults, from a seed.
+//! `sinew sim`: simulates whole clusters with faults, in virtual time.
 //!
-//! Invariant: what is printed about a seed is the same each time, except how long it took.
+//! Invariant: the output for a seed is always the same, except for the elapsed time.
 
 mod commit;
 pub(crate) mod compare;
@@ -152,7 +152,7 @@ fn configs(arguments: &SimArgs) -> impl Iterator<Item = Config> {
     })
 }
 
-/// So many seeds from the first; after the greatest number comes 0.
+/// `count` consecutive seeds from `first`, wrapping around after `u64::MAX`.
 fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
     (0..count).map(move |step| first.wrapping_add(step))
 }
@@ -192,7 +192,7 @@ fn write_history(path: &Path, history: &check::History) -> io::Result<()> {
     writer.finish()?.flush()
 }
 
-/// What several runs have met.
+/// The accumulated results of several runs.
 #[derive(Default)]
 struct Batch {
     tally: Tally,
@@ -243,12 +243,12 @@ impl Batch {
     }
 }
 
-/// Runs that looking for a shorter one may take.
+/// Maximum number of runs spent searching for a shorter failing run.
 const SHRINK_RUNS: u32 = 300;
-/// Events of the shortest run that are printed, the last ones.
+/// Number of trailing events printed for the shortest run.
 const LINES_MAX: usize = 200;
 
-/// The shortest run found that fails in the same way, and how it went.
+/// Describes the shortest run found that fails in the same way, with its last events.
 fn shortest(config: &Config) -> String {
     let Some(shrunk) = sim::shrink(config, SHRINK_RUNS) else { return String::new() };
     let traced = sim::run(&Config { trace: true, ..shrunk.config.clone() });

@@ -1,4 +1,4 @@
-//! The page of `compare-protocols`: the table, and the timelines of one seed side by side. Self-contained.
+//! The self-contained HTML report of `compare-protocols`: the tables, and the timelines of one seed side by side.
 
 use kernel::Protocol;
 use sim::{Play, Row, Script, SpanKind};
@@ -14,7 +14,7 @@ var(--line)}td:first-child,th:first-child{text-align:left}
 svg text{font:9px system-ui,sans-serif;fill:currentColor}figcaption{font-weight:600}figure{margin:0}
 .key span{display:inline-block;width:.8rem;height:.8rem;border-radius:2px;margin:0 .3rem 0 1rem;vertical-align:-1px}";
 
-/// World time that a timeline shows, in microseconds: from before the fault to after the healing.
+/// The simulated time that a timeline covers, in microseconds: from before the fault until after it is healed.
 const FROM_US: u64 = 10_000_000;
 const UNTIL_US: u64 = 26_000_000;
 const WIDTH: f64 = 300.0;
@@ -56,7 +56,7 @@ fn x(at: u64) -> f64 {
     LEFT + (WIDTH - LEFT) * at as f64 / (UNTIL_US - FROM_US) as f64
 }
 
-/// One row per node: who led, who was down, who could not reach somebody.
+/// Draws one row per node, showing when it was leader, down or disconnected.
 fn timeline(play: &Play) -> String {
     let nodes = play.config.nodes;
     let height = nodes as f64 * ROW + 14.0;

@@ -1,7 +1,7 @@
-//! Takes a snapshot from the member that suits best.
+//! Downloads a snapshot from the most suitable member.
 //!
-//! Invariant: among several members, only one that holds all that was acknowledged before is good enough. A member that
-//! may lack something is taken only if it is the only one named, and then the answer says so.
+//! Invariant: if several endpoints are given, only a member that has every previously acknowledged write qualifies. A
+//! member that may be out of date is used only if it is the sole endpoint, and then with a warning.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,18 +14,18 @@ use connect::{Client, Failure, Settings, for_each, private_files};
 use server::Summary;
 use storage::disk::sync_name;
 
-/// What an endpoint said about its member.
+/// The state of the member at an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Member {
     cluster: u64,
     is_leader: bool,
     revision: i64,
-    /// Why it may lack something: a read that every acknowledged write shows in was not possible there.
-    lack: Option<String>,
+    /// Why the member may be out of date, if a linearizable read was not possible there.
+    stale_reason: Option<String>,
 }
 
-/// An endpoint, and why there is no answer from it.
-type Asked = (String, Result<Member, String>);
+/// An endpoint, with the state of its member or the reason why it did not respond.
+type Probed = (String, Result<Member, String>);
 
 /// A member to take a snapshot from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(super) struct Choice {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) cluster: u64,
-    /// The best first, never empty.
+    /// In order of preference; never empty.
     choices: Vec<Choice>,
 }
 
@@ -47,69 +47,69 @@ pub(super) struct Plan {
 pub(super) struct Taken {
     pub(super) from: Choice,
     pub(super) summary: Summary,
-    /// What went wrong on the way, and what the snapshot may lack.
+    /// Failed attempts, and whether the snapshot may be out of date.
     pub(super) warnings: Vec<String>,
 }
 
 impl Taken {
-    /// Whose it is, for people.
+    /// Describes the source member for the user.
     pub(super) fn origin(&self) -> String {
         let role = if self.from.member.is_leader { "the leader" } else { "not the leader" };
         format!("{} ({role})", self.from.endpoint)
     }
 }
 
-/// Asks all endpoints how they stand, and decides.
+/// Probes all endpoints and chooses the members to download from.
 pub(super) async fn plan(settings: &Settings) -> Result<Plan, Failure> {
     let client = Client::new(settings);
-    let asked = for_each(&settings.endpoints, |endpoint| {
+    let probed = for_each(&settings.endpoints, |endpoint| {
         let client = client.only(&endpoint);
-        async move { (endpoint, ask(&client).await) }
+        async move { (endpoint, probe(&client).await) }
     });
-    decide(asked.await)
+    decide(probed.await)
 }
 
-async fn ask(client: &Client) -> Result<Member, String> {
-    let status = client.status().await.map_err(words)?;
+async fn probe(client: &Client) -> Result<Member, String> {
+    let status = client.status().await.map_err(message_of)?;
     let header = status.header.unwrap_or_default();
     let mut member = Member {
         cluster: header.cluster_id,
         is_leader: status.leader == header.member_id,
         revision: header.revision,
-        lack: None,
+        stale_reason: None,
     };
     if status.leader == 0 {
-        member.lack = Some("it has no leader".to_owned());
+        member.stale_reason = Some("it has no leader".to_owned());
         return Ok(member);
     }
-    // Any key will do: a member answers once it has applied all that was acknowledged before.
+    // Any key works: a member responds only after applying every previously acknowledged write.
     let read = RangeRequest { key: Bytes::from_static(b"health"), count_only: true, ..Default::default() };
     match client.range(read).await {
-        Ok(answer) => member.revision = answer.header.map_or(member.revision, |header| header.revision),
-        Err(failure) => member.lack = Some(words(failure)),
+        Ok(response) => member.revision = response.header.map_or(member.revision, |header| header.revision),
+        Err(failure) => member.stale_reason = Some(message_of(failure)),
     }
     Ok(member)
 }
 
-fn words(failure: Failure) -> String {
+fn message_of(failure: Failure) -> String {
     match failure {
         Failure::Request(reason) | Failure::Usage(reason) => reason,
         Failure::Silent | Failure::Exit(_) => "unknown error".to_owned(),
     }
 }
 
-/// How a server refuses a user.
+/// Part of the server's message when the user lacks permission.
 const DENIED: &str = "permission denied";
 
 /// Which members to take a snapshot from, and in which order.
-fn decide(asked: Vec<Asked>) -> Result<Plan, Failure> {
-    let is_alone = asked.len() == 1;
+fn decide(probed: Vec<Probed>) -> Result<Plan, Failure> {
+    let is_alone = probed.len() == 1;
     let (mut choices, mut reasons) = (Vec::new(), Vec::new());
-    for (endpoint, answer) in asked {
-        match answer {
+    for (endpoint, response) in probed {
+        match response {
             Ok(member) => choices.push(Choice { endpoint, member }),
             Err(reason) if is_alone => return Err(Failure::Request(reason)),
-            // Some reasons name it themselves.
+            // Some reasons already include the endpoint.
             Err(reason) if reason.contains(&endpoint) => reasons.push(reason),
             Err(reason) => reasons.push(format!("{endpoint}: {reason}")),
         }
@@ -127,9 +127,9 @@ fn decide(asked: Vec<Asked>) -> Result<Plan, Failure> {
     if !is_alone {
         let furthest = choices.iter().max_by_key(|choice| choice.member.revision).cloned();
         for Choice { endpoint, member } in &choices {
-            reasons.extend(member.lack.iter().map(|lack| format!("{endpoint}: {lack}")));
+            reasons.extend(member.stale_reason.iter().map(|stale_reason| format!("{endpoint}: {stale_reason}")));
         }
-        choices.retain(|choice| choice.member.lack.is_none());
+        choices.retain(|choice| choice.member.stale_reason.is_none());
         if choices.is_empty() && reasons.iter().all(|reason| reason.contains(DENIED)) {
             return Err(Failure::Request(format!(
                 "a snapshot contains all data, so it requires the root role ({})",
@@ -145,27 +145,27 @@ fn decide(asked: Vec<Asked>) -> Result<Plan, Failure> {
             )));
         }
     }
-    // A stable sort: among equals the order is the user's.
+    // The sort is stable, so equally suitable members stay in the user's order.
     choices.sort_by_key(|choice| choice.member.is_leader);
     Ok(Plan { cluster, choices })
 }
 
-/// A file in the making, which goes unless it gets its name.
+/// A partially written file, which is removed on drop unless it was completed.
 pub(super) struct Part(PathBuf);
 
 impl Part {
-    /// Makes room for the file: one of an interrupted save may be there.
+    /// Removes any file that an interrupted save left at `path`.
     pub(super) fn new(path: PathBuf) -> Result<Self, Failure> {
         remove(&path)?;
         Ok(Self(path))
     }
 
-    /// Where the file is until it gets its name.
+    /// The temporary path.
     pub(super) fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Gives the file its name.
+    /// Durably renames the file to its final name.
     pub(super) fn complete(self, file: &Path) -> Result<(), Failure> {
         if file.exists() {
             return Err(Failure::Usage(format!(
@@ -194,15 +194,15 @@ fn remove(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Why a member's snapshot is not there.
-enum Trouble {
-    /// Another member may do better.
-    There(String),
-    /// This machine cannot keep the file, whoever sends it.
-    Here(std::io::Error),
+/// Why a download failed.
+enum DownloadError {
+    /// The member failed; another one may succeed.
+    Remote(String),
+    /// The local file cannot be written, so trying another member is pointless.
+    Local(std::io::Error),
 }
 
-/// Takes a snapshot from the first member of the plan that gives a whole one.
+/// Downloads from the first member of the plan that delivers a complete snapshot.
 pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result<Taken, Failure> {
     let client = Client::new(settings);
     let is_alone = settings.endpoints.len() == 1;
@@ -210,27 +210,27 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result
     for from in plan.choices {
         let Choice { endpoint, member } = &from;
         let summary = match receive(&client.only(endpoint), &part.0).await {
-            // Behind one address there may be several members.
-            Ok(summary) if summary.revision < member.revision => Err(Trouble::There(format!(
+            // One address may be a load balancer for several members.
+            Ok(summary) if summary.revision < member.revision => Err(DownloadError::Remote(format!(
                 "its snapshot ends at revision {}, although it had already reported revision {}",
                 summary.revision, member.revision
             ))),
             other => other,
         };
-        match (summary, &member.lack) {
-            (Ok(summary), lack) => {
-                warnings.extend(lack.as_ref().map(|lack| {
+        match (summary, &member.stale_reason) {
+            (Ok(summary), stale_reason) => {
+                warnings.extend(stale_reason.as_ref().map(|stale_reason| {
                     format!(
-                        "{endpoint} may be out of date ({lack}): the snapshot ends at revision {} and does not include \
+                        "{endpoint} may be out of date ({stale_reason}): the snapshot ends at revision {} and does not include \
                          later writes on other members",
                         summary.revision
                     )
                 }));
                 return Ok(Taken { from, summary, warnings });
             }
-            (Err(Trouble::There(reason)), _) if is_alone => return Err(Failure::Request(reason)),
-            (Err(Trouble::There(reason)), _) => warnings.push(format!("no snapshot from {endpoint}: {reason}")),
-            (Err(Trouble::Here(error)), _) => {
+            (Err(DownloadError::Remote(reason)), _) if is_alone => return Err(Failure::Request(reason)),
+            (Err(DownloadError::Remote(reason)), _) => warnings.push(format!("no snapshot from {endpoint}: {reason}")),
+            (Err(DownloadError::Local(error)), _) => {
                 return Err(Failure::Request(format!("cannot write {}: {error}", part.0.display())));
             }
         }
@@ -239,19 +239,19 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result
 }
 
 /// Receives a snapshot and verifies it.
-async fn receive(client: &Client, part: &Path) -> Result<Summary, Trouble> {
-    let refused = |status: tonic::Status| Trouble::There(describe(&status));
+async fn receive(client: &Client, part: &Path) -> Result<Summary, DownloadError> {
+    let refused = |status: tonic::Status| DownloadError::Remote(describe(&status));
     let connected = client.connected(SnapshotRequest {}).await;
-    let (channel, request) = connected.map_err(|failure| Trouble::There(words(failure)))?;
+    let (channel, request) = connected.map_err(|failure| DownloadError::Remote(message_of(failure)))?;
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut pieces = client.snapshot(request).await.map_err(refused)?.into_inner();
-    let mut output = private_files::create(part).map_err(Trouble::Here)?;
+    let mut output = private_files::create(part).map_err(DownloadError::Local)?;
     while let Some(piece) = pieces.message().await.map_err(refused)? {
-        output.write_all(&piece.blob).map_err(Trouble::Here)?;
+        output.write_all(&piece.blob).map_err(DownloadError::Local)?;
     }
-    output.sync_all().map_err(Trouble::Here)?;
-    // What was received is what will be restored: it is read again, from the disk.
-    server::summary(part).map_err(|fault| Trouble::There(fault.to_string()))
+    output.sync_all().map_err(DownloadError::Local)?;
+    // Verify the file on disk, because that is what will be restored.
+    server::summary(part).map_err(|fault| DownloadError::Remote(fault.to_string()))
 }
 
 #[cfg(test)]
@@ -263,36 +263,36 @@ mod tests {
     use connect::Globals;
     use fake_server::{Reply, frame, start};
 
-    fn member(is_leader: bool, revision: i64, lack: &str) -> Result<Member, String> {
-        let lack = Some(lack.to_owned()).filter(|lack| !lack.is_empty());
-        Ok(Member { cluster: 1, is_leader, revision, lack })
+    fn member(is_leader: bool, revision: i64, stale_reason: &str) -> Result<Member, String> {
+        let stale_reason = Some(stale_reason.to_owned()).filter(|stale_reason| !stale_reason.is_empty());
+        Ok(Member { cluster: 1, is_leader, revision, stale_reason })
     }
 
-    fn decided(answers: Vec<Result<Member, String>>) -> Result<Vec<String>, Failure> {
-        let asked = answers.into_iter().zip(["a", "b", "c"]).map(|(answer, name)| (name.to_owned(), answer));
-        decide(asked.collect()).map(|plan| plan.choices.into_iter().map(|choice| choice.endpoint).collect())
+    fn decided(responses: Vec<Result<Member, String>>) -> Result<Vec<String>, Failure> {
+        let probed = responses.into_iter().zip(["a", "b", "c"]).map(|(response, name)| (name.to_owned(), response));
+        decide(probed.collect()).map(|plan| plan.choices.into_iter().map(|choice| choice.endpoint).collect())
     }
 
     #[test]
     fn followers_that_have_everything_come_before_the_leader_and_others_not_at_all() {
         let down = || Err("refused".to_owned());
-        for (answers, expected) in [
+        for (responses, expected) in [
             (vec![member(true, 9, ""), member(false, 9, ""), member(false, 8, "")], &["b", "c", "a"][..]),
             (vec![member(true, 9, ""), member(false, 7, "slow"), down()], &["a"]),
             (vec![member(false, 7, "slow"), member(false, 9, ""), member(true, 9, "")], &["b", "c"]),
             (vec![member(true, 9, "")], &["a"]),
-            // The only one named is taken as it is.
+            // A sole endpoint is used even if it is out of date.
             (vec![member(false, 7, "no leader")], &["a"]),
         ] {
-            assert_eq!(decided(answers.clone()).expect("a plan"), expected, "{answers:?}");
+            assert_eq!(decided(responses.clone()).expect("a plan"), expected, "{responses:?}");
         }
     }
 
     #[test]
-    fn without_a_good_member_the_reasons_are_told_and_what_can_be_done() {
+    fn without_a_good_member_the_error_gives_reasons_and_advice() {
         let down = || Err("refused".to_owned());
-        let other = Member { cluster: 2, is_leader: true, revision: 9, lack: None };
-        for (answers, expected) in [
+        let other = Member { cluster: 2, is_leader: true, revision: 9, stale_reason: None };
+        for (responses, expected) in [
             (vec![down()], &["refused"][..]),
             (vec![down(), down()], &["a: refused; b: refused"]),
             (
@@ -301,10 +301,12 @@ mod tests {
             ),
             (vec![member(true, 9, ""), Ok(other)], &["a and b", "different clusters"]),
         ] {
-            let (Failure::Request(said) | Failure::Usage(said)) = decided(answers.clone()).expect_err("no plan") else {
-                panic!("{answers:?}: nothing is said");
+            let (Failure::Request(message) | Failure::Usage(message)) =
+                decided(responses.clone()).expect_err("no plan")
+            else {
+                panic!("{responses:?}: nothing is said");
             };
-            assert!(expected.iter().all(|part| said.contains(part)), "{answers:?}: {said}");
+            assert!(expected.iter().all(|part| message.contains(part)), "{responses:?}: {message}");
         }
     }
 
@@ -317,7 +319,7 @@ mod tests {
         for (blob, status) in [(half.clone(), "14"), (half, "0"), (whole, "0")] {
             let piece = frame(&SnapshotResponse { blob, ..Default::default() }.encode_to_vec());
             let server = start(move |_, _| Reply::Pieces(vec![piece.clone()], status, "going down")).await;
-            let member = Member { cluster: 1, is_leader: false, revision: 1, lack: None };
+            let member = Member { cluster: 1, is_leader: false, revision: 1, stale_reason: None };
             choices.push(Choice { endpoint: server, member });
         }
         let endpoints: Vec<String> = choices.iter().map(|choice| choice.endpoint.clone()).collect();

@@ -1,7 +1,7 @@
-//! `snapshot save DIR --every --keep`: snapshots again and again, and the oldest ones go.
+//! `snapshot save DIR --every --keep`: saves snapshots periodically and removes the oldest.
 //!
-//! Invariant: the directory is the only memory. What is due follows from the names in it, so a restart changes nothing;
-//! a file goes only if its name is one that this series gives, and only after a newer snapshot has been verified.
+//! Invariant: the directory is the only state. The schedule follows from the file names, so a restart does not affect
+//! it. A file is removed only if its name belongs to this series, and only after a newer snapshot has been verified.
 
 use std::cell::Cell;
 use std::fs::{File, TryLockError};
@@ -18,14 +18,14 @@ use crate::logging;
 
 /// The target is part of each log line, so it does not follow the module path.
 const LOG_TARGET: &str = "sinew::ctl::series";
-/// Between two snapshots.
+/// Bounds of the interval between snapshots.
 const EVERY_MIN: Duration = Duration::from_secs(1);
 const EVERY_MAX: Duration = Duration::from_secs(366 * DAY_S);
-/// After a failure the next attempt comes this soon, or after the usual time if that is shorter.
-const RETRY: Duration = Duration::from_secs(60);
+/// Delay after a failure, unless the regular interval is shorter.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 const DAY_S: u64 = 24 * 60 * 60;
 
-/// What the name of a file says. Names sort by time.
+/// The parts of a file name. Names sort by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
     /// When the save began, in seconds since 1970.
@@ -43,7 +43,7 @@ impl std::fmt::Display for Name {
 }
 
 impl Name {
-    /// Reads a name; none if it is not exactly one that a series gives.
+    /// Parses a file name. Returns `None` unless it is exactly a name that a series produces.
     fn read(text: &str) -> Option<Self> {
         let mut parts = text.strip_prefix("sinew-")?.strip_suffix(".snap")?.split('-');
         let (time, revision, cluster) = (parts.next()?, parts.next()?.strip_prefix('r')?, parts.next()?);
@@ -56,12 +56,12 @@ impl Name {
 
 /// How long to wait for the next snapshot. `now` is the time since 1970.
 fn pause(series: &[Name], every: Duration, now: Duration) -> Duration {
-    // Names from the future are those of a clock that was wrong; nobody waits for them.
+    // Ignore names from the future, which come from a wrong clock.
     let times = series.iter().map(|name| Duration::from_secs(name.time_s)).filter(|time| *time <= now + every);
     times.max().map_or(Duration::ZERO, |last| (last + every).saturating_sub(now).min(every))
 }
 
-/// What is too much: all but the new one and the latest others.
+/// The snapshots to remove so that `keep` remain. The new one is always kept.
 fn surplus(mut series: Vec<Name>, new: Name, keep: usize) -> Vec<Name> {
     series.retain(|name| *name != new);
     series.sort_unstable();
@@ -84,14 +84,14 @@ fn since_1970() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Saves until somebody wants the program to stop.
+/// Saves snapshots until a signal stops the program.
 pub(super) async fn run(directory: &Path, every: Duration, keep: u32, settings: &Settings) -> Result<(), Failure> {
     if !(EVERY_MIN..=EVERY_MAX).contains(&every) {
         return Err(Failure::Usage(format!("--every {every:?}: the interval must be between 1s and 8784h (one year)")));
     }
     if !directory.is_dir() {
-        let place = directory.display();
-        return Err(Failure::Usage(format!("{place} is not a directory: --every requires an existing directory")));
+        let shown = directory.display();
+        return Err(Failure::Usage(format!("{shown} is not a directory: --every requires an existing directory")));
     }
     logging::install("info", "console", "stderr", None)?;
     let _lock = lock(directory)?;
@@ -99,10 +99,10 @@ pub(super) async fn run(directory: &Path, every: Duration, keep: u32, settings: 
     let is_failing = Cell::new(false);
     let rounds = async {
         loop {
-            let turn = turn(directory, every, keep as usize, settings).await;
-            is_failing.set(turn.is_err());
-            let pause = turn.unwrap_or_else(|failure| {
-                let pause = RETRY.min(every);
+            let result = save_if_due(directory, every, keep as usize, settings).await;
+            is_failing.set(result.is_err());
+            let pause = result.unwrap_or_else(|failure| {
+                let pause = RETRY_DELAY.min(every);
                 let (Failure::Request(reason) | Failure::Usage(reason)) = failure else { return pause };
                 tracing::error!(target: LOG_TARGET, reason, next_attempt_in = ?pause, "no snapshot was saved");
                 pause
@@ -128,9 +128,9 @@ fn lock(directory: &Path) -> Result<File, Failure> {
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            let place = directory.display();
+            let shown = directory.display();
             return Err(Failure::Request(format!(
-                "another `sinew snapshot save --every` is already running in {place}"
+                "another `sinew snapshot save --every` is already running in {shown}"
             )));
         }
         // Some network file systems have no locks.
@@ -141,8 +141,8 @@ fn lock(directory: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-/// Saves a snapshot if one is due; answers with the time until the next one.
-async fn turn(directory: &Path, every: Duration, keep: usize, settings: &Settings) -> Result<Duration, Failure> {
+/// Saves a snapshot if one is due, and returns the time until the next one.
+async fn save_if_due(directory: &Path, every: Duration, keep: usize, settings: &Settings) -> Result<Duration, Failure> {
     let plan = download::plan(settings).await?;
     let (cluster, began) = (plan.cluster, since_1970());
     let wait = pause(&series(directory, cluster)?, every, began);
