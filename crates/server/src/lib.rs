@@ -7,7 +7,7 @@
 //! | [`jobs`] | the service `Jobs`: hands out tasks, and does the housekeeping of jobs |
 //! | [`grpc`] | one file for each other gRPC service: translates, decides nothing |
 //! | [`background`] | background tasks: compaction, alarms, comparison of members |
-//! | [`gateway`] | the only way from a request to the node and its state: limits, fences, reads, writes |
+//! | [`request`] | the only way from a request to the node and its state: limits, fences, reads, writes |
 //! | [`host`] | the threads that run the node, its log and its state machine |
 //! | [`peer`] | connections with the other members |
 //! | [`watch`] | takes changes from the state machine to the watch streams of clients |
@@ -29,15 +29,17 @@ pub mod config;
 mod errors;
 #[cfg(test)]
 mod fuzz_tests;
-mod gateway;
 mod grpc;
 mod host;
+mod http;
 mod jobs;
 mod metrics;
 mod mutex;
 mod peer;
+mod request;
 mod shared;
 mod start;
+mod store;
 mod watch;
 
 pub use access::{AccessConfig, AuditLog, CertificateName, TokenKind};

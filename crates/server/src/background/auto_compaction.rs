@@ -15,7 +15,7 @@ use tracing::{debug, info};
 
 use crate::clock;
 use crate::config::AutoCompaction;
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 
 /// History is compacted once per retention, or once per this time if that is shorter. Revisions are recorded ten times
 /// as often.

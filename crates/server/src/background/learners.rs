@@ -8,7 +8,7 @@ use node::Reconfiguration;
 use tokio::sync::watch;
 use tracing::{debug, info};
 
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 use crate::shared::member_list::Member;
 use crate::shared::node_status::learns;
 

@@ -22,8 +22,8 @@ use tonic::Status;
 use tracing::{debug, error, warn};
 
 use crate::errors;
-use crate::gateway::Gateway;
-use crate::gateway::other_member::OtherMember;
+use crate::request::Gateway;
+use crate::request::other_member::OtherMember;
 
 /// A member that does not answer in this time is asked the next time.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,7 +16,7 @@ use tracing::warn;
 use super::auto_compaction::PERIOD_MAX;
 use crate::clock;
 use crate::config::AutoCompaction;
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 use load::{Load, Look, Looks};
 
 /// How often the store is looked at.

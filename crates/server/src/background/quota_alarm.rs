@@ -17,8 +17,8 @@ use mvcc::{Alarm, AlarmChange, AlarmKind, Command};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
-use crate::gateway::Gateway;
 use crate::host::maintenance::Maintenance;
+use crate::request::Gateway;
 use crate::shared::disk_space::Room;
 
 /// How often the figures are looked at while no write exceeds the quota.

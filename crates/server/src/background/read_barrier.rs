@@ -10,7 +10,7 @@ use node::{Request, Response};
 use placement::Reach;
 use tokio::sync::watch;
 
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 use crate::shared::mailbox::Answer;
 
 /// Most gaps are commands on their way. Only one that lasts this long gets a read barrier.

@@ -12,7 +12,7 @@ use node::{Request, Response};
 use tokio::sync::watch;
 
 use super::read_barrier;
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 use crate::shared::mailbox::Answer;
 use crate::shared::node_status::{learns, votes};
 use crate::shared::readiness::Readiness;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 
 /// How long the log must have waited. Another member may be no better off, so leadership does not move more often.
 const PATIENCE: Duration = Duration::from_secs(2);

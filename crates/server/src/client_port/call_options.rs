@@ -18,7 +18,7 @@ use tonic::Status;
 use crate::client_port::body::AnswerBody;
 use crate::client_port::streaming;
 use crate::errors;
-use crate::gateway::Context;
+use crate::request::Context;
 
 // These are looked up in every request, which is faster with a `HeaderName` than with a string.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");

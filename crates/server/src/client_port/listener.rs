@@ -39,16 +39,16 @@ use crate::client_port::body::AnswerBody;
 use crate::client_port::call_options::CallOptions;
 use crate::client_port::counted::{self, Received};
 use crate::client_port::open_calls::{OpenBody, OpenCalls};
-use crate::client_port::plain_http as plain;
 use crate::client_port::slow_calls::Watched;
 use crate::config::Listen;
-use crate::gateway::{Gateway, Who};
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, InsightService, KvService, LeaseService, LockService,
     MaintenanceService, PartitionsService, WatchStream,
 };
+use crate::http as plain;
 use crate::jobs::JobsService;
 use crate::metrics::calls::{Call, Calls};
+use crate::request::{Gateway, Who};
 use crate::shared::call_timing;
 use crate::shared::clients::{Connection, ConnectionId};
 use crate::shared::port::Port;

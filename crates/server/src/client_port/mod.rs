@@ -20,7 +20,6 @@ pub(crate) mod gzip;
 pub(crate) mod listener;
 mod messages;
 mod open_calls;
-mod plain_http;
 pub(crate) mod probes;
 mod slow_calls;
 mod streaming;

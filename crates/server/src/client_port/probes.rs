@@ -18,8 +18,8 @@ use tokio::sync::{Semaphore, watch};
 use tracing::{debug, warn};
 
 use crate::client_port::connection;
-use crate::client_port::plain_http as plain;
-use crate::gateway::Gateway;
+use crate::http as plain;
+use crate::request::Gateway;
 use crate::shared::port::{Dialect, Port};
 
 /// Connections at a time, per port; more wait until one ends.

@@ -16,9 +16,9 @@ use tracing::warn;
 
 use crate::client_port::body::AnswerBody;
 use crate::client_port::counted;
-use crate::gateway::{AccessKind, Context, KeyAccess, accesses_of};
 use crate::grpc::convert;
 use crate::metrics::calls::{self, Call};
+use crate::request::{AccessKind, Context, KeyAccess, accesses_of};
 use crate::shared::call_timing::{CallTiming, Stage};
 use crate::shared::clients::Connection;
 

@@ -18,7 +18,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::client_port::gzip;
-use crate::gateway::AnswerPermit;
+use crate::request::AnswerPermit;
 use crate::shared::call_timing::{self, Stage};
 
 /// Before each message: whether it is compressed, and its length.

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::header;
 use crate::access::password::decode_hash;
 use crate::errors;
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 
 #[derive(Clone)]
 pub(crate) struct AuthService {

@@ -12,9 +12,9 @@ use tonic::{Code, Request, Response, Status};
 use super::header;
 use crate::access::caller::FromMember;
 use crate::errors;
-use crate::gateway::members;
-use crate::gateway::other_member::{OtherMember, PASSED_ON};
-use crate::gateway::{Gateway, run_to_completion};
+use crate::request::members;
+use crate::request::other_member::{OtherMember, PASSED_ON};
+use crate::request::{Gateway, run_to_completion};
 use crate::shared::node_status::is_on_its_way;
 
 #[derive(Clone)]

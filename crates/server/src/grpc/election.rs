@@ -17,9 +17,9 @@ use tonic::{Request, Response, Status};
 use super::lock::TOKEN;
 use super::{header, lock_queue};
 use crate::errors;
-use crate::gateway::{Gateway, read_error};
 use crate::grpc::convert;
 use crate::grpc::recipe;
+use crate::request::{Gateway, read_error};
 use crate::shared::key_waits::On;
 
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::sinew::v1 as pb;
 use tonic::{Request, Response, Status};
 
-use crate::gateway::{Gateway, Insight};
+use crate::request::{Gateway, Insight};
 
 /// Entries of each list, unless the client says how many.
 const ENTRIES: usize = 10;

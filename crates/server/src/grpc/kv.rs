@@ -13,10 +13,10 @@ use tonic::{Request, Response, Status};
 
 use super::header;
 use crate::errors;
-use crate::gateway::Gateway;
-use crate::gateway::fence::Fences;
 use crate::grpc::convert;
 use crate::grpc::range_stream;
+use crate::request::Gateway;
+use crate::request::fence::Fences;
 
 #[derive(Clone)]
 pub(crate) struct KvService {

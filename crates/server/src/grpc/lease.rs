@@ -14,7 +14,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::header;
 use crate::errors;
-use crate::gateway::{Gateway, ReadView};
+use crate::request::{Gateway, ReadView};
 
 #[derive(Clone)]
 pub(crate) struct LeaseService {

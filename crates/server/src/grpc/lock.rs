@@ -9,7 +9,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{header, lock_queue};
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 
 /// Metadata in the answer to a new holder: the token for the fences of its writes, see `fence`.
 pub(crate) const TOKEN: &str = "sinew-fence-token";

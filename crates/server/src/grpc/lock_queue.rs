@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 
 use super::lease;
 use crate::errors;
-use crate::gateway::{Gateway, run_to_completion};
 use crate::grpc::recipe::{self, Place, Store};
+use crate::request::{Gateway, run_to_completion};
 use crate::shared::key_waits::On;
 
 /// Time to live of a lease for a client that did not bring one (etcd's number); nobody renews it.
@@ -28,7 +28,7 @@ impl Store for Gateway {
             let view =
                 stores.latest(stores.routing().map().partitions_of(key, b"")).map_err(|fault| errors::fault(&fault))?;
             let gone = recipe::is_gone(&*view, key, created);
-            if gone.map_err(|error| crate::gateway::read_error(&error))? {
+            if gone.map_err(|error| crate::request::read_error(&error))? {
                 return Ok(());
             }
             wait.changed().await;

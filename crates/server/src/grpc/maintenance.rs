@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::header;
 use crate::config::API_VERSION;
 use crate::errors;
-use crate::gateway::{Context, Gateway, acquire_permits};
+use crate::request::{Context, Gateway, acquire_permits};
 
 #[derive(Clone)]
 pub(crate) struct MaintenanceService {

@@ -15,9 +15,9 @@ use tonic::{Request, Response, Status};
 use super::{ClusterService, MaintenanceService, PartitionsService};
 use crate::access::caller::FromMember;
 use crate::clock;
-use crate::gateway::Gateway;
-use crate::gateway::ack::CATCH_UP;
 use crate::peer::call::Asked;
+use crate::request::Gateway;
+use crate::request::ack::CATCH_UP;
 
 /// Answers until nobody can ask any more. The gateway speaks for the member itself.
 pub(crate) async fn serve(gateway: Gateway, mut questions: mpsc::Receiver<Asked>) {

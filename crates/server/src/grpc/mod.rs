@@ -32,7 +32,7 @@ pub(crate) use maintenance::MaintenanceService;
 pub(crate) use partitions::PartitionsService;
 pub(crate) use watch_stream::WatchStream;
 
-use crate::gateway::Context;
+use crate::request::Context;
 
 /// The header of every answer.
 pub(crate) fn header(context: &Context, revision: Revision) -> Option<pb::ResponseHeader> {

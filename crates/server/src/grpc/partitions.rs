@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status};
 use super::transactions;
 use crate::access::caller::FromMember;
 use crate::errors;
-use crate::gateway::other_member::ask_each;
-use crate::gateway::{Gateway, run_to_completion};
+use crate::request::other_member::ask_each;
+use crate::request::{Gateway, run_to_completion};
 
 #[derive(Clone)]
 pub(crate) struct PartitionsService {

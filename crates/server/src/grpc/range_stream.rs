@@ -8,9 +8,9 @@ use node::routing::Routing;
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
 
-use crate::gateway::{AccessKind, Gateway, KeyAccess, ReadView, read_error};
 use crate::grpc;
 use crate::grpc::convert;
+use crate::request::{AccessKind, Gateway, KeyAccess, ReadView, read_error};
 
 /// Pairs in the first chunk, so that the client has something soon.
 const FIRST_CHUNK_KEYS: usize = 10;

@@ -13,8 +13,8 @@ use pb::transaction_part::State;
 use tonic::Status;
 use txn::TxnId;
 
-use crate::gateway::Gateway;
-use crate::gateway::other_member::ask_each;
+use crate::request::Gateway;
+use crate::request::other_member::ask_each;
 
 const METHOD: &str = "/sinew.v1.Partitions/Transactions";
 

@@ -20,9 +20,9 @@ use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 
 use super::input_readiness::InputReadiness;
 use crate::errors;
-use crate::gateway::Gateway;
 use crate::grpc;
 use crate::grpc::convert;
+use crate::request::Gateway;
 use crate::shared::clients::ConnectionId;
 use crate::watch::{LocalHub, Stopping};
 

@@ -22,7 +22,7 @@ use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::quota::StorageQuota;
-use crate::shared::stores::Stores;
+use crate::store::stores::Stores;
 use crate::watch::Publisher;
 
 /// The node thread runs no command longer than this.

@@ -17,7 +17,7 @@ use crate::metrics::Metrics;
 use crate::metrics::disks::{Places, SLOW_FLUSH};
 use crate::mutex::Locked;
 use crate::shared::quota::Sizes;
-use crate::shared::stores::Stores;
+use crate::store::stores::Stores;
 
 /// Without a wake-up, the maintenance thread looks for work this often.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use mvcc::{KeyValue, OpOutcome, OpResult};
 use tonic::{Code, Status};
 
 use super::{find, get, range};
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 use crate::shared::key_waits::On;
 
 /// Runs that one read asks about; each may have a result of a megabyte.

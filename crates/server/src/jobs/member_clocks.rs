@@ -10,8 +10,8 @@ use jobs::Clock;
 use tokio::task::JoinSet;
 
 use crate::clock::{self, unix_ms};
-use crate::gateway::other_member::OtherMember;
-use crate::gateway::{Context, Gateway};
+use crate::request::other_member::OtherMember;
+use crate::request::{Context, Gateway};
 use crate::shared::node_status::votes;
 
 /// How long the result of a comparison is used.

@@ -14,14 +14,14 @@
 //!   member_clocks ── the time that most members agree on
 //! ```
 
-mod answers;
-mod crew_host;
 mod hello;
-pub(crate) mod keeper;
 mod member_clocks;
+pub(crate) mod reaper;
+mod responses;
 mod service;
 mod session;
 mod submit;
+mod worker_pool;
 
 pub(crate) use service::JobsService;
 
@@ -32,7 +32,7 @@ use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 use tonic::{Code, Status};
 
 use crate::clock::unix_ms;
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 
 /// Sends a transaction once.
 async fn send(gateway: &Gateway, txn: Txn) -> Answer {

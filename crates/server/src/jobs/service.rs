@@ -17,13 +17,13 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::crew_host::{CrewHost, Event};
 use super::member_clocks::MemberClocks;
 use super::submit::submit;
-use super::{answers, find, hello, unix_ms};
-use crate::gateway::Gateway;
+use super::worker_pool::{CrewHost, Event};
+use super::{find, hello, responses, unix_ms};
 use crate::grpc::convert;
 use crate::mutex::Locked;
+use crate::request::Gateway;
 use crate::{clock, errors};
 
 /// Runs that one worker may name: those under way, and as many whose report was not answered.
@@ -112,13 +112,14 @@ impl pb::jobs_server::Jobs for JobsService {
     async fn progress(&self, request: Request<pb::ProgressRequest>) -> Result<Response<pb::ProgressResponse>, Status> {
         let gateway = self.gateway.for_caller(&request);
         let pb::ProgressRequest { job, wait } = request.into_inner();
-        let told = if wait { answers::end(&gateway, &job).await? } else { answers::progress(&gateway, &job).await? };
+        let told =
+            if wait { responses::end(&gateway, &job).await? } else { responses::progress(&gateway, &job).await? };
         Ok(Response::new(told))
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
         let gateway = self.gateway.for_caller(&request);
-        Ok(Response::new(pb::ListResponse { jobs: answers::list(&gateway).await? }))
+        Ok(Response::new(pb::ListResponse { jobs: responses::list(&gateway).await? }))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeResponse>, Status> {
@@ -131,7 +132,7 @@ impl pb::jobs_server::Jobs for JobsService {
             // The guard fails if the job was changed concurrently; then try again.
             if gateway.txn(step).await?.1.succeeded {
                 let state =
-                    find(&gateway, &request.job).await.map_or_else(|_| String::new(), |now| answers::state(&now));
+                    find(&gateway, &request.job).await.map_or_else(|_| String::new(), |now| responses::state(&now));
                 return Ok(Response::new(pb::ChangeResponse { state }));
             }
         }
@@ -147,9 +148,9 @@ impl pb::jobs_server::Jobs for JobsService {
         let gateway = self.gateway.for_caller(&request);
         let pb::ResultsRequest { job, failed } = request.into_inner();
         let known = find(&gateway, &job).await?;
-        let (results, stream) = mpsc::channel(answers::RESULTS_MAX);
+        let (results, stream) = mpsc::channel(responses::RESULTS_MAX);
         tokio::spawn(async move {
-            if let Err(status) = answers::send_results(&gateway, &known, failed, &results).await {
+            if let Err(status) = responses::send_results(&gateway, &known, failed, &results).await {
                 // Fails only if the client is gone.
                 let _ = results.send(Err(status)).await;
             }

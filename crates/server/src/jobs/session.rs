@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 
 /// How long tasks stay with a member that is gone.
 const TTL_S: i64 = 10;

@@ -11,7 +11,7 @@ use jobs::{Answer, Job, JobState, Known, Rules, Task, input, job, keys};
 use tonic::{Code, Status, Streaming};
 
 use super::{data_loss, find, get, send, unix_ms};
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 
 /// The largest task in bytes. A client that wants a lower limit must enforce it.
 const TASK_BYTES_MAX: usize = 1_000_000;

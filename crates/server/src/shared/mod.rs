@@ -17,4 +17,3 @@ pub(crate) mod port;
 pub(crate) mod quota;
 pub(crate) mod readiness;
 mod sliding;
-pub(crate) mod stores;

@@ -17,10 +17,10 @@ use crate::background::{
 use crate::client_port::listener::{self, Services};
 use crate::client_port::probes;
 use crate::config::AutoCompaction;
-use crate::gateway::Gateway;
 use crate::grpc::member_calls;
-use crate::jobs::keeper;
+use crate::jobs::reaper;
 use crate::peer::call::Asked;
+use crate::request::Gateway;
 use crate::shared::mailbox::AnswerBatch;
 
 /// What one client thread needs.
@@ -63,7 +63,7 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                     tokio::spawn(step_back::run(thread.gateway.clone(), thread.stop.clone()));
                     let kept = Arc::clone(&thread.gateway.context.certificates);
                     tokio::spawn(certificates::keep_current(kept, thread.stop.clone()));
-                    tokio::spawn(keeper::run(thread.gateway.clone(), thread.stop.clone()));
+                    tokio::spawn(reaper::run(thread.gateway.clone(), thread.stop.clone()));
                     if let Some(keys) = thread.gateway.context.access.token_keys() {
                         tokio::spawn(keys.keep_current(thread.stop.clone()));
                     }

@@ -15,7 +15,6 @@ use super::open_data::Opened;
 use super::sockets::{Bound, to_async};
 use crate::clock::{self, random};
 use crate::config::Config;
-use crate::gateway::Context;
 use crate::host::applied_events::AppliedEvents;
 use crate::host::applier::{self, Applier, ApplyDispatcher};
 use crate::host::apply_thread::ApplyThread;
@@ -33,10 +32,11 @@ use crate::peer::inbox::Inbox;
 use crate::peer::introduction;
 use crate::peer::link_meter::LinkMeter;
 use crate::peer::transport::Transport;
+use crate::request::Context;
 use crate::shared::failure::Failure;
 use crate::shared::mailbox::{AnswerBatch, Outbox};
 use crate::shared::member_list::MemberList;
-use crate::shared::stores::Stores;
+use crate::store::stores::Stores;
 
 /// The events that load the stores' leases, transactions, clock and levels into the node, before any other event.
 fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {

@@ -16,7 +16,7 @@ use crate::clock::random;
 use crate::config::Config;
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::MemberList;
-use crate::shared::stores::{self, Stores};
+use crate::store::stores::{self, Stores};
 
 /// What was found on disk, opened.
 pub(super) struct Opened {

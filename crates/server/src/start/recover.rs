@@ -27,7 +27,7 @@ use super::founder::Founder;
 use super::identity::understood;
 use crate::clock::random;
 use crate::config::{Config, INITIAL_CLUSTER_TOKEN};
-use crate::shared::stores::{Stores, groups};
+use crate::store::stores::{Stores, groups};
 
 /// By how much the revision grows at a start with `--force-new-cluster`, as by `sinew recover`.
 const BUMP_REVISION: i64 = 1_000_000_000;

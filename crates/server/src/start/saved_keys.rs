@@ -11,8 +11,8 @@ use mvcc::{Batch, Engine as _, EventBudget, EventQuery, MemEngine, Span};
 use tonic::Status;
 
 use crate::errors;
-use crate::gateway::read_error;
 use crate::grpc::convert;
+use crate::request::read_error;
 use crate::start::restore::read;
 
 /// Some keys of a snapshot, with all that it holds of their past.

@@ -13,7 +13,7 @@ use watch_hub::Source;
 
 use crate::errors;
 use crate::shared::mailbox::{Answer, Mailbox};
-use crate::shared::stores::Stores;
+use crate::store::stores::Stores;
 
 /// The future of [`Partitions::settle`].
 pub(crate) type PendingBarrier = Pin<Box<dyn Future<Output = Result<Revision, Status>> + Send>>;

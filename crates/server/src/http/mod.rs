@@ -13,8 +13,8 @@ use serde_json::json;
 use tonic::Status;
 
 use crate::config::API_VERSION;
-use crate::gateway::Gateway;
 use crate::metrics::{Gauges, Metrics};
+use crate::request::Gateway;
 
 /// A health probe that gets no answer within this time is a failed one.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);

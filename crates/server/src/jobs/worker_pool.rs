@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 use super::hello::{Fate, Fates};
 use super::{answer_of, range, session, unix_ms};
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 use crate::shared::key_waits::On;
 
 /// An idle crew is woken by changes; it polls at this interval only in case one was missed.

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{data_loss, find};
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 use crate::shared::key_waits::On;
 
 /// Results read at a time: each may have a megabyte.

@@ -16,7 +16,7 @@ use tracing::info;
 
 use crate::clock::random;
 use crate::errors;
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::{learns, votes};
 use crate::shared::peer_url::{self, Place};

@@ -16,7 +16,7 @@ use tonic::Status;
 use super::{Gateway, read_error};
 use crate::errors;
 use crate::shared::mailbox::Answer;
-use crate::shared::stores::{Parts, Stores};
+use crate::store::stores::{Parts, Stores};
 
 /// How long a serializable read waits for a revision that all partitions have reached.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(500);

@@ -24,7 +24,7 @@ use super::member_clocks::MemberClocks;
 use super::{data_loss, get, range, send, unix_ms};
 use crate::clock;
 use crate::errors;
-use crate::gateway::Gateway;
+use crate::request::Gateway;
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -78,7 +78,7 @@ async fn local(gateway: &Gateway, prefix: Bytes) -> Result<Vec<KeyValue>, Status
 async fn round(gateway: &Gateway, clocks: &mut MemberClocks, prng: &mut Prng) -> Result<Vec<String>, Status> {
     let any = RangeRequest { limit: 1, keys_only: true, ..txn::first_of(Bytes::from_static(keys::ROOT.as_bytes()), 1) };
     let view = gateway.context.stores.latest(Reach::All).map_err(|fault| errors::fault(&fault))?;
-    let any = mvcc::range(&*view, &any).map_err(|error| crate::gateway::read_error(&error))?;
+    let any = mvcc::range(&*view, &any).map_err(|error| crate::request::read_error(&error))?;
     drop(view);
     if any.result.kvs.is_empty() {
         return Ok(Vec::new());

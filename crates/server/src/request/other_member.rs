@@ -17,8 +17,8 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use crate::errors;
-use crate::gateway::{Context, Gateway};
 use crate::peer::call::Line;
+use crate::request::{Context, Gateway};
 
 /// Metadata of a forwarded request, which must not be forwarded again.
 pub(crate) const PASSED_ON: &str = "sinew-passed-on";

@@ -15,8 +15,8 @@ use placement::Reach;
 use tonic::Status;
 
 use crate::errors;
-use crate::gateway::{Gateway, read_error};
 use crate::mutex::Locked;
+use crate::request::{Gateway, read_error};
 use crate::shared::clients::Caller;
 use crate::shared::hot_prefixes::{Heat, prefix_of};
 

@@ -1,0 +1,3 @@
+//! The stores of this member's groups.
+
+pub(crate) mod stores;
