@@ -1,136 +1,419 @@
-//! The gRPC status of everything that can go wrong with a request.
+//! Request errors, and their conversion to gRPC statuses.
 //!
-//! Texts are etcd's, to the letter: clients match on them. Codes are etcd's too, with one exception: a write whose
-//! outcome is unknown never gets a code that invites a retry (docs/decisions/0005-unknown-outcomes.md).
+//! The request path returns [`Error`], and callers decide by its variants. A [`Status`] is made from it only at the
+//! edge of the server, and a received status is decoded here.
+//!
+//! Messages are etcd's, verbatim, because clients match on them. Codes are etcd's too, with one exception: a write with
+//! an unknown outcome never gets a code that invites a retry (docs/decisions/0005-unknown-outcomes.md).
 
-use base::Revision;
+use std::borrow::Cow;
+
 use base::limits::{
     ANSWER_BYTES_MAX, OVERLOAD_PAUSE, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX, WATCHES_MAX, WATCHES_PER_STREAM_MAX,
 };
+use base::{Fault, Revision};
 use kernel::Refusal;
-use mvcc::{Class, Reject};
+use mvcc::{Class, ReadError, Reject};
 use node::{Response, Uncertainty};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use watch_hub::Refused;
 
-pub(crate) const TOO_LARGE: &str = "etcdserver: request is too large";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 const TIMED_OUT_LEADER: &str = "etcdserver: request timed out, possibly due to previous leader failure";
 const TIMED_OUT_CONNECTION: &str = "etcdserver: request timed out, possibly due to connection lost";
 
-pub(crate) fn rejected(reject: Reject) -> Status {
-    let code = match reject.class() {
+type Text = Cow<'static, str>;
+
+/// Why a request failed. `Display` gives the message that the client receives.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum Error {
+    /// Rejected by a rule of the state machine. Nothing was applied.
+    #[error(transparent)]
+    Rejected(#[from] Reject),
+    /// Rejected by a rule of this server. Nothing was applied.
+    #[error(transparent)]
+    Denied(#[from] Denial),
+    /// Not applied for a transient reason, so a retry is safe.
+    #[error(transparent)]
+    NotDone(#[from] NotDone),
+    /// The write may have been applied, or may still be.
+    #[error("{0}")]
+    Unknown(Text),
+    /// The write was applied at this revision, but its response is too large to be sent.
+    #[error(
+        "the request was executed at revision {0}, but its answer is too large to be sent; do not repeat it, and ask \
+         for fewer pairs"
+    )]
+    ResponseDropped(Revision),
+    /// Stored data is damaged or cannot be read.
+    #[error("{0}")]
+    Fault(Text),
+    /// A bug, or a failure of a system facility.
+    #[error("{0}")]
+    Internal(Text),
+    /// A status from another member or from the transport, which is passed on unchanged.
+    #[error("{}", .0.message())]
+    Foreign(Status),
+}
+
+/// Why this server rejects a request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Denial {
+    /// The request is invalid in any state of the cluster.
+    #[error("{0}")]
+    Invalid(Text),
+    /// The request is not allowed in the current state of the cluster.
+    #[error("{0}")]
+    Precondition(Text),
+    #[error("{0}")]
+    NotFound(Text),
+    #[error("{0}")]
+    Exists(Text),
+    /// The request exceeds a limit or a quota.
+    #[error("{0}")]
+    Exhausted(Text),
+    #[error("{0}")]
+    Unsupported(Text),
+    /// The token was not signed by this cluster, has expired, or names a deleted user.
+    #[error("etcdserver: invalid auth token")]
+    InvalidToken,
+    /// This member is a learner, and the request needs a voter.
+    #[error("etcdserver: rpc not supported for learner")]
+    Learner,
+}
+
+/// Why a valid request was not applied.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NotDone {
+    /// Too many requests are in flight.
+    #[error("etcdserver: too many requests")]
+    Overloaded,
+    /// A member that the request needs is missing or stopping.
+    #[error("{0}")]
+    Unavailable(Text),
+    /// A concurrent request took precedence.
+    #[error("{0}")]
+    Conflict(Text),
+}
+
+impl Error {
+    pub(crate) fn invalid(message: impl Into<Text>) -> Self {
+        Self::Denied(Denial::Invalid(message.into()))
+    }
+
+    pub(crate) fn precondition(message: impl Into<Text>) -> Self {
+        Self::Denied(Denial::Precondition(message.into()))
+    }
+
+    pub(crate) fn not_found(message: impl Into<Text>) -> Self {
+        Self::Denied(Denial::NotFound(message.into()))
+    }
+
+    pub(crate) fn exists(message: impl Into<Text>) -> Self {
+        Self::Denied(Denial::Exists(message.into()))
+    }
+
+    pub(crate) fn exhausted(message: impl Into<Text>) -> Self {
+        Self::Denied(Denial::Exhausted(message.into()))
+    }
+
+    pub(crate) fn unsupported(message: impl Into<Text>) -> Self {
+        Self::Denied(Denial::Unsupported(message.into()))
+    }
+
+    pub(crate) fn unavailable(message: impl Into<Text>) -> Self {
+        Self::NotDone(NotDone::Unavailable(message.into()))
+    }
+
+    pub(crate) fn conflict(message: impl Into<Text>) -> Self {
+        Self::NotDone(NotDone::Conflict(message.into()))
+    }
+
+    pub(crate) fn unknown(message: impl Into<Text>) -> Self {
+        Self::Unknown(message.into())
+    }
+
+    pub(crate) fn damaged(message: impl Into<Text>) -> Self {
+        Self::Fault(message.into())
+    }
+
+    pub(crate) fn internal(message: impl Into<Text>) -> Self {
+        Self::Internal(message.into())
+    }
+
+    /// Decodes the status of a call to another member. Release `b16d0fc` reports an unknown outcome as
+    /// `DeadlineExceeded`, and the transport reports a timeout as `Cancelled`; etcd's Go client would retry both.
+    pub(crate) fn from_other_member(status: Status) -> Self {
+        if matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) {
+            return Self::unknown(status.message().to_owned());
+        }
+        // On the wire, a reject is encoded as its code and message.
+        let is_encoded = |reject: &Reject| code_of(*reject) == status.code() && reject.to_string() == status.message();
+        Reject::ALL.into_iter().find(is_encoded).map_or(Self::Foreign(status), Self::Rejected)
+    }
+
+    /// Decodes the status with which a client's request stream failed.
+    pub(crate) fn from_request_stream(status: Status) -> Self {
+        match status.code() {
+            Code::InvalidArgument => Self::invalid(status.message().to_owned()),
+            Code::ResourceExhausted => Self::exhausted(status.message().to_owned()),
+            _ => Self::Foreign(status),
+        }
+    }
+
+    /// The status that the lock and election services send. In etcd they are clients of their own server, and a
+    /// rejection loses its code on the way. Other errors keep their code, because clients decide by it whether to
+    /// retry.
+    pub(crate) fn into_lock_status(self) -> Status {
+        let loses_code = match &self {
+            Self::Rejected(Reject::NoSpace) | Self::Denied(Denial::Invalid(_) | Denial::NotFound(_)) => true,
+            Self::Rejected(reject) => matches!(reject.class(), Class::InvalidArgument | Class::NotFound),
+            _ => false,
+        };
+        if loses_code { Status::unknown(self.to_string()) } else { self.into() }
+    }
+
+    fn code(&self) -> Code {
+        match self {
+            Self::Rejected(reject) => code_of(*reject),
+            Self::Denied(Denial::Invalid(_)) => Code::InvalidArgument,
+            Self::Denied(Denial::Precondition(_) | Denial::Learner) => Code::FailedPrecondition,
+            Self::Denied(Denial::NotFound(_)) => Code::NotFound,
+            Self::Denied(Denial::Exists(_)) => Code::AlreadyExists,
+            Self::Denied(Denial::Unsupported(_)) => Code::Unimplemented,
+            Self::Denied(Denial::InvalidToken) => Code::Unauthenticated,
+            // etcd reports overload as Unknown by accident. The Go client recovers the code from the message; other
+            // clients are better served by the right one.
+            Self::Denied(Denial::Exhausted(_)) | Self::NotDone(NotDone::Overloaded) => Code::ResourceExhausted,
+            Self::NotDone(NotDone::Unavailable(_)) => Code::Unavailable,
+            Self::NotDone(NotDone::Conflict(_)) => Code::Aborted,
+            // Clients retry the more obvious codes automatically. None that writes at most once on etcd retries these.
+            Self::Unknown(_) | Self::Internal(_) => Code::Internal,
+            Self::ResponseDropped(_) => Code::OutOfRange,
+            Self::Fault(_) => Code::DataLoss,
+            Self::Foreign(status) => status.code(),
+        }
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        let mut status = Self::new(error.code(), error.to_string());
+        match error {
+            Error::Foreign(original) => return original,
+            Error::NotDone(NotDone::Overloaded) => {
+                // gRPC's header for the delay before a retry.
+                let pause = MetadataValue::from(u64::try_from(OVERLOAD_PAUSE.as_millis()).unwrap_or(u64::MAX));
+                status.metadata_mut().insert("grpc-retry-pushback-ms", pause);
+            }
+            // For `is_learner`.
+            Error::Denied(Denial::Learner) => _ = status.set_source(std::sync::Arc::new(Denial::Learner)),
+            _ => {}
+        }
+        status
+    }
+}
+
+/// This node's engine failed during the request, and the node is stopping.
+impl From<Fault> for Error {
+    fn from(fault: Fault) -> Self {
+        Self::damaged(format!("etcdserver: corrupt cluster: {fault}"))
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Reject(reject) => reject.into(),
+            ReadError::Fault(fault) => fault.into(),
+        }
+    }
+}
+
+impl From<Uncertainty> for Error {
+    fn from(uncertainty: Uncertainty) -> Self {
+        Self::unknown(match uncertainty {
+            Uncertainty::Timeout => TIMED_OUT,
+            Uncertainty::LeaderFailed => TIMED_OUT_LEADER,
+            Uncertainty::ConnectionLost => TIMED_OUT_CONNECTION,
+        })
+    }
+}
+
+const fn code_of(reject: Reject) -> Code {
+    match reject.class() {
         Class::InvalidArgument => Code::InvalidArgument,
         Class::OutOfRange => Code::OutOfRange,
         Class::NotFound => Code::NotFound,
         Class::FailedPrecondition => Code::FailedPrecondition,
         Class::ResourceExhausted => Code::ResourceExhausted,
         Class::PermissionDenied => Code::PermissionDenied,
-    };
-    Status::new(code, reject.to_string())
+    }
 }
 
-/// A transaction that cannot be translated.
+/// The error for a response of the node other than the success that its request expects.
+pub(crate) fn refused(response: &Response) -> Error {
+    match response {
+        Response::Refused(Refusal::Overloaded) => overloaded(),
+        Response::UsersChanged => Reject::OldAuthRevision.into(),
+        Response::Refused(Refusal::TooLarge) => too_large(),
+        Response::Refused(Refusal::NotLeader(None)) => no_leader(),
+        Response::Refused(Refusal::NotLeader(Some(_)) | Refusal::NotReady) | Response::Superseded => leader_changed(),
+        Response::Refused(Refusal::MembershipBusy) => not_enough_started(),
+        Response::Refused(Refusal::BadMembership) => Error::precondition("etcdserver: bad leader transferee"),
+        // No member that could serve the request was found in time, so nothing was applied.
+        Response::TimedOut => Error::unavailable(TIMED_OUT),
+        Response::Unknown(uncertainty) => (*uncertainty).into(),
+        Response::ReadReady
+        | Response::ReadReadyAt(_)
+        | Response::Committed { .. }
+        | Response::Aborted { .. }
+        | Response::Transactions(_)
+        | Response::Done
+        | Response::Lease(_) => mismatched_response(),
+    }
+}
+
+/// A bug: the node or the state machine returned the result of another kind of request.
+pub(crate) fn mismatched_response() -> Error {
+    Error::internal("the response does not match the kind of the request")
+}
+
+/// A transaction that cannot be converted from its wire type.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BadTxn {
     /// It nests deeper than [`base::limits::TXN_DEPTH_MAX`].
     TooDeep,
-    /// A compare names a target or a relation that the protocol does not define. etcd takes an unknown relation for
-    /// fulfilled; a client that relies on a newer relation must not have its writes let through.
+    /// A compare names a target or a relation that the protocol does not define. etcd treats an unknown relation as
+    /// satisfied, but a client that relies on a newer relation must not have its writes applied unconditionally.
     UnknownCompare,
 }
 
-/// The transaction cannot be translated.
-pub(crate) fn bad_txn(bad: &BadTxn) -> Status {
-    match bad {
-        BadTxn::TooDeep => rejected(Reject::TooManyOperations),
-        BadTxn::UnknownCompare => {
-            Status::invalid_argument("etcdserver: a compare names a target or a relation this version does not know")
+impl From<BadTxn> for Error {
+    fn from(bad: BadTxn) -> Self {
+        match bad {
+            BadTxn::TooDeep => Reject::TooManyOperations.into(),
+            BadTxn::UnknownCompare => {
+                Self::invalid("etcdserver: a compare names a target or a relation this version does not know")
+            }
         }
     }
 }
 
-/// The request is larger than `--max-request-bytes`. Far larger ones are refused earlier, by `client_port::unary`.
-pub(crate) fn too_large() -> Status {
-    Status::invalid_argument(TOO_LARGE)
+/// The request is larger than `--max-request-bytes`. Far larger ones are rejected earlier, by `client_port::unary`.
+pub(crate) fn too_large() -> Error {
+    Error::invalid("etcdserver: request is too large")
 }
 
-/// A read found more data than one answer may hold.
-pub(crate) fn answer_too_large() -> Status {
-    Status::resource_exhausted(format!(
+/// A read found more data than one response may hold.
+pub(crate) fn response_too_large() -> Error {
+    Error::exhausted(format!(
         "the answer exceeds {} MiB: set a limit and page, or use RangeStream",
         ANSWER_BYTES_MAX / 1024 / 1024
     ))
 }
 
-/// A write was done, but its answer is too large to be sent. The code must not invite a retry, which would write again.
-pub(crate) fn answer_dropped(revision: Revision) -> Status {
-    Status::out_of_range(format!(
-        "the request was executed at revision {revision}, but its answer is too large to be sent; do not repeat it, and \
-         ask for fewer pairs"
-    ))
-}
-
-/// A write may have been executed, or may still be. Clients retry the more obvious codes by themselves, and `Internal`
-/// is in none of the lists of those that write at most once on etcd: see decision 0005.
-pub(crate) fn unknown_outcome(message: impl Into<String>) -> Status {
-    Status::internal(message)
-}
-
-/// Converts the error of a call to another member. Release `b16d0fc` reports an unknown outcome as `DeadlineExceeded`,
-/// and the transport reports a timeout as `Cancelled`; etcd's Go client would retry both.
-pub(crate) fn from_other_member(status: Status) -> Status {
-    match status.code() {
-        Code::DeadlineExceeded | Code::Cancelled => unknown_outcome(status.message()),
-        _ => status,
-    }
-}
-
-/// A write was done, but not every member has confirmed it. The code is that of an unknown outcome, so that a client
-/// which does not read the text takes the write neither for undone nor for confirmed.
-pub(crate) fn unconfirmed(revision: Revision, missing: &str) -> Status {
-    unknown_outcome(format!(
+/// A write was applied, but not every member has confirmed it. It is reported as an unknown outcome, so that a client
+/// that ignores the message takes the write neither as not applied nor as confirmed.
+pub(crate) fn unconfirmed(revision: Revision, missing: &str) -> Error {
+    Error::unknown(format!(
         "sinew: the request was executed at revision {revision}, but not confirmed by {missing}; do not repeat it"
     ))
 }
 
-/// A write that is to wait for all members was not begun.
-pub(crate) fn members_missing(missing: &str) -> Status {
-    Status::unavailable(format!(
+/// A write that must wait for all members was not proposed.
+pub(crate) fn members_missing(missing: &str) -> Error {
+    Error::unavailable(format!(
         "sinew: nothing was done, because {missing} cannot confirm writes; bring it back, remove it, or wait for a \
          majority only"
     ))
 }
 
-pub(crate) fn acks_not_understood() -> Status {
-    Status::failed_precondition("sinew: nothing was done: a write can wait for all members once all are upgraded")
+pub(crate) fn acks_not_supported() -> Error {
+    Error::precondition("sinew: nothing was done: a write can wait for all members once all are upgraded")
 }
 
-pub(crate) fn snapshot_without_revision() -> Status {
-    Status::invalid_argument("sinew: a read at the level snapshot needs a revision: take that of an earlier answer")
+pub(crate) fn snapshot_without_revision() -> Error {
+    Error::invalid("sinew: a read at the level snapshot needs a revision: take that of an earlier answer")
 }
 
-/// The node has too many requests under way. This one was surely not executed and can be sent again later. etcd sends
-/// this text with code Unknown by accident; the Go client recovers the code from the text, other clients are better off
-/// with the right one.
-pub(crate) fn overloaded() -> Status {
-    let mut status = Status::resource_exhausted("etcdserver: too many requests");
-    // This header is gRPC's way to tell a client when to try again.
-    let pause = MetadataValue::from(u64::try_from(OVERLOAD_PAUSE.as_millis()).unwrap_or(u64::MAX));
-    status.metadata_mut().insert("grpc-retry-pushback-ms", pause);
-    status
+pub(crate) fn overloaded() -> Error {
+    NotDone::Overloaded.into()
+}
+
+pub(crate) fn no_leader() -> Error {
+    Error::unavailable("etcdserver: no leader")
+}
+
+pub(crate) fn leader_changed() -> Error {
+    Error::unavailable("etcdserver: leader changed")
+}
+
+pub(crate) fn not_enough_started() -> Error {
+    Error::precondition("etcdserver: re-configuration failed due to not enough started members")
+}
+
+pub(crate) fn stopped() -> Error {
+    Error::unavailable("etcdserver: server stopped")
+}
+
+/// The node stopped, possibly after it had proposed the write.
+pub(crate) fn stopped_while_deciding() -> Error {
+    Uncertainty::LeaderFailed.into()
+}
+
+/// Members hold different data.
+pub(crate) fn corrupt() -> Error {
+    Error::damaged("etcdserver: corrupt cluster")
+}
+
+/// Does not reveal whether the user name or the password was wrong.
+pub(crate) fn authentication_failed() -> Error {
+    Error::invalid("etcdserver: authentication failed, invalid user ID or password")
+}
+
+pub(crate) fn auth_not_enabled() -> Error {
+    Error::precondition("etcdserver: authentication is not enabled")
+}
+
+/// This member has only the public key, so it cannot sign tokens.
+pub(crate) fn verifies_only() -> Error {
+    Error::precondition(
+        "etcdserver: token signing attempted with verify-only key: get a token where the private key is",
+    )
+}
+
+pub(crate) fn long_password(bytes_max: usize) -> Error {
+    Error::invalid(format!("etcdserver: a password has at most {bytes_max} bytes"))
+}
+
+/// The `hashedPassword` of a request could never match a password.
+pub(crate) fn bad_password_hash() -> Error {
+    Error::invalid("etcdserver: hashedPassword must be a bcrypt hash, encoded in base64")
+}
+
+/// Some member runs a version without users and roles.
+pub(crate) fn users_not_supported() -> Error {
+    Error::precondition(
+        "etcdserver: not capable: users and roles can be made once every member runs a version that knows them",
+    )
+}
+
+/// The method does not exist, or has no rule in `access::rules`.
+pub(crate) fn unknown_method(path: &str) -> Error {
+    Error::unsupported(format!("unknown method {path}"))
 }
 
 /// The node has reached its limit of watch streams.
-pub(crate) fn too_many_watch_streams() -> Status {
-    Status::resource_exhausted(format!(
+pub(crate) fn too_many_watch_streams() -> Error {
+    Error::exhausted(format!(
         "etcdserver: too many requests: this member serves {WATCH_STREAMS_MAX} watch streams already; put more watches \
          on each stream, or ask another member"
     ))
 }
 
-/// Why a watch was not created, as its `cancel_reason` says it.
+/// The `cancel_reason` of a watch that was not created.
 pub(crate) fn watch_refused(refused: Refused) -> String {
     let exhausted = |what: String| {
         // etcd writes a status into the reason in this form.
@@ -150,12 +433,12 @@ pub(crate) fn watch_refused(refused: Refused) -> String {
     }
 }
 
-/// A refusal as the reason for which a watch ends: the text that etcd's client makes of a status.
-pub(crate) fn watch_forbidden(status: &Status) -> String {
-    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+/// The `cancel_reason` of a watch that ends with an error: the text that etcd's client makes of a status.
+pub(crate) fn watch_forbidden(error: &Error) -> String {
+    format!("rpc error: code = {:?} desc = {error}", error.code())
 }
 
-/// A client that downloads a snapshot has read nothing of it for a long time.
+/// A client has stopped reading the snapshot that it downloads.
 pub(crate) fn snapshot_stalled() -> Status {
     Status::aborted(format!(
         "etcdserver: the snapshot was not read for {} s; start it again, and read faster than that",
@@ -163,147 +446,19 @@ pub(crate) fn snapshot_stalled() -> Status {
     ))
 }
 
-/// Members do not agree about the data.
-pub(crate) fn corrupt() -> Status {
-    Status::data_loss("etcdserver: corrupt cluster")
-}
-
-/// The token was not signed here, is too old, or its user is gone.
-pub(crate) fn invalid_token() -> Status {
-    Status::unauthenticated("etcdserver: invalid auth token")
-}
-
-/// Does not reveal whether the user name or the password was wrong.
-pub(crate) fn sign_in_failed() -> Status {
-    Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password")
-}
-
-pub(crate) fn auth_not_enabled() -> Status {
-    Status::failed_precondition("etcdserver: authentication is not enabled")
-}
-
-/// This member has only the public key, so it cannot sign tokens.
-pub(crate) fn verifies_only() -> Status {
-    Status::failed_precondition(
-        "etcdserver: token signing attempted with verify-only key: get a token where the private key is",
-    )
-}
-
-pub(crate) fn long_password(bytes_max: usize) -> Status {
-    Status::invalid_argument(format!("etcdserver: a password has at most {bytes_max} bytes"))
-}
-
-/// The `hashedPassword` of a request could never match a password.
-pub(crate) fn bad_password_hash() -> Status {
-    Status::invalid_argument("etcdserver: hashedPassword must be a bcrypt hash, encoded in base64")
-}
-
-/// Some member does not know commands about users yet.
-pub(crate) fn users_not_understood() -> Status {
-    Status::failed_precondition(
-        "etcdserver: not capable: users and roles can be made once every member runs a version that knows them",
-    )
-}
-
-/// A call without a rule in `access::rules`: there is none of that name, or nobody has said who may use it.
-pub(crate) fn no_rule(path: &str) -> Status {
-    Status::unimplemented(format!("unknown method {path}"))
-}
-
-/// There is no version to go back to.
-pub(crate) fn no_such_target() -> Status {
-    Status::invalid_argument("etcdserver: invalid downgrade target version")
-}
-
-pub(crate) fn not_a_version() -> Status {
-    Status::invalid_argument("etcdserver: wrong downgrade target version format")
-}
-
-pub(crate) fn no_downgrade() -> Status {
-    Status::failed_precondition("etcdserver: no inflight downgrade job")
-}
-
-pub(crate) fn stopped() -> Status {
-    Status::unavailable("etcdserver: server stopped")
-}
-
-/// The node stopped, and what it was asked for may have been decided.
-pub(crate) fn stopped_while_deciding() -> Status {
-    refused(&Response::Unknown(Uncertainty::LeaderFailed))
-}
-
-/// The source of the status that [`learner`] returns, by which [`is_learner`] recognizes it.
-#[derive(Debug)]
-struct NotSupportedForLearner;
-
-impl std::fmt::Display for NotSupportedForLearner {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("etcdserver: rpc not supported for learner")
-    }
-}
-
-impl std::error::Error for NotSupportedForLearner {}
-
-/// A learner serves only what needs no vote.
-pub(crate) fn learner() -> Status {
-    let mut status = Status::failed_precondition(NotSupportedForLearner.to_string());
-    status.set_source(std::sync::Arc::new(NotSupportedForLearner));
-    status
-}
-
-/// [`learner`] with the code that it had before etcd 3.6.
-pub(crate) fn learner_before_3_6() -> Status {
-    Status::unavailable(NotSupportedForLearner.to_string())
-}
-
-/// Whether [`learner`] made this status.
-pub(crate) fn is_learner(status: &Status) -> bool {
-    std::error::Error::source(status).is_some_and(|source| source.is::<NotSupportedForLearner>())
-}
-
-pub(crate) fn no_leader() -> Status {
-    Status::unavailable("etcdserver: no leader")
-}
-
-/// The client's deadline has passed. The text is that of grpc-go.
-pub(crate) fn too_late() -> Status {
+/// The client's deadline has passed. The message is that of grpc-go.
+pub(crate) fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// This node's engine failed under the request; the node is stopping.
-pub(crate) fn fault(fault: &base::Fault) -> Status {
-    Status::data_loss(format!("etcdserver: corrupt cluster: {fault}"))
+/// [`Denial::Learner`] with the code that it had before etcd 3.6.
+pub(crate) fn learner_before_3_6() -> Status {
+    Status::unavailable(Denial::Learner.to_string())
 }
 
-/// The status of an answer that is not a success.
-pub(crate) fn refused(response: &Response) -> Status {
-    match response {
-        Response::Refused(Refusal::Overloaded) => overloaded(),
-        Response::UsersChanged => rejected(Reject::OldAuthRevision),
-        Response::Refused(Refusal::TooLarge) => too_large(),
-        Response::Refused(Refusal::NotLeader(None)) => no_leader(),
-        Response::Refused(Refusal::NotLeader(Some(_)) | Refusal::NotReady) | Response::Superseded => {
-            Status::unavailable("etcdserver: leader changed")
-        }
-        Response::Refused(Refusal::MembershipBusy) => {
-            Status::failed_precondition("etcdserver: re-configuration failed due to not enough started members")
-        }
-        Response::Refused(Refusal::BadMembership) => Status::failed_precondition("etcdserver: bad leader transferee"),
-        // No member that could serve the request was found in time: nothing happened, a retry is safe.
-        Response::TimedOut => Status::unavailable(TIMED_OUT),
-        Response::Unknown(why) => unknown_outcome(match why {
-            Uncertainty::Timeout => TIMED_OUT,
-            Uncertainty::LeaderFailed => TIMED_OUT_LEADER,
-            Uncertainty::ConnectionLost => TIMED_OUT_CONNECTION,
-        }),
-        Response::ReadReady
-        | Response::ReadReadyAt(_)
-        | Response::Committed { .. }
-        | Response::Aborted { .. }
-        | Response::Transactions(_)
-        | Response::Done
-        | Response::Lease(_) => Status::internal("a success was taken for a failure"),
-    }
+/// Whether this status was made from [`Denial::Learner`].
+pub(crate) fn is_learner(status: &Status) -> bool {
+    std::error::Error::source(status).and_then(|source| source.downcast_ref()) == Some(&Denial::Learner)
 }
 
 #[cfg(test)]
@@ -314,15 +469,30 @@ mod tests {
     fn an_unknown_outcome_never_invites_a_retry() {
         let causes = [Uncertainty::Timeout, Uncertainty::LeaderFailed, Uncertainty::ConnectionLost];
         let forwarded = [Status::deadline_exceeded(TIMED_OUT), Status::cancelled("Timeout expired")];
-        let statuses = causes.map(|why| refused(&Response::Unknown(why))).into_iter();
-        for status in statuses.chain(forwarded.map(from_other_member)).chain([unconfirmed(Revision(2), "member 1")]) {
+        let errors = causes.map(|cause| refused(&Response::Unknown(cause))).into_iter();
+        let errors = errors.chain(forwarded.map(Error::from_other_member));
+        for status in errors.chain([unconfirmed(Revision(2), "member 1")]).map(Status::from) {
             assert_eq!(status.code(), Code::Internal, "{status}");
         }
-        assert_eq!(from_other_member(no_leader()).code(), Code::Unavailable);
+        assert_eq!(Error::from_other_member(no_leader().into()).code(), Code::Unavailable);
         assert_eq!(refused(&Response::TimedOut).code(), Code::Unavailable);
-        let overloaded = overloaded();
+        let overloaded = Status::from(overloaded());
         assert_eq!(overloaded.code(), Code::ResourceExhausted);
         let pause = overloaded.metadata().get("grpc-retry-pushback-ms").and_then(|pause| pause.to_str().ok());
         assert_eq!(pause, Some("100"));
+    }
+
+    #[test]
+    fn a_reject_from_another_member_keeps_its_variant() {
+        for reject in Reject::ALL {
+            let received = Error::from_other_member(Error::Rejected(reject).into());
+            assert!(matches!(received, Error::Rejected(decoded) if decoded == reject), "{received:?}");
+        }
+    }
+
+    #[test]
+    fn the_status_of_a_learner_is_recognized() {
+        assert!(is_learner(&Error::Denied(Denial::Learner).into()));
+        assert!(!is_learner(&not_enough_started().into()));
     }
 }

@@ -3,19 +3,22 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`start`] | starts and stops all threads; finds out which member this node is; restores snapshots |
-//! | [`client_port`] | HTTP and gRPC with clients: bytes to calls, and answers to bytes |
+//! | [`client_port`] | HTTP and gRPC with clients: decodes calls and encodes responses |
+//! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
 //! | [`jobs`] | the service `Jobs`: hands out tasks, and does the housekeeping of jobs |
-//! | [`grpc`] | one file for each other gRPC service: translates, decides nothing |
+//! | [`grpc`] | one file for each other gRPC service: converts wire types and delegates |
 //! | [`background`] | background tasks: compaction, alarms, comparison of members |
-//! | [`request`] | the only way from a request to the node and its state: limits, fences, reads, writes |
+//! | [`request`] | the request path, from a decoded request to its result: limits, permissions, reads, writes |
+//! | [`state`] | handles to the state that all threads share, for wiring |
 //! | [`host`] | the threads that run the node, its log and its state machine |
 //! | [`peer`] | connections with the other members |
 //! | [`watch`] | takes changes from the state machine to the watch streams of clients |
+//! | [`store`] | the stores of the groups, and whether there is one partition or several |
 //! | [`shared`] | state that several threads read, and helpers that several modules use |
 //! | [`metrics`] | counters, and their text for Prometheus |
 //! | [`config`] | the checked settings of a member |
 //! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
-//! | [`errors`] | the errors that clients get, with etcd's codes and texts |
+//! | [`errors`] | request errors, and their gRPC statuses with etcd's codes and messages |
 //! | [`clock`], [`mutex`] | the time; locking that ignores poisoning |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). What each thread
@@ -39,6 +42,7 @@ mod peer;
 mod request;
 mod shared;
 mod start;
+mod state;
 mod store;
 mod watch;
 

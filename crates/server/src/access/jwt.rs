@@ -14,10 +14,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use mvcc::Identity;
 use serde_json::{Value, json};
-use tonic::Status;
 
 use crate::clock;
-use crate::errors;
+use crate::errors::{self, Error};
 
 /// Signs tokens, if it has the private key, and verifies them.
 pub(super) struct Jwt {
@@ -156,7 +155,7 @@ impl Jwt {
         }
     }
 
-    pub(super) fn sign(&self, identity: &Identity) -> Result<String, Status> {
+    pub(super) fn sign(&self, identity: &Identity) -> Result<String, Error> {
         let header = json!({ "alg": self.method, "typ": "JWT" });
         let claims = json!({
             "username": identity.user, "revision": identity.revision, "exp": clock::unix_seconds() + self.ttl.as_secs(),

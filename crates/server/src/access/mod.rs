@@ -10,8 +10,8 @@
 //! | [`state`] | users and roles as this member has applied them |
 //! | [`audit`] | who did what |
 //!
-//! Invariant: nothing here decides about access to keys. The gateway derives the required permissions from the decoded
-//! request, and the replicated state ([`mvcc::Auth`]) checks them.
+//! Invariant: nothing here decides about access to keys. The request path derives the required permissions from the
+//! decoded request, and the replicated state ([`mvcc::Auth`]) checks them.
 
 pub(crate) mod audit;
 pub(crate) mod caller;
@@ -25,9 +25,8 @@ mod token_keys;
 use std::sync::Arc;
 
 use mvcc::{Auth, Identity, Reject};
-use tonic::Status;
 
-use crate::errors;
+use crate::errors::{self, Denial, Error};
 use caller::Caller;
 use password::Passwords;
 use state::AuthState;
@@ -75,7 +74,7 @@ impl Access {
     }
 
     /// Identifies the caller by its token, or else by its certificate.
-    pub(crate) fn identify(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Status> {
+    pub(crate) fn identify(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Error> {
         let Some(token) = &caller.token else {
             let identity = |name: &Arc<str>| Identity { user: name.to_string(), revision: auth.revision() };
             return Ok(caller.certificate.as_ref().map(identity));
@@ -86,19 +85,19 @@ impl Access {
                 let signed = keys.current().verify(token);
                 // Some calls only require a user, and would not notice that this one was deleted.
                 if signed.as_ref().is_some_and(|who| who.revision < auth.revision() && auth.user(&who.user).is_none()) {
-                    return Err(errors::rejected(Reject::OldAuthRevision));
+                    return Err(Reject::OldAuthRevision.into());
                 }
                 signed.map(|signed| at_current_revision(auth, signed))
             }
             TokenKind::Jwt(_) | TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
         };
-        let identity = known.ok_or_else(errors::invalid_token)?;
+        let identity = known.ok_or(Denial::InvalidToken)?;
         caller.authenticated.get_or_init(|| identity.clone());
         Ok(Some(identity))
     }
 
     /// Identifies the caller of a stream that is already open, whether or not its token has expired since.
-    pub(crate) fn identify_again(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Status> {
+    pub(crate) fn identify_again(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Error> {
         // The token comes first: it may be newer than the state of this member when the stream was opened.
         match (self.identify(auth, caller), caller.authenticated.get()) {
             (Err(_), Some(identity)) => Ok(Some(at_current_revision(auth, identity.clone()))),
@@ -107,17 +106,17 @@ impl Access {
     }
 
     /// A token for a user whose password was right at this auth revision.
-    pub(crate) fn sign(&self, auth: &Auth, identity: &Identity) -> Result<String, Status> {
+    pub(crate) fn sign(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
         match &self.kind {
             TokenKind::Simple => self.sign_for_members(auth, identity),
             TokenKind::Jwt(keys) => keys.current().sign(identity),
-            TokenKind::None => Err(errors::sign_in_failed()),
+            TokenKind::None => Err(errors::authentication_failed()),
         }
     }
 
     /// A token that every member takes, whatever kind clients get.
-    pub(crate) fn sign_for_members(&self, auth: &Auth, identity: &Identity) -> Result<String, Status> {
-        self.simple.sign(auth, identity).ok_or_else(|| Status::internal("there is nothing to sign tokens with"))
+    pub(crate) fn sign_for_members(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
+        self.simple.sign(auth, identity).ok_or_else(|| Error::internal("there is nothing to sign tokens with"))
     }
 }
 

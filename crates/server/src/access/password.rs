@@ -16,9 +16,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use mvcc::{Auth, Identity, Secret};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::Status;
 
-use crate::errors;
+use crate::errors::{self, Error};
 use crate::mutex::Locked;
 
 /// Hashes made at a time, per node.
@@ -63,7 +62,7 @@ impl Turn {
 }
 
 /// Decodes the `hashedPassword` of a request: a bcrypt hash in base64, as in etcd.
-pub(crate) fn decode_hash(encoded: &str) -> Result<Secret, Status> {
+pub(crate) fn decode_hash(encoded: &str) -> Result<Secret, Error> {
     let is_bcrypt =
         |hash: &String| hash.parse::<bcrypt::HashParts>().is_ok_and(|hash| COSTS.contains(&hash.get_cost()));
     let hash = BASE64.decode(encoded).ok().and_then(|hash| String::from_utf8(hash).ok()).filter(is_bcrypt);
@@ -83,13 +82,13 @@ impl Passwords {
     }
 
     /// The hash of a new password.
-    pub(crate) async fn hash(&self, password: String) -> Result<Secret, Status> {
+    pub(crate) async fn hash(&self, password: String) -> Result<Secret, Error> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(errors::long_password(PASSWORD_BYTES_MAX));
         }
         let cost = self.cost;
         let hash = self.work(move || bcrypt::hash(password, cost)).await?;
-        hash.map(|hash| Secret(hash.into())).map_err(|error| Status::internal(format!("cannot hash: {error}")))
+        hash.map(|hash| Secret(hash.into())).map_err(|error| Error::internal(format!("cannot hash: {error}")))
     }
 
     /// The user's identity, if the password is right. `heard` gets the result even if this future is dropped.
@@ -100,7 +99,7 @@ impl Passwords {
         password: String,
         address: Option<IpAddr>,
         heard: impl FnOnce(bool) + Send + 'static,
-    ) -> Result<Identity, Status> {
+    ) -> Result<Identity, Error> {
         // First the user's turn, so that tries for one user leave the address free for others.
         let mine = self.turn((address, Some(user.clone()))).await?;
         let stored = auth.user(&user).and_then(|user| user.password.clone()).filter(|hash| !hash.0.is_empty());
@@ -134,7 +133,7 @@ impl Passwords {
         });
         match trying.await.map_err(|_| errors::stopped())?? {
             true => Ok(Identity { user, revision: auth.revision() }),
-            false => Err(errors::sign_in_failed()),
+            false => Err(errors::authentication_failed()),
         }
     }
 
@@ -142,7 +141,7 @@ impl Passwords {
         &self,
         stored: Option<Secret>,
         password: String,
-    ) -> impl Future<Output = Result<bool, Status>> + Send + use<> {
+    ) -> impl Future<Output = Result<bool, Error>> + Send + use<> {
         let cost = self.cost;
         self.work(move || match stored {
             Some(hash) => {
@@ -157,7 +156,7 @@ impl Passwords {
     }
 
     /// Runs on a thread that may block.
-    fn work<T, W>(&self, work: W) -> impl Future<Output = Result<T, Status>> + Send + use<T, W>
+    fn work<T, W>(&self, work: W) -> impl Future<Output = Result<T, Error>> + Send + use<T, W>
     where
         T: Send + 'static,
         W: FnOnce() -> T + Send + 'static,
@@ -176,7 +175,7 @@ impl Passwords {
     }
 
     /// Waits for a turn, which ends when it is dropped.
-    async fn turn(&self, key: QueueKey) -> Result<Turn, Status> {
+    async fn turn(&self, key: QueueKey) -> Result<Turn, Error> {
         let queue = {
             let mut turns = self.turns.locked();
             turns.retain(|_, queue| Arc::strong_count(queue) > 1);
@@ -195,7 +194,7 @@ impl Passwords {
     }
 }
 
-fn refuse_if_full(queue: &Arc<Queue>) -> Result<(), Status> {
+fn refuse_if_full(queue: &Arc<Queue>) -> Result<(), Error> {
     let is_throttled = queue.failures_in_a_row.load(Ordering::Relaxed) >= FAILURES_TOLERATED;
     let waiting_max = if is_throttled { WAITING_THROTTLED_MAX } else { WAITING_MAX };
     // The table and each attempt hold one reference.
@@ -288,12 +287,12 @@ mod tests {
         let mut refused = 0;
         while guesses.len() > WAITING_THROTTLED_MAX {
             let status = guesses.join_next().await.expect("a guess").expect("no panic").expect_err("a wrong password");
-            refused += usize::from(status.message() == errors::overloaded().message());
+            refused += usize::from(matches!(status, Error::NotDone(errors::NotDone::Overloaded)));
         }
         assert_eq!(refused, 200 - FAILURES_TOLERATED - WAITING_THROTTLED_MAX);
         // Another user at the same address is checked, and so is the same user at another one.
         let other = passwords.check(&auth, "nobody".to_owned(), "right".to_owned(), address(1), drop).await;
-        assert_eq!(other.expect_err("no such user").message(), errors::sign_in_failed().message());
+        assert_eq!(other.expect_err("no such user").to_string(), errors::authentication_failed().to_string());
         passwords.check(&auth, "alice".to_owned(), "right".to_owned(), address(2), drop).await.expect("right");
         while guesses.try_join_next().is_some() {}
         assert!(!guesses.is_empty(), "others had to wait for the last guess");

@@ -1,7 +1,7 @@
 //! The role required for each call that names no keys.
 //!
 //! Invariant: while authentication is enabled, a call without a row here is refused. Calls that name keys are
-//! authorized by the gateway, which knows the keys.
+//! authorized by the request path, which knows the keys.
 
 use mvcc::Need;
 
@@ -14,7 +14,7 @@ pub(crate) enum Rule {
     User,
     /// The root role.
     Root,
-    /// Permissions that the gateway derives from the request.
+    /// Permissions that the request path derives from the request.
     Request,
 }
 
@@ -36,7 +36,7 @@ const RULES: &[(&str, Rule)] = &[
     ("etcdserverpb.Cluster/MemberUpdate", Rule::Root),
     ("etcdserverpb.Cluster/MemberPromote", Rule::Root),
     ("etcdserverpb.Cluster/MemberList", Rule::User),
-    // Every user may ask which alarms are up; the gateway lets root alone change them.
+    // Every user may ask which alarms are up; the request path lets root alone change them.
     ("etcdserverpb.Maintenance/Alarm", Rule::User),
     ("etcdserverpb.Maintenance/Status", Rule::User),
     ("etcdserverpb.Maintenance/Defragment", Rule::Root),

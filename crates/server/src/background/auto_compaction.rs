@@ -7,15 +7,18 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Instant, Revision};
+use base::{Instant, NodeId, Revision};
 use mvcc::{Command, Compact, Reject};
-use placement::Reach;
 use tokio::sync::watch;
 use tracing::{debug, info};
 
 use crate::clock;
 use crate::config::AutoCompaction;
-use crate::request::Gateway;
+use crate::errors::Error;
+use crate::request::{BlockingReads, Context, RequestPath, Views, Writer};
+use crate::shared::node_status::NodeStatus;
+use crate::state::MemberState;
+use crate::store::{Layout, Stores};
 
 /// History is compacted once per retention, or once per this time if that is shorter. Revisions are recorded ten times
 /// as often.
@@ -77,52 +80,74 @@ impl AutoCompactor {
     }
 }
 
-/// Compacts by the policy until `stop` changes.
-pub(crate) async fn run(gateway: Gateway, policy: AutoCompaction, mut stop: watch::Receiver<bool>) {
-    let context = Arc::clone(&gateway.context);
-    let me = context.member_list.me().id;
-    let mut compactor = AutoCompactor::new(policy, clock::now());
-    loop {
-        // A fault of the engine is reported elsewhere, and stops the node.
-        if let Ok(state) = context.stores.state() {
-            let due = compactor.look(clock::now(), state.revision);
-            let leads = context.node_status.look(|status| status.leader == Some(me));
-            if let Some(due) = due.filter(|_| leads)
-                && let Some(revision) = without_gaps(&gateway, policy, due).await
-            {
-                match gateway.propose(&Command::Compact(Compact { revision })).await {
-                    Ok(_) => {
-                        info!(%revision, "history compacted, see --auto-compaction-retention");
-                        compactor.done(clock::now(), revision);
-                    }
-                    Err(status) if status.message() == Reject::Compacted.to_string() => {
-                        compactor.done(clock::now(), revision);
-                    }
-                    // Retried in the next iteration.
-                    Err(status) => debug!(%status, %revision, "history could not be compacted"),
-                }
-            }
-        }
-        tokio::select! {
-            () = tokio::time::sleep(compactor.interval()) => {}
-            _ = stop.changed() => return,
-        }
-    }
+/// The task that compacts history.
+pub(super) struct CompactionTask {
+    me: NodeId,
+    writer: Arc<Writer>,
+    views: Arc<Views>,
+    blocking: Arc<BlockingReads>,
+    stores: Arc<Stores>,
+    node_status: Arc<NodeStatus>,
 }
 
-/// The revision to compact in place of `due`. With several partitions revisions have gaps, which must not count as
-/// retained revisions.
-async fn without_gaps(gateway: &Gateway, policy: AutoCompaction, due: Revision) -> Option<Revision> {
-    let (AutoCompaction::Revisions(kept), true) = (policy, gateway.context.stores.has_several()) else {
-        return Some(due);
-    };
-    let counted = async {
-        let all = gateway.latest(Reach::All).await?;
-        let found = gateway.read_blocking(all, move |view| mvcc::revision_before_last(view, kept)).await?;
-        found.map_err(|fault| crate::errors::fault(&fault))
-    };
-    // Retried in the next iteration.
-    counted.await.inspect_err(|status| debug!(%status, "revisions could not be counted")).ok()?
+impl CompactionTask {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            me: state.member_list.me().id,
+            writer: Arc::clone(&path.writer),
+            views: Arc::clone(&path.views),
+            blocking: Arc::clone(&path.blocking),
+            stores: Arc::clone(&state.stores),
+            node_status: Arc::clone(&state.node_status),
+        }
+    }
+
+    /// Compacts by the policy until `stop` changes.
+    pub(super) async fn run(self, policy: AutoCompaction, mut stop: watch::Receiver<bool>) {
+        let me = self.me;
+        let mut compactor = AutoCompactor::new(policy, clock::now());
+        loop {
+            // A fault of the engine is reported elsewhere, and stops the node.
+            if let Ok(state) = self.stores.state() {
+                let due = compactor.look(clock::now(), state.revision);
+                let leads = self.node_status.look(|status| status.leader == Some(me));
+                if let Some(due) = due.filter(|_| leads)
+                    && let Some(revision) = self.without_gaps(policy, due).await
+                {
+                    match self.writer.write(&Context::MEMBER, &Command::Compact(Compact { revision })).await {
+                        Ok(_) => {
+                            info!(%revision, "history compacted, see --auto-compaction-retention");
+                            compactor.done(clock::now(), revision);
+                        }
+                        Err(Error::Rejected(Reject::Compacted)) => {
+                            compactor.done(clock::now(), revision);
+                        }
+                        // Retried in the next iteration.
+                        Err(status) => debug!(%status, %revision, "history could not be compacted"),
+                    }
+                }
+            }
+            tokio::select! {
+                () = tokio::time::sleep(compactor.interval()) => {}
+                _ = stop.changed() => return,
+            }
+        }
+    }
+
+    /// The revision to compact in place of `due`. With several partitions revisions have gaps, which must not count as
+    /// retained revisions.
+    async fn without_gaps(&self, policy: AutoCompaction, due: Revision) -> Option<Revision> {
+        let (AutoCompaction::Revisions(kept), Layout::Partitioned(_)) = (policy, self.stores.layout()) else {
+            return Some(due);
+        };
+        let counted = async {
+            let all = self.views.latest().await?;
+            let found = self.blocking.read(all, move |view| mvcc::revision_before_last(view, kept)).await?;
+            found.map_err(Error::from)
+        };
+        // Retried in the next iteration.
+        counted.await.inspect_err(|status| debug!(%status, "revisions could not be counted")).ok()?
+    }
 }
 
 #[cfg(test)]

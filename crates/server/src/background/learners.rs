@@ -8,32 +8,49 @@ use node::Reconfiguration;
 use tokio::sync::watch;
 use tracing::{debug, info};
 
-use crate::request::Gateway;
-use crate::shared::member_list::Member;
-use crate::shared::node_status::learns;
+use crate::request::{NodeClient, RequestPath};
+use crate::shared::member_list::{Member, MemberList};
+use crate::shared::node_status::{NodeStatus, learns};
+use crate::state::MemberState;
 
 /// How often the leader looks for learners that may vote.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Promotes learners that were added as future voters, while this member leads, until `stop` changes.
-pub(crate) async fn promote_learners(gateway: Gateway, mut stop: watch::Receiver<bool>) {
-    let context = Arc::clone(&gateway.context);
-    let me = context.member_list.me().id;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
-            _ = stop.changed() => return,
+/// The task that promotes learners.
+pub(super) struct Promoter {
+    node: Arc<NodeClient>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+}
+
+impl Promoter {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            node: Arc::clone(&path.node),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
         }
-        let idle = |status: &GroupStatus| status.leader != Some(me) || status.membership.learners.is_empty();
-        if context.node_status.look(idle) {
-            continue;
-        }
-        for Member { id, .. } in context.member_list.members().into_iter().filter(|member| member.promotes) {
-            if context.node_status.look(|status| learns(status, id)) {
-                match gateway.reconfigure(Reconfiguration::Promote(id)).await {
-                    Ok(()) => info!(id = %format_args!("{:x}", id.0), "the new member has the data and votes"),
-                    // Retried in the next iteration.
-                    Err(response) => debug!(?response, "the new member does not vote yet"),
+    }
+
+    /// Promotes learners that were added as future voters, while this member leads, until `stop` changes.
+    pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
+        let me = self.member_list.me().id;
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(LOOK) => {}
+                _ = stop.changed() => return,
+            }
+            let idle = |status: &GroupStatus| status.leader != Some(me) || status.membership.learners.is_empty();
+            if self.node_status.look(idle) {
+                continue;
+            }
+            for Member { id, .. } in self.member_list.members().into_iter().filter(|member| member.promotes) {
+                if self.node_status.look(|status| learns(status, id)) {
+                    match self.node.reconfigure(Reconfiguration::Promote(id)).await {
+                        Ok(()) => info!(id = %format_args!("{:x}", id.0), "the new member has the data and votes"),
+                        // Retried in the next iteration.
+                        Err(response) => debug!(?response, "the new member does not vote yet"),
+                    }
                 }
             }
         }

@@ -18,12 +18,16 @@ use api::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest, StatusResp
 use base::{Index, NodeId, Revision};
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, Reject};
 use tokio::sync::watch;
-use tonic::Status;
 use tracing::{debug, error, warn};
 
-use crate::errors;
-use crate::request::Gateway;
-use crate::request::other_member::OtherMember;
+use crate::errors::Error;
+use crate::metrics::Metrics;
+use crate::request::{Context, NodeClient, OnLearner, Peers, Reader, RequestPath, Writer};
+use crate::shared::member_list::MemberList;
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
+use crate::store::Stores;
 
 /// A member that does not answer in this time is asked the next time.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -108,133 +112,157 @@ impl Doubt {
     }
 }
 
-/// Compares every `interval`, while this member leads, until `stop` changes.
-pub(crate) async fn run(gateway: Gateway, interval: Duration, mut stop: watch::Receiver<bool>) {
-    let me = gateway.context.member_list.me().id;
-    let mut doubt = Doubt::default();
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(doubt.pause(interval)) => {}
-            _ = stop.changed() => return,
+/// The task that compares the members' data.
+pub(super) struct Comparer {
+    node: Arc<NodeClient>,
+    reader: Arc<Reader>,
+    writer: Arc<Writer>,
+    peers: Arc<Peers>,
+    stores: Arc<Stores>,
+    quota: Arc<StorageQuota>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+    metrics: Arc<Metrics>,
+}
+
+impl Comparer {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            node: Arc::clone(&path.node),
+            reader: Arc::clone(&path.reader),
+            writer: Arc::clone(&path.writer),
+            peers: Arc::clone(&path.peers),
+            stores: Arc::clone(&state.stores),
+            quota: Arc::clone(&state.quota),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            metrics: Arc::clone(&state.metrics),
         }
-        if gateway.context.node_status.look(|status| status.leader != Some(me)) {
-            doubt = Doubt::default();
-            continue;
-        }
-        match ask(&gateway, me).await {
-            Ok((revision, said)) => {
-                let was_known = doubt.since.is_some();
-                let step = doubt.step(Instant::now(), &said, gateway.context.member_list.members().len());
-                act(&gateway, step, was_known, &Seen { revision, said }).await;
-                gateway.context.metrics.member_comparisons.add(1);
+    }
+
+    /// Compares every `interval`, while this member leads, until `stop` changes.
+    pub(super) async fn run(self, interval: Duration, mut stop: watch::Receiver<bool>) {
+        let me = self.member_list.me().id;
+        let mut doubt = Doubt::default();
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(doubt.pause(interval)) => {}
+                _ = stop.changed() => return,
             }
-            Err(status) => debug!(%status, "members could not be compared"),
+            if self.node_status.look(|status| status.leader != Some(me)) {
+                doubt = Doubt::default();
+                continue;
+            }
+            match self.ask(me).await {
+                Ok((revision, said)) => {
+                    let was_known = doubt.since.is_some();
+                    let step = doubt.step(Instant::now(), &said, self.member_list.members().len());
+                    self.act(step, was_known, &Seen { revision, said }).await;
+                    self.metrics.member_comparisons.add(1);
+                }
+                Err(status) => debug!(%status, "members could not be compared"),
+            }
         }
     }
-}
 
-/// Asks all members about the latest revision.
-async fn ask(gateway: &Gateway, me: NodeId) -> Result<(Revision, BTreeMap<NodeId, HashReply>), Status> {
-    gateway.read_point().await?;
-    let own = gateway.hash(Revision(0)).await?;
-    let revision = own.revision;
-    // Read after the revision was seen, so a member that has applied as much must have reached the revision.
-    let reached_at = applied(gateway)?;
-    let mut said = BTreeMap::from([(me, HashReply::Hash { hash: own.hash, compacted: own.compacted })]);
-    let member_list = Arc::clone(&gateway.context.member_list);
-    for member in member_list.members().into_iter().filter(|member| member.id != me) {
-        match tokio::time::timeout(ASK_TIMEOUT, ask_one(gateway, member.id, revision, reached_at)).await {
-            Ok(Ok(answer)) => drop(said.insert(member.id, answer)),
-            // The member lags or is down, which is reported elsewhere.
-            Ok(Err(reason)) => debug!(member = %member.name, reason, "member was not compared"),
-            Err(_) => debug!(member = %member.name, "member did not answer in time and was not compared"),
+    /// Asks all members about the latest revision.
+    async fn ask(&self, me: NodeId) -> Result<(Revision, BTreeMap<NodeId, HashReply>), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        let own = self.reader.hash(Revision(0)).await?;
+        let revision = own.revision;
+        // Read after the revision was seen, so a member that has applied as much must have reached the revision.
+        let reached_at = self.applied()?;
+        let mut said = BTreeMap::from([(me, HashReply::Hash { hash: own.hash, compacted: own.compacted })]);
+        for member in self.member_list.members().into_iter().filter(|member| member.id != me) {
+            match tokio::time::timeout(ASK_TIMEOUT, self.ask_one(member.id, revision, reached_at)).await {
+                Ok(Ok(answer)) => drop(said.insert(member.id, answer)),
+                // The member lags or is down, which is reported elsewhere.
+                Ok(Err(reason)) => debug!(member = %member.name, reason, "member was not compared"),
+                Err(_) => debug!(member = %member.name, "member did not answer in time and was not compared"),
+            }
+        }
+        Ok((revision, said))
+    }
+
+    /// How far the log is applied in this member's engine.
+    fn applied(&self) -> Result<Index, Error> {
+        let mark = mvcc::mark(&*self.stores.cluster())?;
+        let mark = mark.ok_or_else(|| Error::unavailable("nothing was applied yet"))?;
+        let mark = kernel::wire::decode_mark(mark).map_err(|error| Error::damaged(error.to_string()))?;
+        Ok(mark.position.index)
+    }
+
+    async fn ask_one(&self, id: NodeId, revision: Revision, reached_at: Index) -> Result<HashReply, String> {
+        let mut member = self.peers.connect(id).await?;
+        // The status comes first, because the member may catch up between the two requests.
+        let status = member.call("/etcdserverpb.Maintenance/Status", StatusRequest::default()).await;
+        let status: StatusResponse = status.map_err(|status| status.to_string())?;
+        let has_applied = status.raft_applied_index >= reached_at.0;
+        let answer = member.call("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision: revision.0 }).await;
+        match answer {
+            Ok(HashKvResponse { hash, compact_revision, .. }) => {
+                Ok(HashReply::Hash { hash, compacted: Revision(compact_revision) })
+            }
+            Err(Error::Rejected(Reject::FutureRevision)) if has_applied => Ok(HashReply::NotReached),
+            Err(status) => Err(status.to_string()),
         }
     }
-    Ok((revision, said))
-}
 
-/// How far the log is applied in this member's engine.
-fn applied(gateway: &Gateway) -> Result<Index, Status> {
-    let mark = mvcc::mark(&*gateway.context.stores.cluster()).map_err(|fault| errors::fault(&fault))?;
-    let mark = mark.ok_or_else(|| Status::unavailable("nothing was applied yet"))?;
-    let mark = kernel::wire::decode_mark(mark).map_err(|error| Status::data_loss(error.to_string()))?;
-    Ok(mark.position.index)
-}
-
-async fn ask_one(gateway: &Gateway, id: NodeId, revision: Revision, reached_at: Index) -> Result<HashReply, String> {
-    let mut member = OtherMember::reach(&gateway.context, id).await?;
-    // The status comes first, because the member may catch up between the two requests.
-    let status = member.ask("/etcdserverpb.Maintenance/Status", StatusRequest::default()).await;
-    let status: StatusResponse = status.map_err(|status| status.to_string())?;
-    let has_applied = status.raft_applied_index >= reached_at.0;
-    let answer = member.ask("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision: revision.0 }).await;
-    match answer {
-        Ok(HashKvResponse { hash, compact_revision, .. }) => {
-            Ok(HashReply::Hash { hash, compacted: Revision(compact_revision) })
+    /// Raises the alarms that follow from a comparison.
+    async fn act(&self, step: ComparisonStep, was_known: bool, Seen { revision, said }: &Seen) {
+        let up = self.quota.alarms();
+        let is_up = |member| up.contains(&Alarm { member, kind: AlarmKind::Corrupt });
+        match step {
+            ComparisonStep::Nothing => {}
+            ComparisonStep::Wait if was_known => {}
+            ComparisonStep::Wait => warn!(
+                %revision, ?said,
+                "members do not hold the same data; the others are waited for, to see which of them are wrong"
+            ),
+            ComparisonStep::Blame(wrong) => {
+                let mut all_up = true;
+                for member in wrong.into_iter().filter(|member| !is_up(*member)) {
+                    error!(
+                        member = %format_args!("{:x}", member.0), %revision, ?said,
+                        "this member does not hold what most of the others hold; the cluster refuses to serve until it is \
+                         replaced and the alarm is cleared with `sinew alarm disarm`"
+                    );
+                    all_up &= self.change(member, true).await;
+                }
+                // Alarms for specific members replace the cluster-wide one.
+                if all_up && is_up(NOBODY) {
+                    self.change(NOBODY, false).await;
+                }
+            }
+            // A corruption alarm is up already; a cluster-wide one would add nothing.
+            ComparisonStep::BlameNobody if up.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {}
+            ComparisonStep::BlameNobody => {
+                error!(
+                    %revision, ?said,
+                    "members do not hold the same data, and no majority of them agrees, so it is unknown which are wrong; \
+                     the cluster refuses to serve until those are replaced and the alarm is cleared with `sinew alarm \
+                     disarm`"
+                );
+                self.change(NOBODY, true).await;
+            }
         }
-        Err(status) if has_applied && is_future(&status) => Ok(HashReply::NotReached),
-        Err(status) => Err(status.to_string()),
     }
-}
 
-fn is_future(status: &Status) -> bool {
-    status.message() == errors::rejected(Reject::FutureRevision).message()
+    /// Raises or clears an alarm; answers whether that is done.
+    async fn change(&self, member: NodeId, raise: bool) -> bool {
+        let alarm = Alarm { member, kind: AlarmKind::Corrupt };
+        let changed = self.writer.write(&Context::MEMBER, &Command::Alarm(AlarmChange { alarm, raise })).await;
+        if let Err(status) = &changed {
+            warn!(%status, raise, "the alarm could not be changed; it is tried again");
+        }
+        changed.is_ok()
+    }
 }
 
 /// The answers of one comparison, for log messages.
 struct Seen {
     revision: Revision,
     said: BTreeMap<NodeId, HashReply>,
-}
-
-/// Raises the alarms that follow from a comparison.
-async fn act(gateway: &Gateway, step: ComparisonStep, was_known: bool, Seen { revision, said }: &Seen) {
-    let up = gateway.context.quota.alarms();
-    let is_up = |member| up.contains(&Alarm { member, kind: AlarmKind::Corrupt });
-    match step {
-        ComparisonStep::Nothing => {}
-        ComparisonStep::Wait if was_known => {}
-        ComparisonStep::Wait => warn!(
-            %revision, ?said,
-            "members do not hold the same data; the others are waited for, to see which of them are wrong"
-        ),
-        ComparisonStep::Blame(wrong) => {
-            let mut all_up = true;
-            for member in wrong.into_iter().filter(|member| !is_up(*member)) {
-                error!(
-                    member = %format_args!("{:x}", member.0), %revision, ?said,
-                    "this member does not hold what most of the others hold; the cluster refuses to serve until it is \
-                     replaced and the alarm is cleared with `sinew alarm disarm`"
-                );
-                all_up &= change(gateway, member, true).await;
-            }
-            // Alarms for specific members replace the cluster-wide one.
-            if all_up && is_up(NOBODY) {
-                change(gateway, NOBODY, false).await;
-            }
-        }
-        // A corruption alarm is up already; a cluster-wide one would add nothing.
-        ComparisonStep::BlameNobody if up.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {}
-        ComparisonStep::BlameNobody => {
-            error!(
-                %revision, ?said,
-                "members do not hold the same data, and no majority of them agrees, so it is unknown which are wrong; \
-                 the cluster refuses to serve until those are replaced and the alarm is cleared with `sinew alarm \
-                 disarm`"
-            );
-            change(gateway, NOBODY, true).await;
-        }
-    }
-}
-
-/// Raises or clears an alarm; answers whether that is done.
-async fn change(gateway: &Gateway, member: NodeId, raise: bool) -> bool {
-    let alarm = Alarm { member, kind: AlarmKind::Corrupt };
-    let changed = gateway.propose(&Command::Alarm(AlarmChange { alarm, raise })).await;
-    if let Err(status) = &changed {
-        warn!(%status, raise, "the alarm could not be changed; it is tried again");
-    }
-    changed.is_ok()
 }
 
 /// Who is wrong, if more than half agree: of `out_of` members, or of those that could be compared with each other.

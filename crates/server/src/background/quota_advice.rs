@@ -16,7 +16,10 @@ use tracing::warn;
 use super::auto_compaction::PERIOD_MAX;
 use crate::clock;
 use crate::config::AutoCompaction;
-use crate::request::Gateway;
+use crate::metrics::Metrics;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
+use crate::store::Stores;
 use load::{Load, Look, Looks};
 
 /// How often the store is looked at.
@@ -162,28 +165,40 @@ impl fmt::Display for Span {
     }
 }
 
-/// Looks at the load, and warns once a day at most, until `stop` changes.
-pub(crate) async fn run(gateway: Gateway, kept: Option<AutoCompaction>, mut stop: watch::Receiver<bool>) {
-    let context = Arc::clone(&gateway.context);
-    let Some(quota) = context.quota.quota_bytes else { return };
-    let mut looks = Looks::default();
-    let mut warned: Option<Instant> = None;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
-            _ = stop.changed() => return,
-        }
-        // A fault of the engine is reported elsewhere, and stops the node.
-        let Ok(mvcc::State { revision, compacted, keys, .. }) = context.stores.state() else { continue };
-        let (at, command_bytes) = (clock::now(), context.metrics.command_bytes.get());
-        looks.add(Look { at, revision, compacted, keys, command_bytes });
-        if warned.is_some_and(|warned| at.since(warned) < DAY) {
-            continue;
-        }
-        let stored = context.quota.sizes.taken();
-        if let Some(misfit) = looks.load(kept).and_then(|load| judge(stored, load, kept, quota)) {
-            warn!("{misfit}");
-            warned = Some(at);
+/// The task that predicts the growth of the store.
+pub(super) struct QuotaAdvisor {
+    stores: Arc<Stores>,
+    quota: Arc<StorageQuota>,
+    metrics: Arc<Metrics>,
+}
+
+impl QuotaAdvisor {
+    pub(super) fn new(state: &MemberState) -> Self {
+        Self { stores: Arc::clone(&state.stores), quota: Arc::clone(&state.quota), metrics: Arc::clone(&state.metrics) }
+    }
+
+    /// Looks at the load, and warns once a day at most, until `stop` changes.
+    pub(super) async fn run(self, kept: Option<AutoCompaction>, mut stop: watch::Receiver<bool>) {
+        let Some(quota) = self.quota.quota_bytes else { return };
+        let mut looks = Looks::default();
+        let mut warned: Option<Instant> = None;
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(LOOK) => {}
+                _ = stop.changed() => return,
+            }
+            // A fault of the engine is reported elsewhere, and stops the node.
+            let Ok(mvcc::State { revision, compacted, keys, .. }) = self.stores.state() else { continue };
+            let (at, command_bytes) = (clock::now(), self.metrics.command_bytes.get());
+            looks.add(Look { at, revision, compacted, keys, command_bytes });
+            if warned.is_some_and(|warned| at.since(warned) < DAY) {
+                continue;
+            }
+            let stored = self.quota.sizes.taken();
+            if let Some(misfit) = looks.load(kept).and_then(|load| judge(stored, load, kept, quota)) {
+                warn!("{misfit}");
+                warned = Some(at);
+            }
         }
     }
 }

@@ -18,8 +18,11 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::host::maintenance::Maintenance;
-use crate::request::Gateway;
-use crate::shared::disk_space::Room;
+use crate::request::{Context, RequestPath, Writer};
+use crate::shared::disk_space::{DiskSpace, Room};
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
 
 /// How often the figures are looked at while no write exceeds the quota.
 const LOOK: Duration = Duration::from_millis(500);
@@ -48,12 +51,12 @@ struct Memory {
 impl Memory {
     /// Whether the measured size is complete. After a start it is too small until the log is applied again, and the
     /// alarm must not be cleared because of that.
-    fn knows_what_is_stored(&mut self, gateway: &Gateway) -> bool {
-        let measured = gateway.context.quota.sizes.measurements();
+    fn knows_what_is_stored(&mut self, quota: &StorageQuota, node_status: &NodeStatus) -> bool {
+        let measured = quota.sizes.measurements();
         if self.known_from.is_none() {
             let has_caught_up = |status: &Status| status.leader.is_some() && status.applied >= status.commit;
             // A measurement that began earlier may be under way.
-            self.known_from = gateway.context.node_status.look(has_caught_up).then_some(measured + 2);
+            self.known_from = node_status.look(has_caught_up).then_some(measured + 2);
         }
         self.known_from.is_some_and(|from| measured >= from)
     }
@@ -82,42 +85,82 @@ fn step_of_quota(taken: u64, quota: u64, is_up: bool, warned: bool) -> AlarmActi
     if taken > percent(80) && !warned { AlarmAction::Warn } else { AlarmAction::Nothing }
 }
 
-/// Raises and clears the alarm of this member until `stop` changes.
-pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
-    let (storage, maintenance) = (Arc::clone(&gateway.context.quota), Arc::clone(&gateway.context.maintenance));
-    let quota = storage.quota_bytes;
-    let mine = Alarm { member: gateway.context.member_list.me().id, kind: AlarmKind::NoSpace };
-    let mut memory = Memory::default();
-    loop {
-        let called = tokio::select! {
-            () = storage.exceeded.notified() => true,
-            () = tokio::time::sleep(LOOK) => false,
-            _ = stop.changed() => return,
-        };
-        let is_up = storage.alarms().contains(&mine);
-        // A write that does not fit means that the quota is used up.
-        let taken = match called {
-            true => quota,
-            false => memory.knows_what_is_stored(&gateway).then(|| storage.sizes.taken()),
-        };
-        let disk = gateway.context.disk.room();
-        match step(disk, taken, quota, is_up, memory.warned) {
-            AlarmAction::Nothing => {}
-            AlarmAction::Warn => {
-                warn!(
-                    taken,
-                    quota, "space gets tight: compact history and delete keys, or raise --quota-backend-bytes"
-                );
-                memory.warned = true;
-                maintenance.make_room();
-            }
-            AlarmAction::Raise => change(&gateway, mine, true, disk).await,
-            AlarmAction::Clear => {
-                memory.warned = false;
-                change(&gateway, mine, false, disk).await;
-            }
+/// The task that maintains this member's `NOSPACE` alarm.
+pub(super) struct QuotaAlarm {
+    me: NodeId,
+    writer: Arc<Writer>,
+    quota: Arc<StorageQuota>,
+    disk: Arc<DiskSpace>,
+    maintenance: Arc<Maintenance>,
+    node_status: Arc<NodeStatus>,
+}
+
+impl QuotaAlarm {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            me: state.member_list.me().id,
+            writer: Arc::clone(&path.writer),
+            quota: Arc::clone(&state.quota),
+            disk: Arc::clone(&state.disk),
+            maintenance: Arc::clone(&state.maintenance),
+            node_status: Arc::clone(&state.node_status),
         }
-        make_room(&maintenance, is_up, &mut memory);
+    }
+
+    /// Raises and clears the alarm of this member until `stop` changes.
+    pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
+        let (storage, maintenance) = (&self.quota, &self.maintenance);
+        let quota = storage.quota_bytes;
+        let mine = Alarm { member: self.me, kind: AlarmKind::NoSpace };
+        let mut memory = Memory::default();
+        loop {
+            let called = tokio::select! {
+                () = storage.exceeded.notified() => true,
+                () = tokio::time::sleep(LOOK) => false,
+                _ = stop.changed() => return,
+            };
+            let is_up = storage.alarms().contains(&mine);
+            // A write that does not fit means that the quota is used up.
+            let taken = match called {
+                true => quota,
+                false => memory.knows_what_is_stored(storage, &self.node_status).then(|| storage.sizes.taken()),
+            };
+            let disk = self.disk.room();
+            match step(disk, taken, quota, is_up, memory.warned) {
+                AlarmAction::Nothing => {}
+                AlarmAction::Warn => {
+                    warn!(
+                        taken,
+                        quota, "space gets tight: compact history and delete keys, or raise --quota-backend-bytes"
+                    );
+                    memory.warned = true;
+                    maintenance.make_room();
+                }
+                AlarmAction::Raise => self.change(mine, true, disk).await,
+                AlarmAction::Clear => {
+                    memory.warned = false;
+                    self.change(mine, false, disk).await;
+                }
+            }
+            make_room(maintenance, is_up, &mut memory);
+        }
+    }
+
+    async fn change(&self, alarm: Alarm, raise: bool, disk: Room) {
+        let Alarm { member: NodeId(member), .. } = alarm;
+        match self.writer.write(&Context::MEMBER, &Command::Alarm(AlarmChange { alarm, raise })).await {
+            Ok(_) if raise && disk > Room::Ample => warn!(
+                member = %format_args!("{member:x}"),
+                "disk nearly full: all members refuse writes until there is room again"
+            ),
+            Ok(_) if raise => warn!(
+                member = %format_args!("{member:x}"),
+                "quota used up: writes are refused until there is room again; delete keys and compact history"
+            ),
+            Ok(_) => info!(member = %format_args!("{member:x}"), "there is room again: writes are taken"),
+            // Retried in the next iteration.
+            Err(status) => debug!(%status, raise, "the alarm could not be changed"),
+        }
     }
 }
 
@@ -130,23 +173,6 @@ fn make_room(maintenance: &Maintenance, is_up: bool, memory: &mut Memory) {
     }
     if !is_up {
         memory.made_room_at = None;
-    }
-}
-
-async fn change(gateway: &Gateway, alarm: Alarm, raise: bool, disk: Room) {
-    let Alarm { member: NodeId(member), .. } = alarm;
-    match gateway.propose(&Command::Alarm(AlarmChange { alarm, raise })).await {
-        Ok(_) if raise && disk > Room::Ample => warn!(
-            member = %format_args!("{member:x}"),
-            "disk nearly full: all members refuse writes until there is room again"
-        ),
-        Ok(_) if raise => warn!(
-            member = %format_args!("{member:x}"),
-            "quota used up: writes are refused until there is room again; delete keys and compact history"
-        ),
-        Ok(_) => info!(member = %format_args!("{member:x}"), "there is room again: writes are taken"),
-        // Retried in the next iteration.
-        Err(status) => debug!(%status, raise, "the alarm could not be changed"),
     }
 }
 

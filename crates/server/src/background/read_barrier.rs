@@ -1,33 +1,33 @@
 //! Takes the frontier of this member past revisions that were given out and never used.
 //!
-//! Serializable reads use the frontier ([`node::revision_oracle::Frontier`]) when there is no leader to ask, and on a learner.
+//! Serializable reads use the frontier ([`node::revision_oracle::Frontier`]) when there is no leader to ask, and on a
+//! learner.
 //!
 //! Invariant: without a gap there is no timer and no message.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use node::{Request, Response};
 use placement::Reach;
 use tokio::sync::watch;
 
-use crate::request::Gateway;
-use crate::shared::mailbox::Answer;
+use crate::shared::mailbox::Mailbox;
+use crate::store::Stores;
 
 /// Most gaps are commands on their way. Only one that lasts this long gets a read barrier.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until `stop` changes.
-pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
-    let stores = &gateway.context.stores;
+pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: watch::Receiver<bool>) {
     let follow = async {
-        while stores.has_several() {
+        loop {
             let Some(gap) = stores.gap() else {
                 stores.gap_found.notified().await;
                 continue;
             };
             tokio::time::sleep(PAUSE).await;
             if stores.gap() == Some(gap) {
-                pass(&gateway).await;
+                pass(&stores, &mailbox).await;
             }
         }
     };
@@ -38,11 +38,8 @@ pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
 }
 
 /// Waits until all partitions have what was confirmed before; false if that takes too long. It does not go through the
-/// gateway, which refuses a learner's reads.
-pub(super) async fn pass(gateway: &Gateway) -> bool {
-    let groups = gateway.context.stores.groups(Reach::All);
-    let answer = gateway.mailbox.ask(Request::ReadPartitions { groups: groups.clone() }).answer().await;
-    let Some(Answer::Node(Response::ReadReadyAt(revision))) = answer else { return false };
-    gateway.context.stores.completed(&groups, revision);
-    true
+/// node client, which rejects a learner's reads.
+pub(super) async fn pass(stores: &Stores, mailbox: &Arc<Mailbox>) -> bool {
+    let groups = stores.groups(Reach::All);
+    mailbox.read_partitions(groups.clone()).await.map(|revision| stores.completed(&groups, revision)).is_ok()
 }

@@ -6,6 +6,7 @@
 
 use std::future::pending;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
 
@@ -17,8 +18,10 @@ use tonic::Status;
 
 use crate::client_port::body::AnswerBody;
 use crate::client_port::streaming;
+use crate::config::Config;
 use crate::errors;
-use crate::request::Context;
+use crate::shared::node_status::NodeStatus;
+use crate::state::MemberState;
 
 // These are looked up in every request, which is faster with a `HeaderName` than with a string.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
@@ -40,6 +43,18 @@ pub(crate) struct CallOptions {
     is_before_3_6: bool,
 }
 
+/// What a call that requires a leader waits on.
+pub(crate) struct LeaderWait {
+    node_status: Arc<NodeStatus>,
+    election_timeout: Duration,
+}
+
+impl LeaderWait {
+    pub(crate) fn new(config: &Config, state: &MemberState) -> Self {
+        Self { node_status: Arc::clone(&state.node_status), election_timeout: config.election_timeout }
+    }
+}
+
 impl CallOptions {
     /// The conditions of a call; most calls have none.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
@@ -50,28 +65,28 @@ impl CallOptions {
     }
 
     /// Serves a call under its conditions, or answers with the error that one of them demands.
-    pub(crate) async fn serve(self, context: &Context, is_unary: bool, call: Serving<'_>) -> Response<AnswerBody> {
-        self.try_serve(context, is_unary, call).await.unwrap_or_else(Status::into_http)
+    pub(crate) async fn serve(self, leader: &LeaderWait, is_unary: bool, call: Serving<'_>) -> Response<AnswerBody> {
+        self.try_serve(leader, is_unary, call).await.unwrap_or_else(Status::into_http)
     }
 
     async fn try_serve(
         self,
-        context: &Context,
+        leader: &LeaderWait,
         is_unary: bool,
         call: Serving<'_>,
     ) -> Result<Response<AnswerBody>, Status> {
         let timeout = self.timeout.as_ref().map(duration_of).transpose()?;
         // A timeout beyond the range of the clock is none.
         let ends_at = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let (leadership, election_timeout) = (&context.node_status.leadership, context.election_timeout);
+        let (leadership, election_timeout) = (&leader.node_status.leadership, leader.election_timeout);
         let answering = async {
             if self.needs_leader && !leadership.is_known() && (is_unary || !leadership.begins(election_timeout).await) {
-                return Err(errors::no_leader());
+                return Err(Status::from(errors::no_leader()));
             }
             Ok(call.await)
         };
         let answer = match ends_at {
-            Some(at) => timeout_at(at, answering).await.map_err(|_| errors::too_late())??,
+            Some(at) => timeout_at(at, answering).await.map_err(|_| errors::deadline_exceeded())??,
             None => answering.await?,
         };
         if self.is_before_3_6 && answer.extensions().get::<Status>().is_some_and(errors::is_learner) {
@@ -83,8 +98,8 @@ impl CallOptions {
         let missed = self.needs_leader.then(|| leadership.is_missed(election_timeout));
         let end = Box::pin(async move {
             tokio::select! {
-                () = if_any(ends_at.map(sleep_until)) => errors::too_late(),
-                () = if_any(missed) => errors::no_leader(),
+                () = if_any(ends_at.map(sleep_until)) => errors::deadline_exceeded(),
+                () = if_any(missed) => Status::from(errors::no_leader()),
             }
         });
         Ok(answer.map(|inner| AnswerBody::from(tonic::body::Body::new(Ending { inner: Some(inner), end }))))
@@ -193,7 +208,7 @@ mod tests {
         let (sender, messages) = tokio::sync::mpsc::channel::<Result<api::etcdserverpb::WatchResponse, Status>>(1);
         sender.send(Ok(api::etcdserverpb::WatchResponse::default())).await.expect("room");
         let (_, inner) = streaming::answer(tokio_stream::wrappers::ReceiverStream::new(messages)).into_parts();
-        let end = Box::pin(async { errors::no_leader() });
+        let end = Box::pin(async { Status::from(errors::no_leader()) });
         let mut body = Ending { inner: Some(inner.into()), end };
         let first = body.frame().await.expect("a message").expect("no error");
         assert!(first.is_data() && !sender.is_closed());

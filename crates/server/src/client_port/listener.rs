@@ -34,31 +34,31 @@ use tonic_prost::ProstCodec;
 use tower::Service as _;
 use tracing::{debug, warn};
 
+use crate::access::Access;
 use crate::access::caller::{CertificateName, Origin};
 use crate::client_port::body::AnswerBody;
-use crate::client_port::call_options::CallOptions;
+use crate::client_port::call_options::{CallOptions, LeaderWait};
 use crate::client_port::counted::{self, Received};
-use crate::client_port::open_calls::{OpenBody, OpenCalls};
-use crate::client_port::slow_calls::Watched;
-use crate::config::Listen;
+use crate::client_port::open_calls::{self, OpenBody, OpenCalls};
+use crate::client_port::slow_calls::{SlowLog, Watched};
+use crate::client_port::{connection, gzip, streaming, unary};
+use crate::config::{ClientPing, Config, Listen};
+use crate::errors;
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, InsightService, KvService, LeaseService, LockService,
-    MaintenanceService, PartitionsService, WatchStream,
+    MaintenanceService, PartitionsService, WatchService, WatchStream,
 };
-use crate::http as plain;
+use crate::http::Endpoints;
 use crate::jobs::JobsService;
+use crate::metrics::Metrics;
 use crate::metrics::calls::{Call, Calls};
-use crate::request::{Gateway, Who};
+use crate::request::{Authorizer, RequestPath};
 use crate::shared::call_timing;
-use crate::shared::clients::{Connection, ConnectionId};
+use crate::shared::clients::{Clients, Connection, ConnectionId};
 use crate::shared::port::Port;
 use crate::shared::readiness::Readiness;
-
-use crate::client_port::connection;
-use crate::client_port::gzip;
-use crate::client_port::open_calls;
-use crate::client_port::streaming;
-use crate::client_port::unary;
+use crate::state::MemberState;
+use crate::watch::LocalHub;
 
 const KV: &str = "/etcdserverpb.KV/";
 const LEASE: &str = "/etcdserverpb.Lease/";
@@ -88,7 +88,15 @@ type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> Handling<'a,
 
 /// Everything a client thread serves.
 pub(crate) struct Services {
-    gateway: Arc<Gateway>,
+    authorizer: Arc<Authorizer>,
+    access: Arc<Access>,
+    clients: Arc<Clients>,
+    metrics: Arc<Metrics>,
+    client_ping: ClientPing,
+    leader_wait: LeaderWait,
+    slow_log: Arc<SlowLog>,
+    endpoints: Endpoints,
+    watches: Arc<WatchService>,
     calls: Arc<Calls>,
     open: OpenCalls,
     /// The largest message of a request, in bytes.
@@ -111,13 +119,11 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    pub(crate) fn new(gateway: Gateway) -> Self {
-        // A handler that forgets to set the caller is anonymous, and is refused while authentication is enabled.
-        let gateway = Arc::new(Gateway { who: Who::nobody(), ..gateway });
+    pub(crate) fn new(config: &Config, state: &MemberState, path: &RequestPath, hub: &Arc<LocalHub>) -> Self {
         // gRPC itself refuses a larger message, as in etcd.
-        let receive_max = gateway.context.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
-        let kv_calls = KvService { gateway: Arc::clone(&gateway) };
-        let lease_calls = LeaseService { gateway: Arc::clone(&gateway) };
+        let receive_max = config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
+        let kv_calls = KvService::new(state, path);
+        let lease_calls = LeaseService::new(state, path);
         let kv = pb::kv_server::KvServer::new(kv_calls.clone())
             .max_decoding_message_size(receive_max)
             .max_encoding_message_size(i32::MAX as usize)
@@ -125,27 +131,31 @@ impl Services {
         let lease = pb::lease_server::LeaseServer::new(lease_calls.clone())
             .max_encoding_message_size(i32::MAX as usize)
             .accept_compressed(GZIP);
-        let maintenance =
-            pb::maintenance_server::MaintenanceServer::new(MaintenanceService { gateway: Arc::clone(&gateway) })
-                .accept_compressed(GZIP);
-        let cluster = pb::cluster_server::ClusterServer::new(ClusterService { gateway: Arc::clone(&gateway) })
+        let maintenance = pb::maintenance_server::MaintenanceServer::new(MaintenanceService::new(state, path))
             .accept_compressed(GZIP);
-        let lock = LockServer::new(LockService { gateway: Arc::clone(&gateway) }).accept_compressed(GZIP);
-        let election = ElectionServer::new(ElectionService { gateway: Arc::clone(&gateway) })
+        let cluster = pb::cluster_server::ClusterServer::new(ClusterService::new(state, path)).accept_compressed(GZIP);
+        let lock = LockServer::new(LockService::new(state, path)).accept_compressed(GZIP);
+        let election = ElectionServer::new(ElectionService::new(state, path))
             .max_decoding_message_size(receive_max)
             .accept_compressed(GZIP);
-        let auth =
-            pb::auth_server::AuthServer::new(AuthService { gateway: Arc::clone(&gateway) }).accept_compressed(GZIP);
-        let insight = InsightServer::new(InsightService { gateway: Arc::clone(&gateway) }).accept_compressed(GZIP);
-        let partitions =
-            PartitionsServer::new(PartitionsService { gateway: Arc::clone(&gateway) }).accept_compressed(GZIP);
-        let jobs = JobsServer::new(JobsService::new(Arc::clone(&gateway)))
+        let auth = pb::auth_server::AuthServer::new(AuthService::new(state, path)).accept_compressed(GZIP);
+        let insight = InsightServer::new(InsightService::new(state, path)).accept_compressed(GZIP);
+        let partitions = PartitionsServer::new(PartitionsService::new(state, path)).accept_compressed(GZIP);
+        let jobs = JobsServer::new(JobsService::new(state, path))
             .max_decoding_message_size(receive_max)
             .accept_compressed(GZIP);
-        let calls = gateway.context.metrics.calls.for_thread();
+        let calls = state.metrics.calls.for_thread();
         let (rest, health) = health_and_reflection();
         Self {
-            gateway,
+            authorizer: Arc::clone(&path.authorizer),
+            access: Arc::clone(&state.access),
+            clients: Arc::clone(&state.clients),
+            metrics: Arc::clone(&state.metrics),
+            client_ping: config.client_ping,
+            leader_wait: LeaderWait::new(config, state),
+            slow_log: Arc::new(SlowLog::new(config, state)),
+            endpoints: Endpoints::new(state, path),
+            watches: Arc::new(WatchService::new(config, state, path, hub)),
             calls,
             open: OpenCalls::default(),
             receive_max,
@@ -167,9 +177,9 @@ impl Services {
     }
 
     /// Has gRPC's health service report `NOT_SERVING` until the member is ready.
-    pub(crate) async fn report_health(&self) {
+    pub(crate) async fn report_health(&self, readiness: watch::Receiver<Readiness>) {
         self.health.set_service_status("", ServingStatus::NotServing).await;
-        tokio::spawn(report_readiness(self.health.clone(), self.gateway.context.readiness.subscribe()));
+        tokio::spawn(report_readiness(self.health.clone(), readiness));
     }
 
     /// Answers a request that came on a connection.
@@ -185,7 +195,7 @@ impl Services {
         if let Some(call) = &call {
             connection.calls(call.begun());
         }
-        let watched = call.as_ref().and_then(|call| Watched::begin(&self.gateway.context, connection, call));
+        let watched = call.as_ref().and_then(|call| Watched::begin(&self.slow_log, connection, call));
         let answering = open.map(|open| (open, self.dispatch(connection.id, request, call)));
         async move {
             let Some((open, answering)) = answering else { return Ok(open_calls::refusal()) };
@@ -238,7 +248,7 @@ impl Services {
                 None => serving.await.map(AnswerBody::Unary),
                 Some(options) => {
                     let serving = async { serving.await.map(AnswerBody::Unary) };
-                    Box::pin(options.serve(&self.gateway.context, true, Box::pin(serving))).await
+                    Box::pin(options.serve(&self.leader_wait, true, Box::pin(serving))).await
                 }
             };
             Ok(counted::response(call, answer))
@@ -251,17 +261,17 @@ impl Services {
             let options = CallOptions::read(request.headers());
             let open = async {
                 let encoding = gzip::is_used(request.headers())?.then_some(GZIP);
-                let gateway = self.gateway.asked_with(request.headers(), request.extensions());
+                let context = self.authorizer.context_of(request.headers(), request.extensions());
                 // Requests are small and few, and each stream keeps a buffer.
                 let decoder = ProstCodec::<pb::WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
                 let body = counted::request(call.as_ref(), request.into_body());
                 let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
-                WatchStream::open(gateway, connection, requests).map(streaming::answer)
+                Ok(streaming::answer(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?))
             };
             let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(AnswerBody::from) };
             let answer = match options {
                 None => opening.await,
-                Some(options) => options.serve(&self.gateway.context, false, Box::pin(opening)).await,
+                Some(options) => options.serve(&self.leader_wait, false, Box::pin(opening)).await,
             };
             Ok(counted::response(call, answer))
         })
@@ -276,9 +286,9 @@ impl Services {
                 let path = request.uri().path();
                 // Authorize regardless of the content type, since the services below ignore it too.
                 if grpc {
-                    let gateway = self.gateway.asked_with(request.headers(), request.extensions());
-                    if let Err(refused) = gateway.admit_call(path).await {
-                        return refused.into_http();
+                    let context = self.authorizer.context_of(request.headers(), request.extensions());
+                    if let Err(refused) = self.authorizer.admit_call(&context, path).await {
+                        return tonic::Status::from(refused).into_http();
                     }
                 }
                 let Ok(answer) = self.any(request, grpc).await;
@@ -288,7 +298,7 @@ impl Services {
                 None => serving.await,
                 Some(options) => {
                     let is_unary = call.as_ref().is_some_and(Call::is_unary);
-                    options.serve(&self.gateway.context, is_unary, Box::pin(serving)).await
+                    options.serve(&self.leader_wait, is_unary, Box::pin(serving)).await
                 }
             };
             Ok(counted::response(call, answer))
@@ -320,9 +330,9 @@ impl Services {
         } else if grpc && (path.starts_with(HEALTH) || path.starts_with(REFLECTION)) {
             self.rest.clone().call(request.map(Body::new)).await?
         } else if is_grpc(&request) {
-            tonic::Status::unimplemented(format!("unknown method {path}")).into_http()
+            tonic::Status::from(errors::unknown_method(path)).into_http()
         } else {
-            plain::serve(&self.gateway, &request).await.map(Body::new)
+            self.endpoints.serve(&request).await.map(Body::new)
         };
         Ok(response.map(AnswerBody::from))
     }
@@ -403,7 +413,7 @@ pub(crate) async fn serve(
         };
         match accepted {
             Ok((stream, address)) => {
-                let metrics = &services.gateway.context.metrics;
+                let metrics = &services.metrics;
                 // Without a free permit the connection is closed at once, so that the client can turn to another
                 // member.
                 let Ok(place) = Arc::clone(&connections).try_acquire_owned() else {
@@ -454,12 +464,11 @@ async fn connection(
     if let Some(CertificateName(name)) = &certificate {
         debug!(%address, ?name, "a client with a certificate has connected");
     }
-    let builder = connection::builder(streams_max, services.gateway.context.client_ping);
-    let context = Arc::clone(&services.gateway.context);
-    let certificate = certificate.filter(|_| context.access.certificates_name_users);
-    let connected = context.clients.connected(address);
+    let builder = connection::builder(streams_max, services.client_ping);
+    let certificate = certificate.filter(|_| services.access.certificates_name_users);
+    let connected = services.clients.connected(address);
     let service = service_fn(|mut request: Request<Incoming>| {
-        if context.access.is_on() {
+        if services.access.is_on() {
             let call = request.uri().path().into();
             request.extensions_mut().insert(Origin { address, call });
             if let Some(certificate) = &certificate {

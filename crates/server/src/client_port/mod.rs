@@ -6,7 +6,7 @@
 //!   connection ── HTTP settings of one connection, over `authority` (reads) and `coalesced` (writes)
 //!     call_options ── what the metadata asks of any call: a deadline, a leader
 //!       unary, streaming ── gRPC messages in and out, with `gzip`; `counted` for the metrics, `slow_calls` for the log
-//! plain_http ── health, version and metrics; also on ports of their own, `probes`
+//! probes ── ports that serve only health and metrics (`crate::http`)
 //! ```
 
 mod authority;

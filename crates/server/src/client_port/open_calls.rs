@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use base::limits::CALLS_PER_THREAD_MAX;
 use http::{Method, Request, Response};
 use http_body::{Body, Frame, SizeHint};
+use tonic::Status;
 
 use crate::client_port::body::AnswerBody;
 use crate::client_port::slow_calls::Watched;
@@ -50,7 +51,7 @@ impl Drop for OpenCall {
 
 /// The answer to a call that is one too many.
 pub(crate) fn refusal() -> Response<OpenBody<AnswerBody>> {
-    errors::overloaded().into_http().map(|body| OpenBody {
+    Status::from(errors::overloaded()).into_http().map(|body| OpenBody {
         inner: AnswerBody::Unary(body),
         _call: None,
         _watched: None,
@@ -87,7 +88,7 @@ impl<B: Body + Unpin> Body for OpenBody<B> {
 #[cfg(test)]
 mod tests {
     use http_body_util::Full;
-    use tonic::{Code, Status};
+    use tonic::Code;
 
     use super::*;
 

@@ -18,8 +18,7 @@ use tokio::sync::{Semaphore, watch};
 use tracing::{debug, warn};
 
 use crate::client_port::connection;
-use crate::http as plain;
-use crate::request::Gateway;
+use crate::http::Endpoints;
 use crate::shared::port::{Dialect, Port};
 
 /// Connections at a time, per port; more wait until one ends.
@@ -33,7 +32,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const PROBES: Dialect = Dialect { who: "health and metrics", protocols: &[b"http/1.1"], ..connection::CLIENTS };
 
 /// Accepts and serves until `stop` changes.
-pub(crate) async fn serve(gateway: Gateway, listener: TcpListener, port: Arc<Port>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn serve(
+    endpoints: Arc<Endpoints>,
+    listener: TcpListener,
+    port: Arc<Port>,
+    mut stop: watch::Receiver<bool>,
+) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let accept = async || {
         let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes it");
@@ -46,9 +50,9 @@ pub(crate) async fn serve(gateway: Gateway, listener: TcpListener, port: Arc<Por
         };
         match accepted {
             Ok(((stream, address), place)) => {
-                let (gateway, port) = (gateway.clone(), Arc::clone(&port));
+                let (endpoints, port) = (Arc::clone(&endpoints), Arc::clone(&port));
                 tokio::spawn(async move {
-                    converse(gateway, stream, address, &port).await;
+                    converse(endpoints, stream, address, &port).await;
                     drop(place);
                 });
             }
@@ -60,11 +64,11 @@ pub(crate) async fn serve(gateway: Gateway, listener: TcpListener, port: Arc<Por
     }
 }
 
-async fn converse(gateway: Gateway, stream: TcpStream, address: SocketAddr, port: &Port) {
+async fn converse(endpoints: Arc<Endpoints>, stream: TcpStream, address: SocketAddr, port: &Port) {
     let Some(stream) = port.greet(stream, address, HEADER_TIMEOUT, &PROBES).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
-        let gateway = gateway.clone();
-        async move { Ok::<_, Infallible>(plain::serve(&gateway, &request).await) }
+        let endpoints = Arc::clone(&endpoints);
+        async move { Ok::<_, Infallible>(endpoints.serve(&request).await) }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);

@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api::etcdserverpb as pb;
 use bytes::Bytes;
@@ -16,19 +16,34 @@ use tracing::warn;
 
 use crate::client_port::body::AnswerBody;
 use crate::client_port::counted;
+use crate::config::Config;
 use crate::grpc::convert;
+use crate::metrics::Metrics;
 use crate::metrics::calls::{self, Call};
-use crate::request::{AccessKind, Context, KeyAccess, accesses_of};
+use crate::request::{AccessKind, KeyAccess, accesses_of};
 use crate::shared::call_timing::{CallTiming, Stage};
 use crate::shared::clients::Connection;
+use crate::state::MemberState;
 
 /// Keys named in a line, and how much of each.
 const KEYS_MAX: usize = 3;
 const KEY_BYTES_MAX: usize = 128;
 
+/// The settings and counters of the log of slow calls.
+pub(crate) struct SlowLog {
+    threshold: Duration,
+    metrics: Arc<Metrics>,
+}
+
+impl SlowLog {
+    pub(crate) fn new(config: &Config, state: &MemberState) -> Self {
+        Self { threshold: config.slow_request, metrics: Arc::clone(&state.metrics) }
+    }
+}
+
 /// A call that should be quick. When it is dropped, the client has its answer or has given up.
 pub(crate) struct Watched {
-    context: Arc<Context>,
+    log: Arc<SlowLog>,
     connection: Arc<Connection>,
     pub(crate) timing: Arc<CallTiming>,
     method: (&'static str, &'static str),
@@ -39,9 +54,9 @@ pub(crate) struct Watched {
 
 impl Watched {
     /// Starts timing a call; `None` if the call is not expected to be quick.
-    pub(crate) fn begin(context: &Arc<Context>, connection: &Arc<Connection>, call: &Call) -> Option<Self> {
+    pub(crate) fn begin(log: &Arc<SlowLog>, connection: &Arc<Connection>, call: &Call) -> Option<Self> {
         call.should_be_quick().then(|| Self {
-            context: Arc::clone(context),
+            log: Arc::clone(log),
             connection: Arc::clone(connection),
             timing: CallTiming::new(call.begun()),
             method: call.method(),
@@ -85,11 +100,11 @@ impl Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        if self.timing.begun.elapsed() < self.context.slow_request {
+        if self.timing.begun.elapsed() < self.log.threshold {
             return;
         }
         self.timing.passed(if self.code.is_some() { Stage::Sending } else { Stage::Reading });
-        let metrics = &self.context.metrics;
+        let metrics = &self.log.metrics;
         metrics.slow_calls.add(1);
         if let Some(left_out) = metrics.slow_call_lines.take(Instant::now()) {
             self.tell(left_out);

@@ -18,7 +18,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::client_port::gzip;
-use crate::request::AnswerPermit;
+use crate::request::ResponsePermit;
 use crate::shared::call_timing::{self, Stage};
 
 /// Before each message: whether it is compressed, and its length.
@@ -135,7 +135,7 @@ fn answer<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
         Ok(message) => message,
         Err(status) => return status.into_http(),
     };
-    let permit = extensions.remove::<AnswerPermit>();
+    let permit = extensions.remove::<ResponsePermit>();
     let mut answer = http::Response::new(UnaryBody { _permit: permit, ..UnaryBody::new(message) });
     *answer.headers_mut() = metadata.into_headers();
     answer.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -166,7 +166,7 @@ enum Left {
 pub(crate) struct UnaryBody {
     left: Left,
     /// A large answer keeps its permit until the last byte is taken by the client.
-    _permit: Option<AnswerPermit>,
+    _permit: Option<ResponsePermit>,
 }
 
 impl UnaryBody {

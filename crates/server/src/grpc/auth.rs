@@ -10,31 +10,37 @@ use api::{authpb, etcdserverpb as pb};
 use mvcc::{AuthChange, Need, Permission, Reject, Secret};
 use tonic::{Request, Response, Status};
 
-use super::header;
+use super::Headers;
 use crate::access::password::decode_hash;
-use crate::errors;
-use crate::request::Gateway;
-
-#[derive(Clone)]
-pub(crate) struct AuthService {
-    pub(crate) gateway: Arc<Gateway>,
-}
+use crate::errors::Error;
+use crate::request::{Authenticator, Authorizer, RequestPath};
+use crate::state::MemberState;
 
 type Answer<M> = Result<Response<M>, Status>;
 type Header = Option<pb::ResponseHeader>;
 
+/// Serves `etcdserverpb.Auth`.
+#[derive(Clone)]
+pub(crate) struct AuthService {
+    authorizer: Arc<Authorizer>,
+    authenticator: Arc<Authenticator>,
+    headers: Headers,
+}
+
 impl AuthService {
-    fn header(&self) -> Result<Header, Status> {
-        let context = &self.gateway.context;
-        let state = context.stores.state().map_err(|fault| errors::fault(&fault))?;
-        Ok(header(context, state.revision))
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            authenticator: Arc::clone(&path.authenticator),
+            headers: Headers::new(state),
+        }
     }
 
-    /// Proposes the change that the request asks for.
+    /// Proposes the change in the request.
     async fn change<M>(&self, request: Request<M>, change: impl FnOnce(M) -> AuthChange) -> Result<Header, Status> {
-        let gateway = self.gateway.for_caller(&request);
-        let revision = gateway.change_auth(change(request.into_inner())).await?;
-        Ok(header(&self.gateway.context, revision))
+        let context = self.authorizer.context(&request);
+        let revision = self.authenticator.change(&context, change(request.into_inner())).await?;
+        Ok(self.headers.at(revision))
     }
 }
 
@@ -67,17 +73,15 @@ fn everything() -> authpb::Permission {
 #[tonic::async_trait]
 impl pb::auth_server::Auth for AuthService {
     async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Answer<pb::AuthenticateResponse> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
-        let token = gateway.sign_in(name, password).await?;
-        Ok(Response::new(pb::AuthenticateResponse { header: self.header()?, token }))
+        let token = self.authenticator.authenticate(&context, name, password).await?;
+        Ok(Response::new(pb::AuthenticateResponse { header: self.headers.current()?, token }))
     }
 
     async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
-        self.gateway.read_point().await?;
-        let (_, auth) = self.gateway.context.access.state.get();
-        let (enabled, auth_revision) = (auth.is_enabled(), auth.revision());
-        Ok(Response::new(pb::AuthStatusResponse { header: self.header()?, enabled, auth_revision }))
+        let (enabled, auth_revision) = self.authenticator.status().await?;
+        Ok(Response::new(pb::AuthStatusResponse { header: self.headers.current()?, enabled, auth_revision }))
     }
 
     async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> Answer<pb::AuthEnableResponse> {
@@ -91,36 +95,36 @@ impl pb::auth_server::Auth for AuthService {
     }
 
     async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let pb::AuthUserAddRequest { name, password, options, hashed_password } = request.into_inner();
         if name.is_empty() {
-            return Err(errors::rejected(Reject::UserEmpty));
+            return Err(Error::Rejected(Reject::UserEmpty).into());
         }
         let password = match options.is_some_and(|options| options.no_password) {
             true => None,
             false if password.is_empty() && !hashed_password.is_empty() => Some(decode_hash(&hashed_password)?),
-            false => Some(self.gateway.context.access.passwords.hash(password).await?),
+            false => Some(self.authenticator.hash_password(password).await?),
         };
-        let revision = gateway.change_auth(AuthChange::UserAdd(name, password)).await?;
-        Ok(Response::new(pb::AuthUserAddResponse { header: header(&self.gateway.context, revision) }))
+        let revision = self.authenticator.change(&context, AuthChange::UserAdd(name, password)).await?;
+        Ok(Response::new(pb::AuthUserAddResponse { header: self.headers.at(revision) }))
     }
 
     async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answer<pb::AuthUserGetResponse> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let name = request.into_inner().name;
-        let (auth, asks) = gateway.latest_auth().await?;
-        if asks.is_none_or(|asks| asks.user != name) {
-            gateway.check_access(&[Need::Root])?;
+        let (auth, caller) = self.authenticator.latest(&context).await?;
+        if caller.is_none_or(|caller| caller.user != name) {
+            self.authorizer.check(&context, &[Need::Root])?;
         }
-        let user = auth.user(&name).ok_or_else(|| errors::rejected(Reject::UserNotFound))?;
+        let user = auth.user(&name).ok_or(Error::Rejected(Reject::UserNotFound))?;
         let roles = user.roles.iter().cloned().collect();
-        Ok(Response::new(pb::AuthUserGetResponse { header: self.header()?, roles }))
+        Ok(Response::new(pb::AuthUserGetResponse { header: self.headers.current()?, roles }))
     }
 
     async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Answer<pb::AuthUserListResponse> {
-        let (auth, _) = self.gateway.for_caller(&request).latest_auth().await?;
+        let (auth, _) = self.authenticator.latest(&self.authorizer.context(&request)).await?;
         let users = auth.users().map(str::to_owned).collect();
-        Ok(Response::new(pb::AuthUserListResponse { header: self.header()?, users }))
+        Ok(Response::new(pb::AuthUserListResponse { header: self.headers.current()?, users }))
     }
 
     async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> Answer<pb::AuthUserDeleteResponse> {
@@ -132,16 +136,16 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Answer<pb::AuthUserChangePasswordResponse> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.into_inner();
         let hash = match password.is_empty() {
             // With neither, the user can no longer authenticate by password, as in etcd.
             true if hashed_password.is_empty() => Secret::default(),
             true => decode_hash(&hashed_password)?,
-            false => self.gateway.context.access.passwords.hash(password).await?,
+            false => self.authenticator.hash_password(password).await?,
         };
-        let revision = gateway.change_auth(AuthChange::UserPassword(name, hash)).await?;
-        Ok(Response::new(pb::AuthUserChangePasswordResponse { header: header(&self.gateway.context, revision) }))
+        let revision = self.authenticator.change(&context, AuthChange::UserPassword(name, hash)).await?;
+        Ok(Response::new(pb::AuthUserChangePasswordResponse { header: self.headers.at(revision) }))
     }
 
     async fn user_grant_role(
@@ -166,22 +170,22 @@ impl pb::auth_server::Auth for AuthService {
     }
 
     async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answer<pb::AuthRoleGetResponse> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let name = request.into_inner().role;
-        let (auth, asks) = gateway.latest_auth().await?;
-        let user = asks.as_ref().and_then(|asks| auth.user(&asks.user));
+        let (auth, caller) = self.authenticator.latest(&context).await?;
+        let user = caller.as_ref().and_then(|caller| auth.user(&caller.user));
         if user.is_none_or(|user| !user.roles.contains(&name)) {
-            gateway.check_access(&[Need::Root])?;
+            self.authorizer.check(&context, &[Need::Root])?;
         }
-        let role = auth.role(&name).ok_or_else(|| errors::rejected(Reject::RoleNotFound))?;
+        let role = auth.role(&name).ok_or(Error::Rejected(Reject::RoleNotFound))?;
         let perm = if name == mvcc::auth::ROOT { vec![everything()] } else { role.iter().map(wire).collect() };
-        Ok(Response::new(pb::AuthRoleGetResponse { header: self.header()?, perm }))
+        Ok(Response::new(pb::AuthRoleGetResponse { header: self.headers.current()?, perm }))
     }
 
     async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Answer<pb::AuthRoleListResponse> {
-        let (auth, _) = self.gateway.for_caller(&request).latest_auth().await?;
+        let (auth, _) = self.authenticator.latest(&self.authorizer.context(&request)).await?;
         let roles = auth.roles().map(str::to_owned).collect();
-        Ok(Response::new(pb::AuthRoleListResponse { header: self.header()?, roles }))
+        Ok(Response::new(pb::AuthRoleListResponse { header: self.headers.current()?, roles }))
     }
 
     async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> Answer<pb::AuthRoleDeleteResponse> {
@@ -193,14 +197,14 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let pb::AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
         let perm = perm.ok_or_else(|| Status::invalid_argument("etcdserver: permission not given"))?;
         if Type::try_from(perm.perm_type).is_err() {
-            return Err(errors::rejected(Reject::InvalidAuthManagement));
+            return Err(Error::Rejected(Reject::InvalidAuthManagement).into());
         }
-        let revision = gateway.change_auth(AuthChange::RoleGrant(name, permission(perm))).await?;
-        Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header: header(&self.gateway.context, revision) }))
+        let revision = self.authenticator.change(&context, AuthChange::RoleGrant(name, permission(perm))).await?;
+        Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header: self.headers.at(revision) }))
     }
 
     async fn role_revoke_permission(

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Cluster`. Only the leader changes members; another node passes the request on to it.
+//! `etcdserverpb.Cluster`. Only the leader changes members; other members forward the request to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,20 +7,18 @@ use api::etcdserverpb as pb;
 use base::{NodeId, Revision};
 use mvcc::Need;
 use prost::Message;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
-use super::header;
+use super::Headers;
 use crate::access::caller::FromMember;
-use crate::errors;
-use crate::request::members;
-use crate::request::other_member::{OtherMember, PASSED_ON};
-use crate::request::{Gateway, run_to_completion};
-use crate::shared::node_status::is_on_its_way;
-
-#[derive(Clone)]
-pub(crate) struct ClusterService {
-    pub(crate) gateway: Arc<Gateway>,
-}
+use crate::errors::{self, Denial, Error};
+use crate::request::{
+    Authenticator, Authorizer, Members, NodeClient, OnLearner, OtherMember, PASSED_ON, Peers, RequestPath,
+    run_to_completion,
+};
+use crate::shared::member_list::MemberList;
+use crate::shared::node_status::{NodeStatus, is_on_its_way};
+use crate::state::MemberState;
 
 const ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
@@ -29,16 +27,42 @@ const PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
 
+/// Serves `etcdserverpb.Cluster`.
+#[derive(Clone)]
+pub(crate) struct ClusterService {
+    authorizer: Arc<Authorizer>,
+    authenticator: Arc<Authenticator>,
+    members: Arc<Members>,
+    node: Arc<NodeClient>,
+    peers: Arc<Peers>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+    headers: Headers,
+}
+
 impl ClusterService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            authenticator: Arc::clone(&path.authenticator),
+            members: Arc::clone(&path.members),
+            node: Arc::clone(&path.node),
+            peers: Arc::clone(&path.peers),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            headers: Headers::new(state),
+        }
+    }
+
     /// A connection to the leader, if that is another node. If this fails, nothing was sent yet.
-    async fn leader<M>(&self, request: &Request<M>) -> Result<Option<OtherMember>, Status> {
+    async fn leader<M>(&self, request: &Request<M>) -> Result<Option<OtherMember>, Error> {
         let is_from_member = request.extensions().get::<FromMember>().is_some();
-        let is_passed_on = is_from_member || request.metadata().contains_key(PASSED_ON);
+        let is_forwarded = is_from_member || request.metadata().contains_key(PASSED_ON);
         let deadline = tokio::time::Instant::now() + LEADER_TIMEOUT;
         loop {
             match self.reach_leader().await {
-                Ok(Some(_)) if is_passed_on => return Err(Status::unavailable("etcdserver: leader changed")),
-                Err(_) if !is_passed_on && tokio::time::Instant::now() < deadline => {
+                Ok(Some(_)) if is_forwarded => return Err(errors::leader_changed()),
+                Err(_) if !is_forwarded && tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(LEADER_PAUSE).await;
                 }
                 result => return result,
@@ -47,11 +71,11 @@ impl ClusterService {
     }
 
     /// Transfers leadership and connects to the new leader: a leader cannot complete its own removal.
-    async fn hand_over(&self) -> Result<OtherMember, Status> {
-        self.gateway.move_leader(None).await.map_err(|status| match status.code() {
+    async fn hand_over(&self) -> Result<OtherMember, Error> {
+        self.node.move_leader(None).await.map_err(|error| match error {
             // No other member can lead.
-            Code::FailedPrecondition => members::not_enough_started(),
-            _ => status,
+            Error::Denied(Denial::Precondition(_) | Denial::Learner) => errors::not_enough_started(),
+            other => other,
         })?;
         let deadline = tokio::time::Instant::now() + LEADER_TIMEOUT;
         loop {
@@ -66,14 +90,13 @@ impl ClusterService {
         }
     }
 
-    async fn reach_leader(&self) -> Result<Option<OtherMember>, Status> {
-        let context = &self.gateway.context;
-        let leader = context.node_status.look(|status| status.leader).ok_or_else(errors::no_leader)?;
-        if leader == context.member_list.me().id {
+    async fn reach_leader(&self) -> Result<Option<OtherMember>, Error> {
+        let leader = self.node_status.look(|status| status.leader).ok_or_else(errors::no_leader)?;
+        if leader == self.member_list.me().id {
             return Ok(None);
         }
-        OtherMember::reach(context, leader).await.map(Some).map_err(|reason| {
-            Status::unavailable(format!(
+        self.peers.connect(leader).await.map(Some).map_err(|reason| {
+            Error::unavailable(format!(
                 "only the leader, member {:x}, changes members, and it cannot be reached ({reason}): ask it directly",
                 leader.0
             ))
@@ -81,7 +104,7 @@ impl ClusterService {
     }
 
     /// Forwards a membership change to the leader.
-    async fn pass_on<M, R>(
+    async fn forward<M, R>(
         &self,
         mut leader: OtherMember,
         method: &'static str,
@@ -95,33 +118,35 @@ impl ClusterService {
         if request.extensions().get::<FromMember>().is_none() {
             // The leader trusts this member and does not authorize again, so users and roles must be as new as the
             // request.
-            self.gateway.read_point().await?;
-            let asking = self.gateway.for_caller(&request);
-            asking.check_access(&[Need::Root])?;
-            leader.speak_for(&asking).await?;
+            self.node.read_point(OnLearner::Reject).await?;
+            let context = self.authorizer.context(&request);
+            self.authorizer.check(&context, &[Need::Root])?;
+            // At the peer port this member is trusted; at the client port it needs a token for the caller.
+            if let OtherMember::AsClient(_, token) = &mut leader {
+                *token = self.authenticator.token_for_members(&context).await?;
+            }
         }
-        leader.ask(method, request.into_inner()).await.map(Response::new)
+        Ok(Response::new(leader.call(method, request.into_inner()).await?))
     }
 
-    fn members(&self) -> Vec<pb::Member> {
-        let context = &self.gateway.context;
-        let status = context.node_status.get();
+    fn list(&self) -> Vec<pb::Member> {
+        let status = self.node_status.get();
         let belongs = |id: NodeId| status.membership.nodes.values().any(|node| *node == id);
         let shown = |member: crate::shared::member_list::Member| pb::Member {
             id: member.id.0,
             name: member.name,
             peer_urls: member.peer_urls,
-            client_urls: context.member_list.client_urls(member.id),
+            client_urls: self.member_list.client_urls(member.id),
             is_learner: is_on_its_way(&status, member.id),
         };
-        // A node that does not know the group yet shows the members that it was told about.
+        // A node that does not know the group yet shows the members from its configuration.
         let all = status.membership.nodes.is_empty();
-        context.member_list.members().into_iter().filter(|member| all || belongs(member.id)).map(shown).collect()
+        self.member_list.members().into_iter().filter(|member| all || belongs(member.id)).map(shown).collect()
     }
 
-    /// etcd leaves the revision of cluster answers at zero.
+    /// etcd leaves the revision of cluster responses at zero.
     fn header(&self) -> Option<pb::ResponseHeader> {
-        header(&self.gateway.context, Revision(0))
+        self.headers.at(Revision(0))
     }
 }
 
@@ -132,9 +157,9 @@ impl pb::cluster_server::Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         if request.into_inner().linearizable {
-            self.gateway.read_point().await?;
+            self.node.read_point(OnLearner::Reject).await?;
         }
-        Ok(Response::new(pb::MemberListResponse { header: self.header(), members: self.members() }))
+        Ok(Response::new(pb::MemberListResponse { header: self.header(), members: self.list() }))
     }
 
     async fn member_add(
@@ -142,14 +167,15 @@ impl pb::cluster_server::Cluster for ClusterService {
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         if let Some(leader) = self.leader(&request).await? {
-            return self.pass_on(leader, ADD, request).await;
+            return self.forward(leader, ADD, request).await;
         }
-        let (gateway, request) = (self.gateway.for_caller(&request), request.into_inner());
+        let (admin, context) = (Arc::clone(&self.members), self.authorizer.context(&request));
+        let request = request.into_inner();
         let is_learner = request.is_learner;
-        let add = async move { members::add(&gateway, &request.peer_urls, is_learner).await };
+        let add = async move { admin.add(&context, &request.peer_urls, is_learner).await };
         let id = run_to_completion(add).await?;
-        let mut members = self.members();
-        // Every new member is a learner first, but the answer calls it one only if the caller asked for a learner.
+        let mut members = self.list();
+        // Every new member is a learner first, but the response calls it one only if the caller asked for a learner.
         let new = members.iter_mut().filter(|member| member.id == id.0);
         new.for_each(|member| member.is_learner = is_learner);
         let member = members.iter().find(|member| member.id == id.0).cloned();
@@ -161,26 +187,26 @@ impl pb::cluster_server::Cluster for ClusterService {
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         if let Some(leader) = self.leader(&request).await? {
-            return self.pass_on(leader, REMOVE, request).await;
+            return self.forward(leader, REMOVE, request).await;
         }
         let id = NodeId(request.get_ref().id);
-        if id == self.gateway.context.member_list.me().id {
+        if id == self.member_list.me().id {
             let leader = self.hand_over().await?;
-            return self.pass_on(leader, REMOVE, request).await;
+            return self.forward(leader, REMOVE, request).await;
         }
-        let gateway = self.gateway.for_caller(&request);
-        run_to_completion(async move { members::remove(&gateway, id).await }).await?;
-        Ok(Response::new(pb::MemberRemoveResponse { header: self.header(), members: self.members() }))
+        let (admin, context) = (Arc::clone(&self.members), self.authorizer.context(&request));
+        run_to_completion(async move { admin.remove(&context, id).await }).await?;
+        Ok(Response::new(pb::MemberRemoveResponse { header: self.header(), members: self.list() }))
     }
 
     async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let request = request.into_inner();
-        members::update(&gateway, NodeId(request.id), &request.peer_urls).await?;
-        Ok(Response::new(pb::MemberUpdateResponse { header: self.header(), members: self.members() }))
+        self.members.update(&context, NodeId(request.id), &request.peer_urls).await?;
+        Ok(Response::new(pb::MemberUpdateResponse { header: self.header(), members: self.list() }))
     }
 
     async fn member_promote(
@@ -188,9 +214,9 @@ impl pb::cluster_server::Cluster for ClusterService {
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         if let Some(leader) = self.leader(&request).await? {
-            return self.pass_on(leader, PROMOTE, request).await;
+            return self.forward(leader, PROMOTE, request).await;
         }
-        members::promote(&self.gateway.for_caller(&request), NodeId(request.get_ref().id)).await?;
-        Ok(Response::new(pb::MemberPromoteResponse { header: self.header(), members: self.members() }))
+        self.members.promote(NodeId(request.get_ref().id)).await?;
+        Ok(Response::new(pb::MemberPromoteResponse { header: self.header(), members: self.list() }))
     }
 }

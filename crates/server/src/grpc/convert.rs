@@ -10,10 +10,9 @@ use mvcc::{
     OpOutcome, OpResult, Put, PutResult, RangeRequest, RangeResult, Reject, SortOrder, SortTarget, Txn, TxnResult,
 };
 use prost::Message as _;
-use tonic::Status;
 use watch_hub::{Create, NO_WATCH, Response, ResponseKind};
 
-use crate::errors::{self, BadTxn};
+use crate::errors::{self, BadTxn, Error};
 
 /// A nested transaction deeper than this is refused before it is looked at further. prost itself stops at 100 levels
 /// of messages, two per transaction.
@@ -215,7 +214,7 @@ pub(crate) fn watch_response(header: Option<pb::ResponseHeader>, response: Respo
         ResponseKind::Cancelled => wire.canceled = true,
         ResponseKind::Forbidden => {
             wire.canceled = true;
-            wire.cancel_reason = errors::watch_forbidden(&errors::rejected(Reject::PermissionDenied));
+            wire.cancel_reason = errors::watch_forbidden(&Reject::PermissionDenied.into());
         }
         // Without a reason: clients recognize this by the revision.
         ResponseKind::Compacted(floor) => (wire.canceled, wire.compact_revision) = (true, floor.0),
@@ -226,8 +225,8 @@ pub(crate) fn watch_response(header: Option<pb::ResponseHeader>, response: Respo
 }
 
 /// The answer to a client that may not watch these keys.
-pub(crate) fn watch_refused(header: Option<pb::ResponseHeader>, status: &Status) -> pb::WatchResponse {
-    let cancel_reason = errors::watch_forbidden(status);
+pub(crate) fn watch_refused(header: Option<pb::ResponseHeader>, error: &Error) -> pb::WatchResponse {
+    let cancel_reason = errors::watch_forbidden(error);
     pb::WatchResponse { header, watch_id: NO_WATCH, created: true, canceled: true, cancel_reason, ..Default::default() }
 }
 

@@ -3,17 +3,27 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
+use base::NodeId;
 use tonic::{Request, Response, Status};
 
-use crate::request::{Gateway, Insight};
+use crate::request::{Insight, Inspector, RequestPath};
+use crate::state::MemberState;
 
-/// Entries of each list, unless the client says how many.
+/// Entries of each list, unless the client sets a limit.
 const ENTRIES: usize = 10;
 /// The most entries of each list that a client may ask for.
 const ENTRIES_MAX: usize = 100;
 
+/// Serves `sinew.v1.Insight`.
 pub(crate) struct InsightService {
-    pub(crate) gateway: Arc<Gateway>,
+    inspector: Arc<Inspector>,
+    me: NodeId,
+}
+
+impl InsightService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self { inspector: Arc::clone(&path.inspector), me: state.member_list.me().id }
+    }
 }
 
 #[tonic::async_trait]
@@ -23,9 +33,8 @@ impl pb::insight_server::Insight for InsightService {
             0 => ENTRIES,
             limit => ENTRIES_MAX.min(limit as usize),
         };
-        let member = self.gateway.context.member_list.me().id.0;
-        let found = self.gateway.insight(limit).await?;
-        Ok(Response::new(top_response(member, found, limit)))
+        let found = self.inspector.report(limit).await?;
+        Ok(Response::new(top_response(self.me.0, found, limit)))
     }
 }
 

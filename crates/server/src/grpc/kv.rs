@@ -5,46 +5,53 @@ use std::sync::Arc;
 
 use api::etcdserverpb as pb;
 use base::Revision;
-use mvcc::{Command, Op, OpResult, OutcomeResult, TxnResult};
+use mvcc::{Command, Op, OpResult, OutcomeResult};
 use prost::Message;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::header;
-use crate::errors;
-use crate::grpc::convert;
-use crate::grpc::range_stream;
-use crate::request::Gateway;
-use crate::request::fence::Fences;
-
-#[derive(Clone)]
-pub(crate) struct KvService {
-    pub(crate) gateway: Arc<Gateway>,
-}
+use super::Headers;
+use crate::errors::{self, Error};
+use crate::grpc::{convert, range_stream};
+use crate::host::maintenance::Maintenance;
+use crate::metrics::Metrics;
+use crate::request::{Authorizer, BlockingReads, Fences, Kv, Reader, RequestPath, Writer};
+use crate::state::MemberState;
 
 /// Chunks of a range stream read ahead of the client.
 const STREAM_AHEAD: usize = 2;
 
-fn mismatched() -> Status {
-    Status::internal("a request was answered like one of another kind")
-}
-
-/// Runs a single put or delete behind fences.
-async fn guarded(gateway: &Gateway, op: Op, fences: &Fences) -> Result<(Revision, OpResult), Status> {
-    let (revision, result) = gateway.guarded(op, fences).await?;
-    match result {
-        OpResult::Txn(TxnResult { mut responses, .. }) if responses.len() == 1 => {
-            Ok((revision, responses.remove(0).result))
-        }
-        _ => Err(mismatched()),
-    }
+/// Serves `etcdserverpb.KV`.
+#[derive(Clone)]
+pub(crate) struct KvService {
+    authorizer: Arc<Authorizer>,
+    reader: Arc<Reader>,
+    writer: Arc<Writer>,
+    kv: Arc<Kv>,
+    blocking: Arc<BlockingReads>,
+    maintenance: Arc<Maintenance>,
+    metrics: Arc<Metrics>,
+    headers: Headers,
 }
 
 impl KvService {
-    /// The answer, once there is room for it.
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            reader: Arc::clone(&path.reader),
+            writer: Arc::clone(&path.writer),
+            kv: Arc::clone(&path.kv),
+            blocking: Arc::clone(&path.blocking),
+            maintenance: Arc::clone(&state.maintenance),
+            metrics: Arc::clone(&state.metrics),
+            headers: Headers::new(state),
+        }
+    }
+
+    /// Waits until the response fits into the budget for large responses.
     async fn permitted<M: Message>(&self, message: M) -> Result<Response<M>, Status> {
-        let permit = self.gateway.permit(message.encoded_len()).await?;
+        let permit = self.blocking.response_permit(message.encoded_len()).await?;
         let mut response = Response::new(message);
         if let Some(permit) = permit {
             response.extensions_mut().insert(permit);
@@ -56,11 +63,10 @@ impl KvService {
 #[tonic::async_trait]
 impl pb::kv_server::Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        let context = &self.gateway.context;
-        context.metrics.ranges.add(1);
-        let gateway = self.gateway.for_caller(&request).for_read(request.metadata())?;
-        let ranged = gateway.range(convert::range_request(request.into_inner())).await?;
-        let header = header(context, ranged.response.revision);
+        self.metrics.ranges.add(1);
+        let context = self.authorizer.context(&request).for_read(request.metadata())?;
+        let ranged = self.reader.range(&context, convert::range_request(request.into_inner())).await?;
+        let header = self.headers.at(ranged.response.revision);
         let mut response = Response::new(convert::range_response(header, ranged.response.result));
         if let Some(permit) = ranged.permit {
             response.extensions_mut().insert(permit);
@@ -74,99 +80,91 @@ impl pb::kv_server::Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.gateway.context.metrics.ranges.add(1);
-        let gateway = self.gateway.for_caller(&request).for_read(request.metadata())?;
-        let request = convert::range_request(request.into_inner());
-        request.validate().map_err(errors::rejected)?;
+        self.metrics.ranges.add(1);
+        let context = self.authorizer.context(&request).for_read(request.metadata())?;
+        let cursor = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await?;
         let (sender, chunks) = tokio::sync::mpsc::channel(STREAM_AHEAD);
-        range_stream::start(gateway, request, sender).await?;
+        tokio::spawn(range_stream::send(Arc::clone(&self.reader), self.headers.clone(), cursor, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        let context = &self.gateway.context;
-        context.metrics.puts.add(1);
-        let gateway = self.gateway.for_caller(&request).for_write(request.metadata())?;
+        self.metrics.puts.add(1);
+        let context = self.authorizer.context(&request).for_write(request.metadata())?;
         let fences = Fences::read(request.metadata())?;
         let put = convert::put_request(request.into_inner());
-        if !fences.is_empty() {
-            return match guarded(&gateway, Op::Put(put), &fences).await? {
-                (revision, OpResult::Put(result)) => {
-                    Ok(Response::new(convert::put_response(header(context, revision), result)))
-                }
-                _ => Err(mismatched()),
-            };
-        }
-        let command = Command::Put(put);
-        match gateway.propose(&command).await? {
-            (revision, OutcomeResult::Put(result)) => {
-                Ok(Response::new(convert::put_response(header(context, revision), result)))
+        let (revision, result) = if fences.is_empty() {
+            match self.writer.write(&context, &Command::Put(put)).await? {
+                (revision, OutcomeResult::Put(result)) => (revision, result),
+                _ => return Err(errors::mismatched_response().into()),
             }
-            _ => Err(mismatched()),
-        }
+        } else {
+            match self.kv.fenced(&context, Op::Put(put), &fences).await? {
+                (revision, OpResult::Put(result)) => (revision, result),
+                _ => return Err(errors::mismatched_response().into()),
+            }
+        };
+        Ok(Response::new(convert::put_response(self.headers.at(revision), result)))
     }
 
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let context = &self.gateway.context;
-        context.metrics.deletes.add(1);
-        let gateway = self.gateway.for_caller(&request).for_write(request.metadata())?;
+        self.metrics.deletes.add(1);
+        let context = self.authorizer.context(&request).for_write(request.metadata())?;
         let fences = Fences::read(request.metadata())?;
         let delete = convert::delete_request(request.into_inner());
         let (revision, result) = if fences.is_empty() {
-            match gateway.propose(&Command::DeleteRange(delete)).await? {
+            match self.writer.write(&context, &Command::DeleteRange(delete)).await? {
                 (revision, OutcomeResult::DeleteRange(result)) => (revision, result),
-                _ => return Err(mismatched()),
+                _ => return Err(errors::mismatched_response().into()),
             }
         } else {
-            match guarded(&gateway, Op::DeleteRange(delete), &fences).await? {
+            match self.kv.fenced(&context, Op::DeleteRange(delete), &fences).await? {
                 (revision, OpResult::DeleteRange(result)) => (revision, result),
-                _ => return Err(mismatched()),
+                _ => return Err(errors::mismatched_response().into()),
             }
         };
-        let response = convert::delete_response(header(context, revision), result);
-        self.permitted(response).await.map_err(|_| errors::answer_dropped(revision))
+        let response = convert::delete_response(self.headers.at(revision), result);
+        self.permitted(response).await.map_err(|_| Error::ResponseDropped(revision).into())
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        let context = &self.gateway.context;
-        context.metrics.txns.add(1);
-        let gateway = self.gateway.for_caller(&request);
+        self.metrics.txns.add(1);
+        let context = self.authorizer.context(&request);
         let (metadata, _, request) = request.into_parts();
         let fences = Fences::read(&metadata)?;
-        let txn = convert::txn_request(request).map_err(|bad| errors::bad_txn(&bad))?;
+        let txn = convert::txn_request(request).map_err(Error::from)?;
         let wrote = !txn.is_read_only();
-        // A fence is never judged by old state.
+        // A fence is never checked against stale state.
         let is_plain_read = !wrote && fences.is_empty();
-        let gateway = if is_plain_read { gateway.for_read(&metadata) } else { gateway.for_write(&metadata) }?;
+        let context = if is_plain_read { context.for_read(&metadata) } else { context.for_write(&metadata) }?;
         let (revision, result) = if fences.is_empty() {
-            gateway.txn(txn).await?
+            self.kv.txn(&context, txn).await?
         } else {
-            match gateway.guarded(Op::Txn(txn), &fences).await? {
-                (revision, OpResult::Txn(result)) => (revision, result),
-                _ => return Err(mismatched()),
-            }
+            self.kv.fenced_txn(&context, txn, &fences).await?
         };
-        let response = convert::txn_response(header(context, revision), result);
-        // If there is no room for the answer, the write has happened all the same, and the error must say so.
-        self.permitted(response).await.map_err(|status| if wrote { errors::answer_dropped(revision) } else { status })
+        let response = convert::txn_response(self.headers.at(revision), result);
+        // If the response does not fit, the write was applied nevertheless, and the error must say so.
+        self.permitted(response)
+            .await
+            .map_err(|status| if wrote { Error::ResponseDropped(revision).into() } else { status })
     }
 
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let request = request.into_inner();
-        let (revision, _) = gateway.propose(&convert::compact_request(&request)).await?;
+        let (revision, _) = self.writer.write(&context, &convert::compact_request(&request)).await?;
         if request.physical {
-            let maintenance = &self.gateway.context.maintenance;
+            let maintenance = &self.maintenance;
             maintenance.swept(Revision(request.revision)).await;
             // The sweep only writes tombstones. The rows take space until the engine has compacted them.
             maintenance.made_room(maintenance.make_room()).await;
         }
-        Ok(Response::new(pb::CompactionResponse { header: header(&self.gateway.context, revision) }))
+        Ok(Response::new(pb::CompactionResponse { header: self.headers.at(revision) }))
     }
 }

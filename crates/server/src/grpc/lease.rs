@@ -4,71 +4,68 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use api::etcdserverpb as pb;
-use base::{Fault, LeaseId, Revision};
-use mvcc::{Command, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Right};
+use base::LeaseId;
+use mvcc::Need;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
-use super::header;
-use crate::errors;
-use crate::request::{Gateway, ReadView};
+use super::Headers;
+use crate::errors::{self, Error};
+use crate::metrics::Metrics;
+use crate::request::{Authorizer, Context, Leases, RequestPath};
+use crate::state::MemberState;
 
+/// Renewals of one stream in flight at a time. The responses are sent in order.
+const RENEWALS_AHEAD: usize = 256;
+
+/// Serves `etcdserverpb.Lease`.
 #[derive(Clone)]
 pub(crate) struct LeaseService {
-    pub(crate) gateway: Arc<Gateway>,
+    authorizer: Arc<Authorizer>,
+    leases: Arc<Leases>,
+    metrics: Arc<Metrics>,
+    headers: Headers,
 }
 
-/// Renewals of one stream under way at a time. They are answered in order.
-const RENEWALS_AHEAD: usize = 256;
-/// Ids tried for a client that leaves the choice to us.
-const IDS_TRIED: usize = 8;
-
-/// Makes a lease; id 0 leaves the choice to us.
-pub(crate) async fn grant(gateway: &Gateway, id: LeaseId, ttl_s: i64) -> Result<(Revision, LeaseGrant), Status> {
-    let ttl_s = ttl_s.max(gateway.context.lease_ttl_min_s);
-    for _ in 0..IDS_TRIED {
-        let grant = LeaseGrant { id: if id.0 == 0 { gateway.context.lease_ids.next() } else { id }, ttl_s };
-        match gateway.propose(&Command::LeaseGrant(grant)).await {
-            Ok((revision, OutcomeResult::LeaseGrant(granted))) => {
-                gateway.context.metrics.leases_granted.add(1);
-                return Ok((revision, LeaseGrant { id: granted.id, ttl_s: granted.ttl_s }));
-            }
-            Ok(_) => return Err(Status::internal("a grant was answered like something else")),
-            Err(taken) if id.0 == 0 && taken.code() == Code::FailedPrecondition => {}
-            Err(status) => return Err(status),
+impl LeaseService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            leases: Arc::clone(&path.leases),
+            metrics: Arc::clone(&state.metrics),
+            headers: Headers::new(state),
         }
     }
-    Err(Status::internal("no free lease id was found"))
-}
 
-/// The current revision of the local state.
-fn revision(gateway: &Gateway) -> Result<Revision, Status> {
-    let state = gateway.context.stores.state().map_err(|fault| errors::fault(&fault))?;
-    Ok(state.revision)
-}
+    /// Renews one lease.
+    async fn keep_alive(&self, context: &Context, id: i64) -> Result<pb::LeaseKeepAliveResponse, Error> {
+        // Read before the renewal, so that it is not above the revision at which the lease expires.
+        let header = self.headers.current()?;
+        let times = self.leases.renew(context, LeaseId(id)).await?;
+        self.metrics.leases_renewed.add(u64::from(times.is_some()));
+        // An unknown lease is not an error: it has no time left.
+        Ok(pb::LeaseKeepAliveResponse { header, id, ttl: times.map_or(0, |times| times.ttl_s) })
+    }
 
-/// Renews one lease.
-async fn keep_alive(gateway: Arc<Gateway>, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    // Read before the renewal, so that it is not above the revision at which the lease ends.
-    let header = header(&gateway.context, revision(&gateway)?);
-    let times = gateway.renew(LeaseId(id)).await?;
-    gateway.context.metrics.leases_renewed.add(u64::from(times.is_some()));
-    // An unknown lease is not an error, it has no time left.
-    Ok(pb::LeaseKeepAliveResponse { header, id, ttl: times.map_or(0, |times| times.ttl_s) })
-}
-
-/// Starts renewals in the order they come in, until the client stops asking or listening.
-async fn take_renewals(
-    gateway: Arc<Gateway>,
-    mut requests: Streaming<pb::LeaseKeepAliveRequest>,
-    started: mpsc::Sender<JoinHandle<Result<pb::LeaseKeepAliveResponse, Status>>>,
-) {
-    while let Ok(Some(request)) = requests.message().await {
-        let Ok(place) = started.reserve().await else { return };
-        place.send(tokio::spawn(keep_alive(Arc::clone(&gateway), request.id)));
+    /// Starts renewals in the order of their arrival, until the client stops sending or receiving.
+    async fn take_renewals(
+        self,
+        context: Context,
+        mut requests: Streaming<pb::LeaseKeepAliveRequest>,
+        started: mpsc::Sender<JoinHandle<Result<pb::LeaseKeepAliveResponse, Error>>>,
+    ) {
+        let shared = Arc::new((self, context));
+        while let Ok(Some(request)) = requests.message().await {
+            let Ok(slot) = started.reserve().await else { return };
+            let shared = Arc::clone(&shared);
+            slot.send(tokio::spawn(async move {
+                let (service, context) = &*shared;
+                service.keep_alive(context, request.id).await
+            }));
+        }
     }
 }
 
@@ -78,11 +75,11 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let request = request.into_inner();
-        let (revision, granted) = grant(&gateway, LeaseId(request.id), request.ttl).await?;
+        let (revision, granted) = self.leases.grant(&context, LeaseId(request.id), request.ttl).await?;
         Ok(Response::new(pb::LeaseGrantResponse {
-            header: header(&self.gateway.context, revision),
+            header: self.headers.at(revision),
             id: granted.id.0,
             ttl: granted.ttl_s,
             error: String::new(),
@@ -93,11 +90,9 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request).for_write(request.metadata())?;
-        let revoke = LeaseRevoke { id: LeaseId(request.into_inner().id) };
-        let (revision, _) = gateway.propose(&Command::LeaseRevoke(revoke)).await?;
-        self.gateway.context.metrics.leases_revoked.add(1);
-        Ok(Response::new(pb::LeaseRevokeResponse { header: header(&self.gateway.context, revision) }))
+        let context = self.authorizer.context(&request).for_write(request.metadata())?;
+        let revision = self.leases.revoke(&context, LeaseId(request.into_inner().id)).await?;
+        Ok(Response::new(pb::LeaseRevokeResponse { header: self.headers.at(revision) }))
     }
 
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
@@ -107,13 +102,13 @@ impl pb::lease_server::Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (started, mut renewals) = mpsc::channel(RENEWALS_AHEAD);
-        tokio::spawn(take_renewals(self.gateway.for_caller(&request), request.into_inner(), started));
+        tokio::spawn(self.clone().take_renewals(self.authorizer.context(&request), request.into_inner(), started));
         let (sender, answers) = mpsc::channel(1);
         tokio::spawn(async move {
             while let Some(renewal) = renewals.recv().await {
                 let answer = renewal.await.unwrap_or_else(|_| Err(errors::stopped()));
                 let failed = answer.is_err();
-                if sender.send(answer).await.is_err() || failed {
+                if sender.send(answer.map_err(Status::from)).await.is_err() || failed {
                     return;
                 }
             }
@@ -125,45 +120,35 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let pb::LeaseTimeToLiveRequest { id, keys: want_keys } = request.into_inner();
-        let context = &self.gateway.context;
-        let unknown = |revision| pb::LeaseTimeToLiveResponse {
-            header: header(context, revision),
-            id,
-            ttl: -1,
-            granted_ttl: 0,
-            keys: Vec::new(),
-        };
+        let unknown = |header| pb::LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() };
         if want_keys {
-            gateway.allow(|| vec![Need::User]).await?;
+            self.authorizer.allow(&context, || vec![Need::User]).await?;
         }
-        let Some(times) = gateway.time_to_live(LeaseId(id)).await? else {
-            return Ok(Response::new(unknown(revision(&self.gateway)?)));
+        let Some(times) = self.leases.time_to_live(LeaseId(id)).await? else {
+            return Ok(Response::new(unknown(self.headers.current()?)));
         };
-        let (revision, keys) =
-            if want_keys { gateway.attached(LeaseId(id)).await? } else { (revision(&self.gateway)?, Some(vec![])) };
+        let (header, keys) = if want_keys {
+            let (revision, keys) = self.leases.attached(&context, LeaseId(id)).await?;
+            (self.headers.at(revision), keys)
+        } else {
+            (self.headers.current()?, Some(vec![]))
+        };
         // The lease ended between the two requests.
-        let Some(keys) = keys else { return Ok(Response::new(unknown(revision))) };
+        let Some(keys) = keys else { return Ok(Response::new(unknown(header))) };
         let (ttl, granted_ttl) = (times.remaining_s, times.ttl_s);
-        let header = header(context, revision);
         Ok(Response::new(pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys }))
     }
 
-    /// As in etcd, the local state answers, without asking a leader.
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
-        let verdict = gateway.allow(|| vec![Need::User, Need::AllAttached(Right::Read)]).await?;
-        // There may be millions: it is a large read like any other.
-        let fault = |fault: Fault| errors::fault(&fault);
-        let leases = gateway.read_blocking(ReadView::First, mvcc::leases).await?.map_err(fault)?;
-        let revision = gateway.context.stores.state().map_err(fault)?.revision;
-        gateway.confirm(&verdict)?;
+        let context = self.authorizer.context(&request);
+        let (revision, leases) = self.leases.list(&context).await?;
         Ok(Response::new(pb::LeaseLeasesResponse {
-            header: header(&self.gateway.context, revision),
+            header: self.headers.at(revision),
             leases: leases.into_iter().map(|lease| pb::LeaseStatus { id: lease.id.0 }).collect(),
         }))
     }

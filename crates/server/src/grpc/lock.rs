@@ -8,38 +8,55 @@ use mvcc::{Command, DeleteRange};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::{header, lock_queue};
-use crate::request::Gateway;
+use super::Headers;
+use super::lock_queue::{self, QueueBackend};
+use crate::errors::Error;
+use crate::request::{Authorizer, RequestPath, Writer};
+use crate::state::MemberState;
 
-/// Metadata in the answer to a new holder: the token for the fences of its writes, see `fence`.
+/// Metadata in the response to a new holder: the token for the fences of its writes, see `fence`.
 pub(crate) const TOKEN: &str = "sinew-fence-token";
 
+/// Serves `v3lockpb.Lock`.
 #[derive(Clone)]
 pub(crate) struct LockService {
-    pub(crate) gateway: Arc<Gateway>,
+    authorizer: Arc<Authorizer>,
+    writer: Arc<Writer>,
+    queues: Arc<QueueBackend>,
+    headers: Headers,
+}
+
+impl LockService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            writer: Arc::clone(&path.writer),
+            queues: Arc::new(QueueBackend::new(state, path)),
+            headers: Headers::new(state),
+        }
+    }
 }
 
 #[tonic::async_trait]
 impl pb::lock_server::Lock for LockService {
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let queue = self.queues.queue(self.authorizer.context(&request));
         let pb::LockRequest { name, lease } = request.into_inner();
-        let lease = lock_queue::lease_for(&gateway, lease).await.map_err(lock_queue::with_etcd_code)?;
-        let acquired =
-            lock_queue::acquire(&gateway, name, lease, Bytes::new()).await.map_err(lock_queue::with_etcd_code)?;
+        let lease = lock_queue::lease_for(&queue, lease).await.map_err(Error::into_lock_status)?;
+        let acquired = lock_queue::acquire(&queue, name, lease, Bytes::new()).await.map_err(Error::into_lock_status)?;
         // etcd's text and, by accident, its code.
         let (place, revision) = acquired.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
-        let header = header(&self.gateway.context, revision);
+        let header = self.headers.at(revision);
         let mut response = Response::new(pb::LockResponse { header, key: place.key });
         response.metadata_mut().insert(TOKEN, MetadataValue::from(place.created.0));
         Ok(response)
     }
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let delete = DeleteRange { key: request.into_inner().key, ..DeleteRange::default() };
-        let deleted = gateway.propose(&Command::DeleteRange(delete)).await;
-        let (revision, _) = deleted.map_err(lock_queue::with_etcd_code)?;
-        Ok(Response::new(pb::UnlockResponse { header: header(&self.gateway.context, revision) }))
+        let deleted = self.writer.write(&context, &Command::DeleteRange(delete)).await;
+        let (revision, _) = deleted.map_err(Error::into_lock_status)?;
+        Ok(Response::new(pb::UnlockResponse { header: self.headers.at(revision) }))
     }
 }

@@ -1,10 +1,11 @@
-//! `etcdserverpb.Maintenance`: status, alarms, hashes and snapshots of a member, and what an operator may change.
+//! `etcdserverpb.Maintenance`: status, alarms, hashes and snapshots of a member, and administrative operations.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::AlarmType;
+use api::etcdserverpb::downgrade_request::DowngradeAction;
 use base::{NodeId, Revision, limits};
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
 use node::backup::Backup;
@@ -16,15 +17,15 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::header;
+use super::Headers;
 use crate::config::API_VERSION;
-use crate::errors;
-use crate::request::{Context, Gateway, acquire_permits};
-
-#[derive(Clone)]
-pub(crate) struct MaintenanceService {
-    pub(crate) gateway: Arc<Gateway>,
-}
+use crate::errors::{self, Error};
+use crate::host::maintenance::Maintenance;
+use crate::request::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Reader, RequestPath, Views, Writer};
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
+use crate::store::Stores;
 
 /// The storage version of the etcd whose API is served.
 const STORAGE_VERSION: &str = "3.7.0";
@@ -42,7 +43,7 @@ fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id: alarm.member.0, alarm: wire(alarm.kind) as i32 }
 }
 
-/// Whether etcd would take this for a version: `3.6` or `3.6.0`.
+/// Whether etcd would accept this as a version: `3.6` or `3.6.0`.
 fn is_version(text: &str) -> bool {
     let parts: Vec<&str> = text.split('.').collect();
     let is_number = |part: &&str| !part.is_empty() && part.bytes().all(|digit| digit.is_ascii_digit());
@@ -51,12 +52,11 @@ fn is_version(text: &str) -> bool {
 
 /// Names the partitions that lack a leader or a replica. A problem that group 0 shares concerns a whole member or the
 /// cluster, and is reported as such.
-fn partition_troubles(context: &Context) -> Vec<String> {
+fn partition_problems(status: &NodeStatus) -> Vec<String> {
     const NAMED_MAX: usize = 8;
-    let status = &context.node_status;
     let (is_led, all) = (status.look(|status| status.leader.is_some()), status.leaders().len().saturating_sub(1));
-    let troubles = [("no leader", status.leaderless()), ("a replica is missing", status.under_replicated_alone())];
-    let told = troubles.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
+    let problems = [("no leader", status.leaderless()), ("a replica is missing", status.under_replicated_alone())];
+    let told = problems.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
         let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();
         let more = if groups.len() > NAMED_MAX { " and more" } else { "" };
         format!("{what} in {} of {all} partitions: {}{more}", groups.len(), named.join(", "))
@@ -69,19 +69,58 @@ fn alarm_text(alarm: Alarm) -> String {
     format!("memberID:{} alarm:{} ", alarm.member.0, wire(alarm.kind).as_str_name())
 }
 
+/// Serves `etcdserverpb.Maintenance`.
+#[derive(Clone)]
+pub(crate) struct MaintenanceService {
+    me: NodeId,
+    authorizer: Arc<Authorizer>,
+    node: Arc<NodeClient>,
+    reader: Arc<Reader>,
+    writer: Arc<Writer>,
+    views: Arc<Views>,
+    blocking: Arc<BlockingReads>,
+    stores: Arc<Stores>,
+    quota: Arc<StorageQuota>,
+    node_status: Arc<NodeStatus>,
+    maintenance: Arc<Maintenance>,
+    headers: Headers,
+}
+
 impl MaintenanceService {
-    /// Raises or clears an alarm through the log. Returns the alarm, unless it was to be cleared and was not up.
-    async fn change_alarm(gateway: &Gateway, request: &pb::AlarmRequest, raise: bool) -> Result<Vec<Alarm>, Status> {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            me: state.member_list.me().id,
+            authorizer: Arc::clone(&path.authorizer),
+            node: Arc::clone(&path.node),
+            reader: Arc::clone(&path.reader),
+            writer: Arc::clone(&path.writer),
+            views: Arc::clone(&path.views),
+            blocking: Arc::clone(&path.blocking),
+            stores: Arc::clone(&state.stores),
+            quota: Arc::clone(&state.quota),
+            node_status: Arc::clone(&state.node_status),
+            maintenance: Arc::clone(&state.maintenance),
+            headers: Headers::new(state),
+        }
+    }
+
+    /// Raises or clears an alarm through the log. Returns the alarm, unless it was to be cleared and was not raised.
+    async fn change_alarm(
+        &self,
+        context: &Context,
+        request: &pb::AlarmRequest,
+        raise: bool,
+    ) -> Result<Vec<Alarm>, Error> {
         let kind = match request.alarm() {
             AlarmType::Nospace => AlarmKind::NoSpace,
             AlarmType::None => return Ok(Vec::new()),
             AlarmType::Corrupt => AlarmKind::Corrupt,
         };
         let alarm = Alarm { member: NodeId(request.member_id), kind };
-        match gateway.propose(&Command::Alarm(AlarmChange { alarm, raise })).await? {
+        match self.writer.write(context, &Command::Alarm(AlarmChange { alarm, raise })).await? {
             (_, OutcomeResult::Alarm(changed)) if changed || raise => Ok(vec![alarm]),
             (_, OutcomeResult::Alarm(_)) => Ok(Vec::new()),
-            _ => Err(Status::internal("an alarm was answered like something else")),
+            _ => Err(errors::mismatched_response()),
         }
     }
 }
@@ -89,21 +128,19 @@ impl MaintenanceService {
 #[tonic::async_trait]
 impl pb::maintenance_server::Maintenance for MaintenanceService {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        let context = &self.gateway.context;
-        let state = context.stores.state().map_err(|fault| errors::fault(&fault))?;
-        let size = context.stored_bytes();
-        let leaderless = context.node_status.look(|status| status.leader.is_none());
+        let header = self.headers.current()?;
+        let size = self.stores.stored_bytes();
+        let leaderless = self.node_status.look(|status| status.leader.is_none());
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
-        let alarms = context.quota.alarms().into_iter().map(alarm_text);
-        let errors = no_leader.into_iter().chain(partition_troubles(context)).chain(alarms).collect();
-        let is_learner = context.node_status.is_learner();
-        let header = header(context, state.revision);
-        Ok(Response::new(context.node_status.look(|status| pb::StatusResponse {
+        let alarms = self.quota.alarms().into_iter().map(alarm_text);
+        let errors = no_leader.into_iter().chain(partition_problems(&self.node_status)).chain(alarms).collect();
+        let is_learner = self.node_status.is_learner();
+        Ok(Response::new(self.node_status.look(|status| pb::StatusResponse {
             header,
             version: API_VERSION.into(),
             db_size: i64::try_from(size).unwrap_or(i64::MAX),
             db_size_in_use: i64::try_from(size).unwrap_or(i64::MAX),
-            db_size_quota: context.quota.quota_for_etcd(),
+            db_size_quota: self.quota.quota_for_etcd(),
             leader: status.leader.unwrap_or_default().0,
             raft_index: status.commit.0,
             raft_term: status.ballot.round,
@@ -119,56 +156,54 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let me = self.gateway.context.member_list.me().id;
-        if self.gateway.context.node_status.look(|status| status.leader) != Some(me) {
+        if self.node_status.look(|status| status.leader) != Some(self.me) {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
         let target = NodeId(request.into_inner().target_id);
-        if target != me {
-            self.gateway.move_leader(Some(target)).await?;
+        if target != self.me {
+            self.node.move_leader(Some(target)).await?;
         }
-        // etcd sends this answer without a header.
+        // etcd sends this response without a header.
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
     }
 
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let context = self.authorizer.context(&request);
         let request = request.into_inner();
         let alarms = match request.action() {
             pb::alarm_request::AlarmAction::Get => {
-                self.gateway.read_point().await?;
-                let alarms = self.gateway.context.quota.alarms();
+                self.node.read_point(OnLearner::Reject).await?;
+                let alarms = self.quota.alarms();
                 let asked_for =
                     |alarm: &Alarm| request.alarm() == AlarmType::None || request.alarm() == wire(alarm.kind);
                 alarms.into_iter().filter(asked_for).collect()
             }
-            pb::alarm_request::AlarmAction::Activate => Self::change_alarm(&gateway, &request, true).await?,
-            pb::alarm_request::AlarmAction::Deactivate => Self::change_alarm(&gateway, &request, false).await?,
+            pb::alarm_request::AlarmAction::Activate => self.change_alarm(&context, &request, true).await?,
+            pb::alarm_request::AlarmAction::Deactivate => self.change_alarm(&context, &request, false).await?,
         };
         let alarms = alarms.into_iter().map(alarm_member).collect();
-        let state = self.gateway.context.stores.state().map_err(|fault| errors::fault(&fault))?;
-        Ok(Response::new(pb::AlarmResponse { header: header(&self.gateway.context, state.revision), alarms }))
+        Ok(Response::new(pb::AlarmResponse { header: self.headers.current()?, alarms }))
     }
 
     /// The engine frees space all the time. A client that asks for this waits until all of it is freed.
     async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
-        let maintenance = &self.gateway.context.maintenance;
+        let maintenance = &self.maintenance;
         maintenance.made_room(maintenance.make_room()).await;
-        // etcd sends this answer without a header.
+        // etcd sends this response without a header.
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
     /// A fingerprint of the latest state. etcd hashes the bytes of its file; that is of no use for comparing members,
-    /// and nobody can depend on its value.
+    /// and no client can depend on its value.
     async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
-        let hash = self.gateway.hash(Revision(0)).await?;
-        Ok(Response::new(pb::HashResponse { header: header(&self.gateway.context, hash.current), hash: hash.hash }))
+        let hash = self.reader.hash(Revision(0)).await?;
+        Ok(Response::new(pb::HashResponse { header: self.headers.at(hash.current), hash: hash.hash }))
     }
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
-        let hash = self.gateway.hash(Revision(request.into_inner().revision)).await?;
+        let hash = self.reader.hash(Revision(request.into_inner().revision)).await?;
         Ok(Response::new(pb::HashKvResponse {
-            header: header(&self.gateway.context, hash.current),
+            header: self.headers.at(hash.current),
             hash: hash.hash,
             compact_revision: hash.compacted.0,
             hash_revision: hash.revision.0,
@@ -179,22 +214,20 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
 
     /// The member's own state, in the format of `sinew snapshot save`. Several partitions are one store in it.
     async fn snapshot(&self, _: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let context = Arc::clone(&self.gateway.context);
-        let place = acquire_permits(&context.large_reads, 1).await?;
-        let parts = if context.stores.has_several() { Some(self.gateway.parts().await?) } else { None };
+        let permit = self.blocking.read_permit().await?;
+        let (cluster, partitions) = self.views.snapshot().await?;
+        let (stores, sizes) = (Arc::clone(&self.stores), Arc::clone(&self.maintenance.sizes));
         let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
         let runtime = tokio::runtime::Handle::current();
         tokio::task::spawn_blocking(move || {
-            let (cluster, partitions) = parts.unzip();
-            let cluster = cluster.unwrap_or_else(|| context.stores.cluster());
-            let rows = match Backup::new(cluster, partitions, context.stores.partitioning(), WINDOW) {
+            let rows = match Backup::new(cluster, partitions, stores.partitioning(), WINDOW) {
                 Ok(backup) => backup.rows,
-                Err(fault) => return drop(sender.blocking_send(Err(errors::fault(&fault)))),
+                Err(fault) => return drop(sender.blocking_send(Err(Error::from(fault).into()))),
             };
-            // Omit the token secret: it would let any holder of the file sign in as any user.
+            // Omit the token secret: it would let any holder of the file authenticate as any user.
             let mut reader = SnapshotReader::new(rows).without(mvcc::auth::is_secret);
             let mut frames = SnapshotFrames::default();
-            let mut left = context.maintenance.sizes.taken();
+            let mut left = sizes.taken();
             loop {
                 let piece = match reader.next_chunk() {
                     Ok(None) => break,
@@ -206,7 +239,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
                         let version = if chunk.sequence == 0 { STORAGE_VERSION.into() } else { String::new() };
                         Ok(pb::SnapshotResponse { header: None, remaining_bytes, blob, version })
                     }
-                    Err(fault) => Err(errors::fault(&fault)),
+                    Err(fault) => Err(Error::from(fault).into()),
                 };
                 let failed = piece.is_err();
                 // Sends at the client's pace. A client that stops reading loses its permit to others.
@@ -220,23 +253,26 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
                     }
                 }
             }
-            drop(place);
+            drop(permit);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces))))
     }
 
-    /// Always refuses, in etcd's words: there is no older version that could read what is stored here.
+    /// Always fails, with etcd's messages: no older version could read the stored data.
     async fn downgrade(
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
         let request = request.into_inner();
-        match request.action() {
-            pb::downgrade_request::DowngradeAction::Cancel => Err(errors::no_downgrade()),
-            pb::downgrade_request::DowngradeAction::Validate | pb::downgrade_request::DowngradeAction::Enable => {
-                Err(if is_version(&request.version) { errors::no_such_target() } else { errors::not_a_version() })
+        Err(match request.action() {
+            DowngradeAction::Cancel => Status::failed_precondition("etcdserver: no inflight downgrade job"),
+            DowngradeAction::Validate | DowngradeAction::Enable => {
+                Status::invalid_argument(match is_version(&request.version) {
+                    true => "etcdserver: invalid downgrade target version",
+                    false => "etcdserver: wrong downgrade target version format",
+                })
             }
-        }
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Answers what other members ask at the peer port, mostly by the same services that clients use.
+//! Serves other members' calls at the peer port, mostly with the same services that clients use.
 
 use std::sync::Arc;
 
@@ -16,39 +16,56 @@ use super::{ClusterService, MaintenanceService, PartitionsService};
 use crate::access::caller::FromMember;
 use crate::clock;
 use crate::peer::call::Asked;
-use crate::request::Gateway;
-use crate::request::ack::CATCH_UP;
+use crate::request::{Acks, CATCH_UP, RequestPath};
+use crate::state::MemberState;
 
-/// Answers until nobody can ask any more. The gateway speaks for the member itself.
-pub(crate) async fn serve(gateway: Gateway, mut questions: mpsc::Receiver<Asked>) {
-    let gateway = Arc::new(gateway);
-    while let Some(Asked { method, message, answer }) = questions.recv().await {
-        let gateway = Arc::clone(&gateway);
-        tokio::spawn(async move {
-            // A member that is gone needs no answer.
-            drop(answer.send(dispatch(gateway, &method, message).await));
-        });
-    }
+/// Serves the calls of other members, which have authorized them already.
+pub(crate) struct MemberCalls {
+    cluster: ClusterService,
+    partitions: PartitionsService,
+    maintenance: MaintenanceService,
+    acks: Arc<Acks>,
 }
 
-async fn dispatch(gateway: Arc<Gateway>, method: &str, message: Bytes) -> Result<Bytes, Status> {
-    let cluster = ClusterService { gateway: Arc::clone(&gateway) };
-    let partitions = PartitionsService { gateway: Arc::clone(&gateway) };
-    let maintenance = MaintenanceService { gateway: Arc::clone(&gateway) };
-    match method {
-        "/etcdserverpb.Cluster/MemberAdd" => packed(cluster.member_add(read(message)?).await),
-        "/etcdserverpb.Cluster/MemberRemove" => packed(cluster.member_remove(read(message)?).await),
-        "/etcdserverpb.Cluster/MemberPromote" => packed(cluster.member_promote(read(message)?).await),
-        "/etcdserverpb.Maintenance/Status" => packed(maintenance.status(read(message)?).await),
-        "/etcdserverpb.Maintenance/HashKV" => packed(maintenance.hash_kv(read(message)?).await),
-        "/sinew.v1.Partitions/List" => packed(partitions.list(read(message)?).await),
-        "/sinew.v1.Partitions/Transactions" => packed(partitions.transactions(read(message)?).await),
-        "/sinew.v1.Members/Clock" => packed(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() }))),
-        CATCH_UP => {
-            gateway.catch_up(Revision(read::<CatchUpRequest>(message)?.get_ref().revision)).await?;
-            packed(Ok(Response::new(CatchUpResponse {})))
+impl MemberCalls {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            cluster: ClusterService::new(state, path),
+            partitions: PartitionsService::new(state, path),
+            maintenance: MaintenanceService::new(state, path),
+            acks: Arc::clone(&path.acks),
         }
-        _ => Err(Status::unimplemented(format!("members do not answer {method} to each other"))),
+    }
+
+    /// Serves calls until the channel is closed.
+    pub(crate) async fn serve(self, mut calls: mpsc::Receiver<Asked>) {
+        let services = Arc::new(self);
+        while let Some(Asked { method, message, answer }) = calls.recv().await {
+            let services = Arc::clone(&services);
+            tokio::spawn(async move {
+                // A member that has disconnected needs no response.
+                drop(answer.send(services.dispatch(&method, message).await));
+            });
+        }
+    }
+
+    async fn dispatch(&self, method: &str, message: Bytes) -> Result<Bytes, Status> {
+        let Self { cluster, partitions, maintenance, acks } = self;
+        match method {
+            "/etcdserverpb.Cluster/MemberAdd" => packed(cluster.member_add(read(message)?).await),
+            "/etcdserverpb.Cluster/MemberRemove" => packed(cluster.member_remove(read(message)?).await),
+            "/etcdserverpb.Cluster/MemberPromote" => packed(cluster.member_promote(read(message)?).await),
+            "/etcdserverpb.Maintenance/Status" => packed(maintenance.status(read(message)?).await),
+            "/etcdserverpb.Maintenance/HashKV" => packed(maintenance.hash_kv(read(message)?).await),
+            "/sinew.v1.Partitions/List" => packed(partitions.list(read(message)?).await),
+            "/sinew.v1.Partitions/Transactions" => packed(partitions.transactions(read(message)?).await),
+            "/sinew.v1.Members/Clock" => packed(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() }))),
+            CATCH_UP => {
+                acks.catch_up(Revision(read::<CatchUpRequest>(message)?.get_ref().revision)).await?;
+                packed(Ok(Response::new(CatchUpResponse {})))
+            }
+            _ => Err(Status::unimplemented(format!("members do not answer {method} to each other"))),
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The gRPC services. They translate and delegate; no rule of the store lives here.
+//! The gRPC services. They convert wire types and delegate to the request path; they implement no rule of the store.
 
 mod auth;
 mod cluster;
@@ -18,8 +18,16 @@ mod recipe;
 mod transactions;
 mod watch_stream;
 
+use std::sync::Arc;
+
 use api::etcdserverpb as pb;
 use base::Revision;
+
+use crate::errors::Error;
+use crate::shared::member_list::MemberList;
+use crate::shared::node_status::NodeStatus;
+use crate::state::MemberState;
+use crate::store::Stores;
 
 pub(crate) use auth::AuthService;
 pub(crate) use cluster::ClusterService;
@@ -30,16 +38,37 @@ pub(crate) use lease::LeaseService;
 pub(crate) use lock::LockService;
 pub(crate) use maintenance::MaintenanceService;
 pub(crate) use partitions::PartitionsService;
-pub(crate) use watch_stream::WatchStream;
+pub(crate) use watch_stream::{WatchService, WatchStream};
 
-use crate::request::Context;
+/// Makes the header of every response.
+#[derive(Clone)]
+pub(crate) struct Headers {
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+    stores: Arc<Stores>,
+}
 
-/// The header of every answer.
-pub(crate) fn header(context: &Context, revision: Revision) -> Option<pb::ResponseHeader> {
-    Some(pb::ResponseHeader {
-        cluster_id: context.member_list.cluster().0,
-        member_id: context.member_list.me().id.0,
-        revision: revision.0,
-        raft_term: context.node_status.look(|status| status.ballot.round),
-    })
+impl Headers {
+    pub(crate) fn new(state: &MemberState) -> Self {
+        Self {
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            stores: Arc::clone(&state.stores),
+        }
+    }
+
+    /// The header of a response at this revision.
+    fn at(&self, revision: Revision) -> Option<pb::ResponseHeader> {
+        Some(pb::ResponseHeader {
+            cluster_id: self.member_list.cluster().0,
+            member_id: self.member_list.me().id.0,
+            revision: revision.0,
+            raft_term: self.node_status.look(|status| status.ballot.round),
+        })
+    }
+
+    /// The header at the current revision of the local state.
+    fn current(&self) -> Result<Option<pb::ResponseHeader>, Error> {
+        Ok(self.at(self.stores.state()?.revision))
+    }
 }

@@ -1,4 +1,4 @@
-//! `sinew.v1.Partitions`: how the keys are spread.
+//! `sinew.v1.Partitions`: how the keys are distributed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,13 +10,48 @@ use tonic::{Request, Response, Status};
 
 use super::transactions;
 use crate::access::caller::FromMember;
-use crate::errors;
-use crate::request::other_member::ask_each;
-use crate::request::{Gateway, run_to_completion};
+use crate::errors::Error;
+use crate::request::{NodeClient, Partitioned, Peers, RequestPath, run_to_completion};
+use crate::shared::member_list::MemberList;
+use crate::shared::node_status::NodeStatus;
+use crate::state::MemberState;
+use crate::store::Stores;
 
+/// Serves `sinew.v1.Partitions`.
 #[derive(Clone)]
 pub(crate) struct PartitionsService {
-    pub(crate) gateway: Arc<Gateway>,
+    node: Arc<NodeClient>,
+    partitioned: Arc<Partitioned>,
+    peers: Arc<Peers>,
+    stores: Arc<Stores>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+}
+
+impl PartitionsService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            node: Arc::clone(&path.node),
+            partitioned: Arc::clone(&path.partitioned),
+            peers: Arc::clone(&path.peers),
+            stores: Arc::clone(&state.stores),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+        }
+    }
+
+    /// Fills in the missing replicas of partitions that other members lead.
+    async fn ask_leaders(&self, partitions: &mut [pb::Partition]) {
+        let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
+        let leaders: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
+        let answers: Vec<pb::ListPartitionsResponse> =
+            self.peers.call_each(leaders, "/sinew.v1.Partitions/List", &pb::ListPartitionsRequest {}).await;
+        for answer in answers {
+            for (own, told) in partitions.iter_mut().zip(answer.partitions).filter(|(_, told)| told.leader_answered) {
+                (own.missing, own.leader_answered) = (told.missing, true);
+            }
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -25,29 +60,27 @@ impl pb::partitions_server::Partitions for PartitionsService {
         &self,
         request: Request<pb::ListPartitionsRequest>,
     ) -> Result<Response<pb::ListPartitionsResponse>, Status> {
-        let context = &self.gateway.context;
-        let leaders = context.node_status.leaders();
-        let first = context.node_status.look(|status| status.leader);
+        let leaders = self.node_status.leaders();
+        let first = self.node_status.look(|status| status.leader);
         let leader = |group| {
             let known = leaders.iter().find(|(found, _)| *found == group);
             known.map_or(first, |(_, leader)| *leader).unwrap_or_default().0
         };
-        let (stores, me) = (&context.stores, context.member_list.me().id);
+        let (stores, me) = (&self.stores, self.member_list.me().id);
         let partition = |group| {
-            let state = mvcc::state(&*stores.of(group).view()).map_err(|fault| errors::fault(&fault))?;
+            let state = mvcc::state(&*stores.of(group)?.view())?;
             Ok(pb::Partition {
                 number: u32::try_from(group.0).unwrap_or(u32::MAX),
                 leader: leader(group),
                 keys: state.keys,
                 revision: state.revision.0,
-                missing: context.node_status.missing_in(group).iter().map(|node| node.0).collect(),
+                missing: self.node_status.missing_in(group).iter().map(|node| node.0).collect(),
                 leader_answered: leader(group) == me.0,
             })
         };
-        let mut partitions =
-            stores.groups(Reach::All).into_iter().map(partition).collect::<Result<Vec<_>, Status>>()?;
+        let mut partitions = stores.groups(Reach::All).into_iter().map(partition).collect::<Result<Vec<_>, Error>>()?;
         if request.extensions().get::<FromMember>().is_none() {
-            ask_leaders(&self.gateway, &mut partitions).await;
+            self.ask_leaders(&mut partitions).await;
         }
         Ok(Response::new(pb::ListPartitionsResponse {
             member_id: me.0,
@@ -58,7 +91,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
     }
 
     async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateResponse>, Status> {
-        let routing = self.gateway.context.stores.routing();
+        let routing = self.stores.routing();
         let map = routing.map();
         let locate = |key: &bytes::Bytes| pb::Location {
             partition: u32::from(map.partition_of(key).0),
@@ -72,9 +105,9 @@ impl pb::partitions_server::Partitions for PartitionsService {
     async fn add_rule(&self, request: Request<pb::AddRuleRequest>) -> Result<Response<pb::AddRuleResponse>, Status> {
         let text = request.into_inner().rule;
         let rule = text.parse().map_err(|error: BadRule| Status::invalid_argument(format!("sinew: {error}")))?;
-        let gateway = Arc::clone(&self.gateway);
-        // Half a rule would hold up writes until somebody completes it.
-        run_to_completion(async move { gateway.add_rule(&rule).await }).await?;
+        let partitioned = Arc::clone(&self.partitioned);
+        // An undecided rule would block writes until another request decides it.
+        run_to_completion(async move { partitioned.add_rule(&rule).await }).await?;
         Ok(Response::new(pb::AddRuleResponse {}))
     }
 
@@ -83,29 +116,17 @@ impl pb::partitions_server::Partitions for PartitionsService {
         request: Request<pb::ListTransactionsRequest>,
     ) -> Result<Response<pb::ListTransactionsResponse>, Status> {
         let is_from_member = request.extensions().get::<FromMember>().is_some();
-        transactions::tell(&self.gateway, request.into_inner(), !is_from_member).await.map(Response::new)
+        let peers = (!is_from_member).then_some(&*self.peers);
+        transactions::list(&self.node, &self.member_list, peers, request.into_inner()).await.map(Response::new)
     }
 
     async fn resolve(&self, request: Request<pb::ResolveRequest>) -> Result<Response<pb::ResolveResponse>, Status> {
         let id = request.into_inner().id;
-        match self.gateway.end_transaction(transactions::read_id(&id)?).await? {
+        match self.node.end_transaction(transactions::read_id(&id)?).await? {
             true => Ok(Response::new(pb::ResolveResponse {})),
             false => Err(Status::not_found(format!(
                 "sinew: no transaction {id} is known here: it was forgotten, or never was"
             ))),
-        }
-    }
-}
-
-/// Fills in the missing replicas of partitions that other members lead.
-async fn ask_leaders(gateway: &Gateway, partitions: &mut [pb::Partition]) {
-    let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
-    let leaders: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
-    let answers: Vec<pb::ListPartitionsResponse> =
-        ask_each(gateway, leaders, "/sinew.v1.Partitions/List", &pb::ListPartitionsRequest {}).await;
-    for answer in answers {
-        for (own, told) in partitions.iter_mut().zip(answer.partitions).filter(|(_, told)| told.leader_answered) {
-            (own.missing, own.leader_answered) = (told.missing, true);
         }
     }
 }

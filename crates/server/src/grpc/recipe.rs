@@ -7,28 +7,29 @@ use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Txn, TxnResult};
 use node::recipe::Look;
-use tonic::Status;
+
+use crate::errors::Error;
 
 pub(crate) use node::recipe::{Place, first, is_created_at, is_gone, leave, prefix_of};
 
 /// What the recipe needs of the store.
 pub(crate) trait Store: Send + Sync {
     /// Runs a transaction, linearizably.
-    fn txn(&self, txn: Txn) -> impl Future<Output = Result<(Revision, TxnResult), Status>> + Send;
+    fn txn(&self, txn: Txn) -> impl Future<Output = Result<(Revision, TxnResult), Error>> + Send;
 
-    /// Returns when the key that was created at this revision is not there (any more).
-    fn gone(&self, key: &Bytes, created: Revision) -> impl Future<Output = Result<(), Status>> + Send;
+    /// Returns when the key that was created at this revision does not exist.
+    fn gone(&self, key: &Bytes, created: Revision) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
-/// Puts a contender at the end of the queue, unless its lease stands in it already.
-pub(crate) async fn join(store: &impl Store, name: &[u8], lease: LeaseId, value: Bytes) -> Result<Place, Status> {
+/// Puts a contender at the end of the queue, unless its lease is already in it.
+pub(crate) async fn join(store: &impl Store, name: &[u8], lease: LeaseId, value: Bytes) -> Result<Place, Error> {
     let (revision, result) = store.txn(node::recipe::join(name, lease, value)).await?;
     Ok(Place::joined(name, lease, revision, &result))
 }
 
 /// Waits until the place is first, and returns the revision at which it was. `None` if the key is gone: its lease
 /// ended, or a client deleted it.
-pub(crate) async fn wait_for_turn(store: &impl Store, place: &Place) -> Result<Option<Revision>, Status> {
+pub(crate) async fn wait_for_turn(store: &impl Store, place: &Place) -> Result<Option<Revision>, Error> {
     if let Some(revision) = place.first_at {
         return Ok(Some(revision));
     }

@@ -44,16 +44,16 @@ impl Scripted {
 }
 
 impl Store for Scripted {
-    async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Status> {
+    async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Error> {
         let outcome = self.apply(&Command::Txn(txn));
         match outcome.result {
             OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
-            OutcomeResult::Rejected(reject) => Err(crate::errors::rejected(reject)),
+            OutcomeResult::Rejected(reject) => Err(reject.into()),
             other => panic!("{other:?}"),
         }
     }
 
-    async fn gone(&self, key: &Bytes, created: Revision) -> Result<(), Status> {
+    async fn gone(&self, key: &Bytes, created: Revision) -> Result<(), Error> {
         loop {
             if is_gone(&*self.engine.view(), key, created).unwrap() {
                 return Ok(());
@@ -94,7 +94,7 @@ async fn a_lease_that_stands_in_the_queue_keeps_its_place() {
 #[tokio::test]
 async fn the_lease_must_exist() {
     let error = join(&Scripted::new(&[]), b"lock", LeaseId(9), Bytes::new()).await.expect_err("no lease");
-    assert_eq!(error.message(), "etcdserver: requested lease not found");
+    assert_eq!(error.to_string(), "etcdserver: requested lease not found");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Reports transactions over several partitions to operators.
 //!
 //! Invariant: each member contributes what it knows of a transaction: partition leaders the waiters and the duration of
-//! each step, the coordinator what its client waited for. A member that does not answer is named.
+//! each step, the coordinator what its client waited for. A member that does not respond is named.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,29 +13,30 @@ use pb::transaction_part::State;
 use tonic::Status;
 use txn::TxnId;
 
-use crate::request::Gateway;
-use crate::request::other_member::ask_each;
+use crate::request::{NodeClient, Peers};
+use crate::shared::member_list::MemberList;
 
 const METHOD: &str = "/sinew.v1.Partitions/Transactions";
 
-/// The transactions that are asked for. `asks_others`: also what other members know.
-pub(super) async fn tell(
-    gateway: &Gateway,
+/// Lists the requested transactions. With `peers`, what the other members know is included.
+pub(super) async fn list(
+    node: &NodeClient,
+    member_list: &MemberList,
+    peers: Option<&Peers>,
     request: pb::ListTransactionsRequest,
-    asks_others: bool,
 ) -> Result<pb::ListTransactionsResponse, Status> {
     let query = match &request {
         pb::ListTransactionsRequest { id, .. } if !id.is_empty() => TxnQuery::Named(read_id(id)?),
         pb::ListTransactionsRequest { revision, .. } if *revision != 0 => TxnQuery::CommittedAt(Revision(*revision)),
         _ => TxnQuery::Open,
     };
-    let me = gateway.context.member_list.me().id;
-    let views = gateway.transactions(query).await?;
+    let me = member_list.me().id;
+    let views = node.transactions(query).await?;
     let mut known: Vec<_> = views.into_iter().map(|view| transaction(view, me)).collect();
     let mut silent = BTreeSet::new();
-    if asks_others {
-        silent.extend(gateway.context.member_list.members().iter().map(|member| member.id).filter(|id| *id != me));
-        let answers: Vec<pb::ListTransactionsResponse> = ask_each(gateway, silent.clone(), METHOD, &request).await;
+    if let Some(peers) = peers {
+        silent.extend(member_list.members().iter().map(|member| member.id).filter(|id| *id != me));
+        let answers: Vec<pb::ListTransactionsResponse> = peers.call_each(silent.clone(), METHOD, &request).await;
         silent.retain(|id| answers.iter().all(|answer| answer.member_id != id.0));
         let others: Vec<_> = answers.into_iter().flat_map(|answer| answer.transactions).collect();
         if known.is_empty()
@@ -44,7 +45,7 @@ pub(super) async fn tell(
         {
             // Members that have not applied the commit cannot find it by revision, so ask again by id.
             let request = pb::ListTransactionsRequest { id: found.id.clone(), revision: 0 };
-            return Box::pin(tell(gateway, request, true)).await;
+            return Box::pin(list(node, member_list, Some(peers), request)).await;
         }
         merge_all(&mut known, others);
     }

@@ -1,7 +1,7 @@
 //! One client's stream of watches: requests in, responses out, at the client's pace.
 //!
-//! Invariant: the stream works only when the connection asks for more, which it does when the client has room. At most
-//! one response is made and not yet sent; it may be in pieces.
+//! Invariant: the stream works only when the connection polls it, which it does when the client can receive more. At
+//! most one response is made and not yet sent; it may be in pieces.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -18,29 +18,56 @@ use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 
+use super::Headers;
 use super::input_readiness::InputReadiness;
-use crate::errors;
-use crate::grpc;
+use crate::config::Config;
+use crate::errors::{self, Error};
 use crate::grpc::convert;
-use crate::request::Gateway;
+use crate::metrics::Metrics;
+use crate::request::{self, Authorizer, BlockingReads, RequestPath};
 use crate::shared::clients::ConnectionId;
+use crate::state::MemberState;
 use crate::watch::{LocalHub, Stopping};
 
-/// Rounds in one poll; then other tasks of the thread have their turn.
+/// Rounds in one poll; then the stream yields to other tasks of the thread.
 const ROUNDS_MAX: usize = 64;
 
 /// A page of history, or the compaction floor if the page is below it.
 type Page = Result<EventPage, Revision>;
 /// A page on its way to a watch.
-type PendingPage = Pin<Box<dyn Future<Output = (WatcherId, Result<Page, Status>)> + Send>>;
+type PendingPage = Pin<Box<dyn Future<Output = (WatcherId, Result<Page, Error>)> + Send>>;
 
 /// A watch whose creation is pending, with the revision that it starts after, if that had to be fetched. Before this
 /// member refuses a watch, it catches up and checks the permission again.
-type PendingVerdict = Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Result<Option<Revision>, Status>)> + Send>>;
+type PendingVerdict = Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Result<Option<Revision>, Error>)> + Send>>;
+
+/// What the watch streams of one client thread share.
+pub(crate) struct WatchService {
+    hub: Arc<LocalHub>,
+    authorizer: Arc<Authorizer>,
+    blocking: Arc<BlockingReads>,
+    metrics: Arc<Metrics>,
+    headers: Headers,
+    max_request_bytes: usize,
+}
+
+impl WatchService {
+    pub(crate) fn new(config: &Config, state: &MemberState, path: &RequestPath, hub: &Arc<LocalHub>) -> Self {
+        Self {
+            hub: Arc::clone(hub),
+            authorizer: Arc::clone(&path.authorizer),
+            blocking: Arc::clone(&path.blocking),
+            metrics: Arc::clone(&state.metrics),
+            headers: Headers::new(state),
+            max_request_bytes: config.max_request_bytes,
+        }
+    }
+}
 
 /// A client's stream.
 pub(crate) struct WatchStream {
-    gateway: Arc<Gateway>,
+    service: Arc<WatchService>,
+    context: request::Context,
     hub: Arc<LocalHub>,
     stream: StreamId,
     requests: Streaming<pb::WatchRequest>,
@@ -50,22 +77,24 @@ pub(crate) struct WatchStream {
     read: Option<PendingPage>,
     verdict: Option<PendingVerdict>,
     /// The generation of users and roles that the watches were last authorized against.
-    judged_at: u64,
+    authorized_at: u64,
     pieces: VecDeque<pb::WatchResponse>,
     has_ended: bool,
 }
 
 impl WatchStream {
     pub(crate) fn open(
-        gateway: Arc<Gateway>,
+        service: Arc<WatchService>,
+        context: request::Context,
         connection: ConnectionId,
         requests: Streaming<pb::WatchRequest>,
-    ) -> Result<Self, Status> {
-        let hub = Arc::clone(&gateway.hub);
-        let judged_at = gateway.context.access.state.generation();
+    ) -> Result<Self, Error> {
+        let hub = Arc::clone(&service.hub);
+        let authorized_at = service.authorizer.generation();
         let stream = hub.open(connection).ok_or_else(errors::too_many_watch_streams)?;
         Ok(Self {
-            gateway,
+            service,
+            context,
             hub,
             stream,
             requests,
@@ -73,14 +102,14 @@ impl WatchStream {
             is_silent: false,
             read: None,
             verdict: None,
-            judged_at,
+            authorized_at,
             pieces: VecDeque::new(),
             has_ended: false,
         })
     }
 
-    /// Takes one request, if the client has one and its earlier ones are answered. Returns whether it did.
-    fn poll_request(&mut self, task: &mut Context<'_>) -> Result<bool, Status> {
+    /// Takes one request, if the client has one and its earlier ones have their responses. Returns whether it did.
+    fn poll_request(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
         if self.is_silent
             || self.verdict.is_some()
             || !self.input.may_have_input(task.waker())
@@ -89,7 +118,7 @@ impl WatchStream {
             return Ok(false);
         }
         match Pin::new(&mut self.requests).poll_next(&mut Context::from_waker(self.input.waker())) {
-            Poll::Ready(Some(request)) => self.handle(request?).map(|()| true),
+            Poll::Ready(Some(request)) => self.handle(request.map_err(Error::Foreign)?).map(|()| true),
             Poll::Ready(None) => {
                 self.is_silent = true;
                 Ok(true)
@@ -101,20 +130,20 @@ impl WatchStream {
         }
     }
 
-    fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Status> {
+    fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Error> {
         let state = || self.hub.state();
         let handled = match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let wanted = convert::watch_create(&create);
-                let needs_present = self.hub.needs_present(&wanted).map_err(|fault| errors::fault(&fault))?;
-                if !needs_present && self.gateway.try_allow(&needs_of(&create)).is_ok() {
+                let needs_present = self.hub.needs_present(&wanted)?;
+                if !needs_present && self.service.authorizer.try_allow(&self.context, &needs_of(&create)).is_ok() {
                     return self.create(&create, None);
                 }
-                let (gateway, hub) = (Arc::clone(&self.gateway), Arc::clone(&self.hub));
+                let (service, context) = (Arc::clone(&self.service), self.context.clone());
                 self.verdict = Some(Box::pin(async move {
-                    let present = if needs_present { hub.present(&wanted).await } else { Ok(None) };
+                    let present = if needs_present { service.hub.present(&wanted).await } else { Ok(None) };
                     // Authorize last, since permissions may have changed during the wait.
-                    let verdict = gateway.allow(|| needs_of(&create)).await;
+                    let verdict = service.authorizer.allow(&context, || needs_of(&create)).await;
                     (create, verdict.and(present))
                 }));
                 return Ok(());
@@ -123,26 +152,26 @@ impl WatchStream {
                 state().map(|state| self.hub.cancel(self.stream, cancel.watch_id, &state))
             }
             Some(RequestUnion::ProgressRequest(_)) => state().map(|state| self.hub.progress(self.stream, &state)),
-            // A kind of request from a later version: etcd goes on, too.
+            // A kind of request from a later version: etcd ignores it too.
             None => Ok(()),
         };
-        handled.map_err(|fault| errors::fault(&fault))
+        handled.map_err(Error::from)
     }
 
-    fn create(&self, create: &pb::WatchCreateRequest, present: Option<Revision>) -> Result<(), Status> {
+    fn create(&self, create: &pb::WatchCreateRequest, present: Option<Revision>) -> Result<(), Error> {
         let created = self.hub.create(self.stream, &convert::watch_create(create), present);
-        created.map_err(|fault| errors::fault(&fault))
+        created.map_err(Error::from)
     }
 
     /// Creates or refuses the watch that had to wait for a verdict, if it is there. Returns whether it was.
-    fn poll_verdict(&mut self, task: &mut Context<'_>) -> Result<bool, Status> {
+    fn poll_verdict(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
         let Some(verdict) = &mut self.verdict else { return Ok(false) };
         let Poll::Ready((create, verdict)) = verdict.as_mut().poll(task) else { return Ok(false) };
         self.verdict = None;
         match verdict {
             Ok(present) => self.create(&create, present)?,
             Err(refused) => {
-                let header = grpc::header(&self.gateway.context, self.state()?.revision);
+                let header = self.service.headers.at(self.state()?.revision);
                 self.pieces.push_back(convert::watch_refused(header, &refused));
             }
         }
@@ -150,22 +179,22 @@ impl WatchStream {
     }
 
     /// Ends the watches that users and roles do not allow any more. This comes before anything is sent, so the client
-    /// hears of no change that was made after its permission was taken away.
-    fn check_access_again(&mut self) -> Result<(), Status> {
-        let generation = self.gateway.context.access.state.generation();
-        if std::mem::replace(&mut self.judged_at, generation) != generation {
-            let is_allowed = |span: &Span| self.gateway.may_keep_watching(span);
+    /// receives no change that was made after its permission was revoked.
+    fn check_access_again(&mut self) -> Result<(), Error> {
+        let generation = self.service.authorizer.generation();
+        if std::mem::replace(&mut self.authorized_at, generation) != generation {
+            let is_allowed = |span: &Span| self.service.authorizer.may_keep_watching(&self.context, span);
             self.hub.forbid(self.stream, &is_allowed, &self.state()?);
         }
         Ok(())
     }
 
-    fn state(&self) -> Result<State, Status> {
-        self.hub.state().map_err(|fault| errors::fault(&fault))
+    fn state(&self) -> Result<State, Error> {
+        self.hub.state().map_err(Error::from)
     }
 
-    /// Brings a page of history to the hub, if one was asked for and is there. Returns whether it did.
-    fn poll_read(&mut self, task: &mut Context<'_>) -> Result<bool, Status> {
+    /// Passes a requested page of history to the hub, if it has arrived. Returns whether it did.
+    fn poll_read(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
         let Some(read) = &mut self.read else { return Ok(false) };
         let Poll::Ready((watcher, page)) = read.as_mut().poll(task) else { return Ok(false) };
         self.read = None;
@@ -174,41 +203,32 @@ impl WatchStream {
     }
 
     fn start_read(&mut self, read: PageRead) {
-        let (context, hub) = (Arc::clone(&self.gateway.context), Arc::clone(&self.hub));
-        context.metrics.watch_history_reads.add(1);
+        let (blocking, hub) = (Arc::clone(&self.service.blocking), Arc::clone(&self.hub));
+        self.service.metrics.watch_history_reads.add(1);
         self.read = Some(Box::pin(async move {
             let watcher = read.watcher;
-            let Ok(place) = Arc::clone(&context.history_reads).acquire_owned().await else {
-                return (watcher, Err(errors::stopped()));
-            };
-            let page = tokio::task::spawn_blocking(move || {
-                let page = hub.read(&read);
-                // The permit is held until the read ends, even if its client goes away, to keep the limit.
-                drop(place);
-                page.map_err(|fault| errors::fault(&fault))
-            });
-            (watcher, page.await.unwrap_or_else(|_| Err(errors::stopped())))
+            (watcher, blocking.read_history(move || Ok(hub.read(&read)?)).await.and_then(|page| page))
         }));
     }
 
     /// The next response, if there is one and nothing ends the stream.
-    fn poll(&mut self, task: &mut Context<'_>) -> Poll<Result<pb::WatchResponse, Status>> {
+    fn poll(&mut self, task: &mut Context<'_>) -> Poll<Result<pb::WatchResponse, Error>> {
         for _ in 0..ROUNDS_MAX {
             if let Some(piece) = self.pieces.pop_front() {
                 return Poll::Ready(Ok(piece));
             }
             let asked = self.poll_request(task)? | self.poll_verdict(task)?;
             let read = self.poll_read(task)?;
-            // After the page of history: it may hold changes that the client must not hear of any more.
+            // After the page of history: it may hold changes that the client may not receive any more.
             self.check_access_again()?;
             let next = self.hub.next(self.stream, task.waker()).map_err(|Stopping| errors::stopped())?;
             match next {
                 Next::Response(response) => {
                     let may_split = matches!(response.kind, ResponseKind::Events { fragment: true, .. });
-                    let header = grpc::header(&self.gateway.context, response.revision);
+                    let header = self.service.headers.at(response.revision);
                     let response = convert::watch_response(header, response);
                     if may_split {
-                        let bytes_max = self.gateway.context.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
+                        let bytes_max = self.service.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
                         self.pieces = convert::fragments(response, bytes_max);
                     } else {
                         return Poll::Ready(Ok(response));
@@ -216,10 +236,10 @@ impl WatchStream {
                 }
                 Next::Read(read) => self.start_read(read),
                 Next::Yield => break,
-                // What was just taken in may have an answer, or the next request may be there already.
+                // The input just handled may have a response, or the next request may be there already.
                 Next::Wait if asked || read => {}
                 // Users changed before this stream could be woken by it.
-                Next::Wait if self.judged_at != self.gateway.context.access.state.generation() => {}
+                Next::Wait if self.authorized_at != self.service.authorizer.generation() => {}
                 Next::Wait => return Poll::Pending,
             }
         }
@@ -237,7 +257,7 @@ impl Stream for WatchStream {
         }
         self.poll(task).map(|response| {
             self.has_ended = response.is_err();
-            Some(response)
+            Some(response.map_err(Status::from))
         })
     }
 }

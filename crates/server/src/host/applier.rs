@@ -22,7 +22,7 @@ use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::quota::StorageQuota;
-use crate::store::stores::Stores;
+use crate::store::Stores;
 use crate::watch::Publisher;
 
 /// The node thread runs no command longer than this.
@@ -121,7 +121,7 @@ impl Applier {
 
     /// Makes a received snapshot the group's state.
     pub(crate) fn install(&self, group: GroupId, id: SnapshotId, built: Built) -> Result<(), Fault> {
-        let store = self.dependencies.stores.of(group);
+        let store = self.dependencies.stores.of(group)?;
         let mut machines = self.machines.locked();
         self.dependencies.stores.engine().install(built)?;
         let machine = Machine::open(&**store)?;
@@ -181,7 +181,7 @@ impl Applier {
         let Decided { group, commands, mark, since } = decided;
         let machine = machines.get_mut(&group).expect("every group has a machine");
         let stores = &self.dependencies.stores;
-        let store = stores.of(group);
+        let store = stores.of(group)?;
         let started = Instant::now();
         let count = commands.len();
         let command_bytes: usize = commands.iter().map(|task| task.payload.len()).sum();

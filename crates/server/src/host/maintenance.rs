@@ -17,7 +17,7 @@ use crate::metrics::Metrics;
 use crate::metrics::disks::{Places, SLOW_FLUSH};
 use crate::mutex::Locked;
 use crate::shared::quota::Sizes;
-use crate::store::stores::Stores;
+use crate::store::Stores;
 
 /// Without a wake-up, the maintenance thread looks for work this often.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -230,7 +230,7 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
 fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
     let mut lowest = None;
     for group in stores.groups(Reach::All) {
-        let Some(floor) = sweep_one(maintenance, stores.engine(), &**stores.of(group))? else { return Ok(()) };
+        let Some(floor) = sweep_one(maintenance, stores.engine(), &**stores.of(group)?)? else { return Ok(()) };
         lowest = Some(lowest.map_or(floor, |lowest: Revision| lowest.min(floor)));
     }
     maintenance.swept.send_replace(lowest.expect("there is a partition"));

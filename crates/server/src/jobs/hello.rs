@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::sinew::v1 as pb;
 use base::Revision;
 use jobs::crews::CREWS_MAX;
-use jobs::keys::{self, Entry, State};
+use jobs::keys::{Entry, State};
 use jobs::record::{Committed, split_body};
-use jobs::{Known, Place, Run, schedule, txn};
+use jobs::{Known, Place, Run, keys, schedule, txn};
 use mvcc::{KeyValue, OpOutcome, OpResult};
-use tonic::{Code, Status};
 
+use super::client::Client;
 use super::{find, get, range};
-use crate::request::Gateway;
+use crate::errors::{Denial, Error};
 use crate::shared::key_waits::On;
 
 /// Runs that one read asks about; each may have a result of a megabyte.
@@ -32,27 +32,27 @@ pub(super) enum Fate {
 pub(super) type Fates = BTreeMap<(u32, Revision), Fate>;
 
 /// The jobs of these names, or those of the schedule of this name.
-pub(super) async fn jobs(gateway: &Gateway, names: &str) -> Result<Vec<Known>, Status> {
+pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<Known>, Error> {
     let mut jobs = Vec::new();
     for name in names.split(',').collect::<BTreeSet<_>>() {
-        match find(gateway, name).await {
-            Err(none) if none.code() == Code::NotFound && name == names => {
-                jobs = scheduled(gateway, name).await?.ok_or(none)?;
+        match find(client, name).await {
+            Err(none @ Error::Denied(Denial::NotFound(_))) if name == names => {
+                jobs = scheduled(client, name).await?.ok_or(none)?;
             }
             found => jobs.push(found?),
         }
     }
     if jobs.iter().map(|known| known.places().len()).sum::<usize>() > CREWS_MAX {
-        return Err(Status::invalid_argument(format!("a worker works for at most {CREWS_MAX} jobs, or their lanes")));
+        return Err(Error::invalid(format!("a worker works for at most {CREWS_MAX} jobs, or their lanes")));
     }
     Ok(jobs)
 }
 
 /// Waits until a schedule has unfinished jobs; none if there is no such schedule.
-async fn scheduled(gateway: &Gateway, name: &str) -> Result<Option<Vec<Known>>, Status> {
-    let wait = gateway.context.key_waits.register(On::Prefix(keys::definitions()))?;
-    while get(gateway, keys::schedule(name)).await?.is_some() {
-        let jobs = schedule::unfinished(name, &range(gateway, schedule::jobs_of(name)).await?);
+async fn scheduled(client: &Client, name: &str) -> Result<Option<Vec<Known>>, Error> {
+    let wait = client.wait_for(On::Prefix(keys::definitions()))?;
+    while get(client, keys::schedule(name)).await?.is_some() {
+        let jobs = schedule::unfinished(name, &range(client, schedule::jobs_of(name)).await?);
         if !jobs.is_empty() {
             return Ok(Some(jobs));
         }
@@ -62,11 +62,11 @@ async fn scheduled(gateway: &Gateway, name: &str) -> Result<Option<Vec<Known>>, 
 }
 
 /// What has become of these runs, each of one of the jobs.
-pub(super) async fn fates(gateway: &Gateway, jobs: &[Known], held: &[pb::Run]) -> Result<Fates, Status> {
+pub(super) async fn fates(client: &Client, jobs: &[Known], held: &[pb::Run]) -> Result<Fates, Error> {
     let mut fates: Fates = held.iter().map(|run| ((run.task, Revision(run.token)), Fate::Lost)).collect();
     for known in jobs {
         for runs in held.chunks(READ_RUNS_MAX) {
-            for (run, fate) in read(gateway, known, runs).await? {
+            for (run, fate) in read(client, known, runs).await? {
                 fates.entry(run).and_modify(|named| *named = fate);
             }
         }
@@ -75,11 +75,11 @@ pub(super) async fn fates(gateway: &Gateway, jobs: &[Known], held: &[pb::Run]) -
 }
 
 /// The stored runs of the same tasks as `runs`, whatever their tokens.
-async fn read(gateway: &Gateway, known: &Known, runs: &[pb::Run]) -> Result<Fates, Status> {
+async fn read(client: &Client, known: &Known, runs: &[pb::Run]) -> Result<Fates, Error> {
     let reads = |run: &pb::Run| {
         [State::Running, State::Committed].map(|state| txn::get(known.place_of(run.task).state(&state, run.task)))
     };
-    let (_, result) = gateway.txn(txn::always(runs.iter().flat_map(reads).collect())).await?;
+    let (_, result) = client.txn(txn::always(runs.iter().flat_map(reads).collect())).await?;
     let fate = |response: OpOutcome| match response.result {
         OpResult::Range(found) => fate_in(known, found.kvs.first()?),
         OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,

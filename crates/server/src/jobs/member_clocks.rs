@@ -10,9 +10,10 @@ use jobs::Clock;
 use tokio::task::JoinSet;
 
 use crate::clock::{self, unix_ms};
-use crate::request::other_member::OtherMember;
-use crate::request::{Context, Gateway};
-use crate::shared::node_status::votes;
+use crate::request::{Peers, RequestPath};
+use crate::shared::member_list::MemberList;
+use crate::shared::node_status::{NodeStatus, votes};
+use crate::state::MemberState;
 
 /// How long the result of a comparison is used.
 const GOOD_FOR: Duration = Duration::from_secs(30);
@@ -21,28 +22,39 @@ const AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// A member that does not answer in this time is left out.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The last comparison.
-#[derive(Default)]
+/// The last comparison of the members' clocks.
 pub(super) struct MemberClocks {
+    peers: Arc<Peers>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
     clock: Option<Clock>,
     /// When to compare again.
     next: Option<Instant>,
 }
 
 impl MemberClocks {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            peers: Arc::clone(&path.peers),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            clock: None,
+            next: None,
+        }
+    }
+
     /// The time that most members agree on, refreshed periodically; `None` until enough of them have answered.
-    pub(super) async fn current(&mut self, gateway: &Gateway) -> Option<Clock> {
-        let context = &gateway.context;
-        let me = context.member_list.me().id;
-        let voters = || context.member_list.members().into_iter().map(|member| member.id);
-        let voters: Vec<NodeId> = context.node_status.look(|status| voters().filter(|id| votes(status, *id)).collect());
+    pub(super) async fn current(&mut self) -> Option<Clock> {
+        let me = self.member_list.me().id;
+        let voters = || self.member_list.members().into_iter().map(|member| member.id);
+        let voters: Vec<NodeId> = self.node_status.look(|status| voters().filter(|id| votes(status, *id)).collect());
         // A single voter skips the cache, so that it follows a change of its clock at once.
         if voters.len() > 1 && self.next.is_some_and(|next| clock::now() < next) {
             return self.clock;
         }
         let mut asking = JoinSet::new();
         for id in voters.iter().copied().filter(|id| *id != me) {
-            asking.spawn(tokio::time::timeout(ASK_TIMEOUT, ahead_ms(Arc::clone(context), id)));
+            asking.spawn(tokio::time::timeout(ASK_TIMEOUT, ahead_ms(Arc::clone(&self.peers), id)));
         }
         let answers = asking.join_all().await;
         let ahead: Vec<i64> = answers.into_iter().filter_map(|answer| answer.ok()?).collect();
@@ -56,10 +68,10 @@ impl MemberClocks {
 }
 
 /// How much the clock of a member is ahead of this one's; none if it does not say.
-async fn ahead_ms(context: Arc<Context>, id: NodeId) -> Option<i64> {
-    let mut member = OtherMember::reach(&context, id).await.ok()?;
+async fn ahead_ms(peers: Arc<Peers>, id: NodeId) -> Option<i64> {
+    let mut member = peers.connect(id).await.ok()?;
     let (before, asked) = (unix_ms(), clock::now());
-    let answer: ClockResponse = member.ask("/sinew.v1.Members/Clock", ClockRequest {}).await.ok()?;
+    let answer: ClockResponse = member.call("/sinew.v1.Members/Clock", ClockRequest {}).await.ok()?;
     // Assume that the member read its clock halfway through the round trip.
     let halfway = u64::try_from(clock::now().since(asked).as_millis() / 2).unwrap_or(0);
     i64::try_from(i128::from(answer.unix_ms) - i128::from(before + halfway)).ok()

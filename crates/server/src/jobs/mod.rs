@@ -6,14 +6,16 @@
 //!
 //! ```text
 //! service ── the gRPC methods
-//!   submit, answers ── submission of tasks; progress and results
+//!   submit, responses ── submission of tasks; progress and results
 //!   hello ── the jobs and runs that a worker names when it connects
-//!   crew_host ── the workers of one job on one client thread: carries out the effects of `jobs::Crew`
+//!   worker_pool ── the workers of one job on one client thread: carries out the effects of `jobs::Crew`
 //!   session ── the lease under which a crew holds its tasks, while it has any
-//! keeper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
+//! reaper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
 //!   member_clocks ── the time that most members agree on
+//! client ── access to the store on behalf of one caller
 //! ```
 
+mod client;
 mod hello;
 mod member_clocks;
 pub(crate) mod reaper;
@@ -28,21 +30,20 @@ pub(crate) use service::JobsService;
 use base::Revision;
 use bytes::Bytes;
 use jobs::{Answer, Damaged, Known, keys, txn};
-use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
-use tonic::{Code, Status};
+use mvcc::{KeyValue, Op, OpResult, RangeRequest, Reject, Txn, TxnResult};
 
-use crate::clock::unix_ms;
-use crate::request::Gateway;
+use crate::errors::{self, Denial, Error};
+use client::Client;
 
 /// Sends a transaction once.
-async fn send(gateway: &Gateway, txn: Txn) -> Answer {
-    answer_of(gateway.txn(txn).await)
+async fn send(client: &Client, txn: Txn) -> Answer {
+    answer_of(client.txn(txn).await)
 }
 
-fn answer_of(told: Result<(Revision, TxnResult), Status>) -> Answer {
+fn answer_of(told: Result<(Revision, TxnResult), Error>) -> Answer {
     match told {
         Ok((revision, result)) => Answer::Done(revision, result),
-        Err(status) if is_lasting(&status) => Answer::Refused(status.message().to_owned()),
+        Err(status) if is_lasting(&status) => Answer::Refused(status.to_string()),
         Err(status) => {
             tracing::debug!(%status, "a step of a job was not answered");
             Answer::Unknown
@@ -51,41 +52,37 @@ fn answer_of(told: Result<(Revision, TxnResult), Status>) -> Answer {
 }
 
 /// Whether a request would be refused again.
-fn is_lasting(status: &Status) -> bool {
-    let codes = [
-        Code::InvalidArgument,
-        Code::PermissionDenied,
-        Code::FailedPrecondition,
-        Code::NotFound,
-        Code::OutOfRange,
-        Code::Unauthenticated,
-    ];
-    codes.contains(&status.code())
-}
-
-/// A job by its name.
-async fn find(gateway: &Gateway, name: &str) -> Result<Known, Status> {
-    match get(gateway, keys::job(name)).await?.as_ref().map(Known::read) {
-        Some(Ok(known)) => Ok(known),
-        Some(Err(damaged)) => Err(data_loss(&damaged)),
-        None => Err(Status::not_found(format!("there is no job {name:?}"))),
+fn is_lasting(error: &Error) -> bool {
+    match error {
+        Error::Rejected(Reject::NoSpace) | Error::Denied(Denial::Exhausted(_)) => false,
+        Error::Rejected(_) | Error::Denied(_) | Error::ResponseDropped(_) => true,
+        Error::NotDone(_) | Error::Unknown(_) | Error::Fault(_) | Error::Internal(_) | Error::Foreign(_) => false,
     }
 }
 
-fn data_loss(damaged: &Damaged) -> Status {
-    Status::data_loss(damaged.to_string())
+/// A job by its name.
+async fn find(client: &Client, name: &str) -> Result<Known, Error> {
+    match get(client, keys::job(name)).await?.as_ref().map(Known::read) {
+        Some(Ok(known)) => Ok(known),
+        Some(Err(damaged)) => Err(data_loss(&damaged)),
+        None => Err(Error::not_found(format!("there is no job {name:?}"))),
+    }
+}
+
+fn data_loss(damaged: &Damaged) -> Error {
+    Error::damaged(damaged.to_string())
 }
 
 /// Reads a key.
-async fn get(gateway: &Gateway, key: Bytes) -> Result<Option<KeyValue>, Status> {
-    Ok(range(gateway, RangeRequest { key, ..RangeRequest::default() }).await?.pop())
+async fn get(client: &Client, key: Bytes) -> Result<Option<KeyValue>, Error> {
+    Ok(range(client, RangeRequest { key, ..RangeRequest::default() }).await?.pop())
 }
 
 /// Reads a range.
-async fn range(gateway: &Gateway, request: RangeRequest) -> Result<Vec<KeyValue>, Status> {
-    let (_, result) = gateway.txn(txn::always(vec![Op::Range(request)])).await?;
+async fn range(client: &Client, request: RangeRequest) -> Result<Vec<KeyValue>, Error> {
+    let (_, result) = client.txn(txn::always(vec![Op::Range(request)])).await?;
     match result.responses.into_iter().next().map(|response| response.result) {
         Some(OpResult::Range(range)) => Ok(range.kvs),
-        _ => Err(Status::internal("a read was answered like something else")),
+        _ => Err(errors::mismatched_response()),
     }
 }

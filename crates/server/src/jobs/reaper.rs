@@ -1,30 +1,31 @@
 //! Housekeeping of all jobs; runs on the leader.
 //!
-//! Invariant: the keeper holds no essential state. A new leader goes on with what it reads, and two that lead for a
+//! Invariant: the reaper holds no essential state. A new leader goes on with what it reads, and two that lead for a
 //! moment do no harm. Where there are no jobs it reads one key a second from its own state, and writes nothing. It uses
 //! the time that most members agree on.
 //!
 //! It acts as root on definitions that users write. All its steps stay below `sinew-jobs/`; the one read elsewhere, of
 //! the keys that a schedule makes tasks of, has to pass [`check_listing`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Prng, Revision};
 use bytes::Bytes;
 use jobs::job::{List, Loaded};
-use jobs::schedule::{self, Planned};
-use jobs::{Answer, Clock, JobState, Known, Place, Task, input, job, keeper, keys, txn};
+use jobs::schedule::Planned;
+use jobs::{Answer, Clock, JobState, Known, Place, Task, input, job, keeper, keys, schedule, txn};
 use mvcc::{KeyValue, RangeRequest, Right, Span, User};
-use placement::Reach;
 use tokio::sync::watch;
-use tonic::{Code, Status};
 use tracing::{info, warn};
 
+use super::client::{Backend, Client};
 use super::member_clocks::MemberClocks;
-use super::{data_loss, get, range, send, unix_ms};
-use crate::clock;
-use crate::errors;
-use crate::request::Gateway;
+use super::{data_loss, get, range, send};
+use crate::clock::{self, unix_ms};
+use crate::errors::{Denial, Error};
+use crate::request::{Context, RequestPath};
+use crate::state::MemberState;
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -35,11 +36,17 @@ const TASK_BYTES_MAX: usize = 1_000_000;
 /// With authentication enabled, schedules may list the keys that this role may read.
 const SCHEDULES_ROLE: &str = "sinew-schedules";
 
-/// Runs until `stop` changes.
-pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
-    let me = gateway.context.member_list.me().id;
+/// Returns the task that does the housekeeping until `stop` changes.
+pub(crate) fn task(
+    state: &MemberState,
+    path: &RequestPath,
+    stop: watch::Receiver<bool>,
+) -> impl Future<Output = ()> + use<> {
+    run(Client::new(Arc::new(Backend::new(state, path)), Context::MEMBER), MemberClocks::new(state, path), stop)
+}
+
+async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver<bool>) {
     let mut prng = Prng::new(unix_ms());
-    let mut clocks = MemberClocks::default();
     // A problem is logged once, not in every round.
     let mut complaint = String::new();
     loop {
@@ -47,16 +54,16 @@ pub(crate) async fn run(gateway: Gateway, mut stop: watch::Receiver<bool>) {
             () = tokio::time::sleep(INTERVAL) => {}
             _ = stop.changed() => return,
         }
-        if !gateway.context.node_status.look(|status| status.leader == Some(me)) {
+        if client.leader() != Some(client.member()) {
             continue;
         }
         let found = tokio::select! {
-            found = round(&gateway, &mut clocks, &mut prng) => found,
+            found = round(&client, &mut clocks, &mut prng) => found,
             _ = stop.changed() => return,
         };
         let found = match found {
             Ok(problems) => problems.join("; "),
-            Err(status) => status.message().to_owned(),
+            Err(status) => status.to_string(),
         };
         if found != complaint && !found.is_empty() {
             warn!(problem = found, "some jobs cannot be looked after");
@@ -70,61 +77,58 @@ fn now(time: Clock) -> u64 {
 }
 
 /// A serializable read. Stale data is harmless, since the store checks each step's guard.
-async fn local(gateway: &Gateway, prefix: Bytes) -> Result<Vec<KeyValue>, Status> {
-    range(gateway, RangeRequest { serializable: true, ..txn::first_of(prefix, 0) }).await
+async fn local(client: &Client, prefix: Bytes) -> Result<Vec<KeyValue>, Error> {
+    range(client, RangeRequest { serializable: true, ..txn::first_of(prefix, 0) }).await
 }
 
 /// One round for all jobs and schedules. Returns what is wrong with some of them.
-async fn round(gateway: &Gateway, clocks: &mut MemberClocks, prng: &mut Prng) -> Result<Vec<String>, Status> {
+async fn round(client: &Client, clocks: &mut MemberClocks, prng: &mut Prng) -> Result<Vec<String>, Error> {
     let any = RangeRequest { limit: 1, keys_only: true, ..txn::first_of(Bytes::from_static(keys::ROOT.as_bytes()), 1) };
-    let view = gateway.context.stores.latest(Reach::All).map_err(|fault| errors::fault(&fault))?;
-    let any = mvcc::range(&*view, &any).map_err(|error| crate::request::read_error(&error))?;
-    drop(view);
-    if any.result.kvs.is_empty() {
+    if client.range_unchecked(&any)?.result.kvs.is_empty() {
         return Ok(Vec::new());
     }
-    let Some(time) = clocks.current(gateway).await else {
+    let Some(time) = clocks.current().await else {
         return Ok(vec!["too few members say what time it is, so jobs wait".to_owned()]);
     };
-    let (jobs, damaged) = keeper::listed(&local(gateway, keys::jobs()).await?);
+    let (jobs, damaged) = keeper::listed(&local(client, keys::jobs()).await?);
     let mut problems: Vec<String> = damaged.iter().map(ToString::to_string).chain(time.complaint()).collect();
     for known in jobs.values() {
         let kept = match (known.job.state, &known.job.schedule) {
-            (JobState::Loading, Some(name)) => load(gateway, known, name, time).await,
-            _ if keeper::may_need(known, now(time)) => keep(gateway, known.clone(), &jobs, time, prng).await,
+            (JobState::Loading, Some(name)) => load(client, known, name, time).await,
+            _ if keeper::may_need(known, now(time)) => keep(client, known.clone(), &jobs, time, prng).await,
             _ => Ok(()),
         };
-        problems.extend(kept.err().map(|status| format!("job {}: {}", known.name, status.message())));
+        problems.extend(kept.err().map(|error| format!("job {}: {error}", known.name)));
     }
-    let (schedules, damaged) = schedule::read(&local(gateway, keys::schedules()).await?);
+    let (schedules, damaged) = schedule::read(&local(client, keys::schedules()).await?);
     problems.extend(damaged.iter().map(ToString::to_string));
     for planned in &schedules {
-        problems.extend(fire(gateway, planned, &jobs, time).await.err());
+        problems.extend(fire(client, planned, &jobs, time).await.err());
     }
     Ok(problems)
 }
 
 /// Takes steps for one job as long as there are any.
 async fn keep(
-    gateway: &Gateway,
+    client: &Client,
     mut known: Known,
     jobs: &keeper::Jobs,
     time: Clock,
     prng: &mut Prng,
-) -> Result<(), Status> {
+) -> Result<(), Error> {
     for _ in 0..IN_A_ROW {
-        let (_, result) = gateway.txn(keeper::look(&known, prng)).await?;
+        let (_, result) = client.txn(keeper::look(&known, prng)).await?;
         let steps = keeper::steps(&known, jobs, result, now(time), prng);
         let steps = steps.map_err(|damaged| data_loss(&damaged))?;
         if steps.is_empty() {
             break;
         }
         for step in steps {
-            if let Answer::Refused(reason) = send(gateway, step).await {
-                return Err(Status::internal(reason));
+            if let Answer::Refused(reason) = send(client, step).await {
+                return Err(Error::internal(reason));
             }
         }
-        let Some(found) = get(gateway, keys::job(&known.name)).await? else { break };
+        let Some(found) = get(client, keys::job(&known.name)).await? else { break };
         let state = known.job.state;
         known = Known::read(&found).map_err(|damaged| data_loss(&damaged))?;
         if known.job.state != state {
@@ -138,12 +142,12 @@ async fn keep(
 }
 
 /// Creates a schedule's next job if it is due.
-async fn fire(gateway: &Gateway, planned: &Planned, jobs: &keeper::Jobs, time: Clock) -> Result<(), String> {
+async fn fire(client: &Client, planned: &Planned, jobs: &keeper::Jobs, time: Clock) -> Result<(), String> {
     let running = planned.running.as_ref().and_then(|name| jobs.get(name));
     let step = planned.tick(running, now(time));
     let step = step.map_err(|error| format!("schedule {}: {error}", planned.name))?;
     if let Some(step) = step
-        && let Answer::Refused(reason) = send(gateway, step).await
+        && let Answer::Refused(reason) = send(client, step).await
     {
         return Err(format!("schedule {}: {reason}", planned.name));
     }
@@ -151,43 +155,42 @@ async fn fire(gateway: &Gateway, planned: &Planned, jobs: &keeper::Jobs, time: C
 }
 
 /// Writes the tasks of a job that a schedule has made, from where an earlier leader stopped.
-async fn load(gateway: &Gateway, known: &Known, schedule: &str, time: Clock) -> Result<(), Status> {
-    let Some(found) = get(gateway, keys::job(&known.name)).await? else { return Ok(()) };
-    let (tasks, list) = match admitted(gateway, known, schedule, found.create_revision).await {
+async fn load(client: &Client, known: &Known, schedule: &str, time: Clock) -> Result<(), Error> {
+    let Some(found) = get(client, keys::job(&known.name)).await? else { return Ok(()) };
+    let (tasks, list) = match admitted(client, known, schedule, found.create_revision).await {
         // A job that stayed loading would hold up its schedule, and say why only in the log.
-        Err(refusal) if refusal.code() == Code::FailedPrecondition => {
-            return gateway.txn(job::cancel(known, refusal.message(), false, now(time))).await.map(drop);
+        Err(Error::Denied(Denial::Precondition(reason))) => {
+            return client.txn(job::cancel(known, &reason, false, now(time))).await.map(drop);
         }
         admitted => admitted?,
     };
     // The job was created before its tasks were counted, so it has one lane.
     for place in known.places() {
-        write(gateway, &place, &tasks).await?;
+        write(client, &place, &tasks).await?;
     }
     let job = known.job.clone().with(&list);
     let known = Known { job, changed: found.mod_revision, ..known.clone() };
     info!(job = known.name, tasks = tasks.len(), "a schedule has made a job");
-    match send(gateway, job::loaded(&known, now(time))).await {
-        Answer::Refused(reason) => Err(Status::internal(reason)),
+    match send(client, job::loaded(&known, now(time))).await {
+        Answer::Refused(reason) => Err(Error::internal(reason)),
         Answer::Done(..) | Answer::Unknown => Ok(()),
     }
 }
 
-/// The tasks of a scheduled job, or `FailedPrecondition` if permissions or the quota forbid them.
-async fn admitted(gateway: &Gateway, known: &Known, schedule: &str, at: Revision) -> Result<(Vec<Task>, List), Status> {
-    let tasks = tasks(gateway, schedule, at).await?;
+/// The tasks of a scheduled job, or [`Denial::Precondition`] if permissions or the quota forbid them.
+async fn admitted(client: &Client, known: &Known, schedule: &str, at: Revision) -> Result<(Vec<Task>, List), Error> {
+    let tasks = tasks(client, schedule, at).await?;
     let list = List::of(&tasks);
-    if get(gateway, known.place_of(0).load()).await?.is_none() {
-        let quota = u64::try_from(gateway.context.quota.quota_for_etcd()).unwrap_or(0);
-        list.check_room(0, gateway.context.stored_bytes(), quota).map_err(Status::failed_precondition)?;
+    if get(client, known.place_of(0).load()).await?.is_none() {
+        list.check_room(0, client.stored_bytes(), client.quota_bytes()).map_err(Error::precondition)?;
     }
     Ok((tasks, list))
 }
 
 /// Whether a schedule may list the keys below `prefix`. A schedule is an ordinary key, so its author is unknown.
-fn check_listing(gateway: &Gateway, prefix: &str) -> Result<(), String> {
+fn check_listing(client: &Client, prefix: &str) -> Result<(), String> {
     keys::check_prefix(prefix)?;
-    let (_, auth) = gateway.context.access.state.get();
+    let auth = client.auth();
     let schedules = User { roles: [SCHEDULES_ROLE.to_owned()].into(), ..User::default() };
     let first = Bytes::from(prefix.to_owned());
     match !auth.is_enabled() || auth.may(&schedules, Right::Read, &Span::new(&first, &txn::end_of(&first))) {
@@ -197,33 +200,33 @@ fn check_listing(gateway: &Gateway, prefix: &str) -> Result<(), String> {
 }
 
 /// Writes the tasks of a lane that are not there yet.
-async fn write(gateway: &Gateway, place: &Place, tasks: &[Task]) -> Result<(), Status> {
+async fn write(client: &Client, place: &Place, tasks: &[Task]) -> Result<(), Error> {
     loop {
-        let loaded = Loaded::read(get(gateway, place.load()).await?.as_ref(), 0);
+        let loaded = Loaded::read(get(client, place.load()).await?.as_ref(), 0);
         let loaded = loaded.map_err(|damaged| data_loss(&damaged))?;
         let Some(rest) = tasks.get(loaded.next as usize..).filter(|rest| !rest.is_empty()) else { return Ok(()) };
-        match send(gateway, job::load(place, &loaded, &rest[..job::chunk(rest)], None)).await {
-            Answer::Refused(reason) => return Err(Status::internal(reason)),
-            Answer::Unknown => return Err(Status::unavailable("the tasks could not be written yet")),
+        match send(client, job::load(place, &loaded, &rest[..job::chunk(rest)], None)).await {
+            Answer::Refused(reason) => return Err(Error::internal(reason)),
+            Answer::Unknown => return Err(Error::unavailable("the tasks could not be written yet")),
             Answer::Done(..) => {}
         }
     }
 }
 
 /// The tasks of a schedule as they were when its job was made: the same for every leader that loads them.
-async fn tasks(gateway: &Gateway, schedule: &str, at: Revision) -> Result<Vec<Task>, Status> {
+async fn tasks(client: &Client, schedule: &str, at: Revision) -> Result<Vec<Task>, Error> {
     let request = RangeRequest { key: keys::schedule(schedule), revision: at, ..RangeRequest::default() };
-    let (planned, _) = schedule::read(&range(gateway, request).await?);
+    let (planned, _) = schedule::read(&range(client, request).await?);
     let Some(planned) = planned.into_iter().next() else {
-        return Err(Status::not_found("its schedule is gone: cancel it, or remove it"));
+        return Err(Error::not_found("its schedule is gone: cancel it, or remove it"));
     };
     let Some(prefix) = &planned.schedule.from_keys else {
         let tasks = input::read(&planned.tasks, TASK_BYTES_MAX);
-        return tasks.map_err(|errors| Status::data_loss(errors.join("; ")));
+        return tasks.map_err(|errors| Error::damaged(errors.join("; ")));
     };
-    check_listing(gateway, prefix).map_err(Status::failed_precondition)?;
+    check_listing(client, prefix).map_err(Error::precondition)?;
     let request = RangeRequest { keys_only: true, revision: at, ..txn::first_of(prefix.clone().into(), 0) };
-    let keys = range(gateway, request).await?;
+    let keys = range(client, request).await?;
     let target = |kv: KeyValue| String::from_utf8(kv.key.to_vec()).ok();
     // A key that is no text cannot be named by a task.
     Ok(keys.into_iter().filter_map(target).map(|key| Task { target: Some(key), ..Task::default() }).collect())

@@ -4,15 +4,15 @@
 
 use api::sinew::v1 as pb;
 use base::Revision;
-use jobs::keys::{self, Entry, Group};
+use jobs::keys::{Entry, Group};
 use jobs::record::{Committed, Past, decode, split_body};
-use jobs::{Counts, JobState, Known, Place, Task, count, keeper, txn};
+use jobs::{Counts, JobState, Known, Place, Task, count, keeper, keys, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult};
 use tokio::sync::mpsc;
-use tonic::Status;
 
+use super::client::Client;
 use super::{data_loss, find};
-use crate::request::Gateway;
+use crate::errors::{self, Denial, Error};
 use crate::shared::key_waits::On;
 
 /// Results read at a time: each may have a megabyte.
@@ -21,11 +21,11 @@ const PAGE: usize = 32;
 pub(super) const RESULTS_MAX: usize = 2 * PAGE;
 
 /// The progress of a job.
-pub(super) async fn progress(gateway: &Gateway, name: &str) -> Result<pb::ProgressResponse, Status> {
-    let known = find(gateway, name).await?;
+pub(super) async fn progress(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
+    let known = find(client, name).await?;
     let mut reads = count::request(&known);
     reads.success.push(txn::get(keys::job(&known.name)));
-    let (revision, mut result) = gateway.txn(reads).await?;
+    let (revision, mut result) = client.txn(reads).await?;
     let last = result.responses.pop().map(|response| response.result);
     let known = match last {
         Some(OpResult::Range(range)) => range.kvs.first().and_then(|kv| Known::read(kv).ok()).unwrap_or(known),
@@ -35,18 +35,18 @@ pub(super) async fn progress(gateway: &Gateway, name: &str) -> Result<pb::Progre
 }
 
 /// Waits until a job has ended, and returns its final progress.
-pub(super) async fn end(gateway: &Gateway, name: &str) -> Result<pb::ProgressResponse, Status> {
+pub(super) async fn end(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
     // Registered before the job is read, so that no change is missed.
-    let wait = gateway.context.key_waits.register(On::Key(keys::job(name)))?;
-    while find(gateway, name).await?.job.state != JobState::Ended {
+    let wait = client.wait_for(On::Key(keys::job(name)))?;
+    while find(client, name).await?.job.state != JobState::Ended {
         wait.changed().await;
     }
-    progress(gateway, name).await
+    progress(client, name).await
 }
 
 /// The progress of all jobs.
-pub(super) async fn list(gateway: &Gateway) -> Result<Vec<pb::ProgressResponse>, Status> {
-    let (revision, definitions) = range(gateway, keeper::list()).await?;
+pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, Error> {
+    let (revision, definitions) = range(client, keeper::list()).await?;
     let (jobs, damaged) = keeper::listed(&definitions.kvs);
     if let Some(damaged) = damaged.first() {
         return Err(data_loss(damaged));
@@ -55,12 +55,12 @@ pub(super) async fn list(gateway: &Gateway) -> Result<Vec<pb::ProgressResponse>,
     for known in jobs.values() {
         let told = match known.job.report.filter(|_| known.job.state == JobState::Ended) {
             Some(counts) => Ok(told(known, revision, counts)),
-            None => progress(gateway, &known.name).await,
+            None => progress(client, &known.name).await,
         };
         match told {
             Ok(told) => all.push(told),
             // The job was removed meanwhile.
-            Err(status) if status.code() == tonic::Code::NotFound => {}
+            Err(Error::Denied(Denial::NotFound(_))) => {}
             Err(status) => return Err(status),
         }
     }
@@ -90,33 +90,33 @@ pub(super) fn state(known: &Known) -> String {
     text.expect("a state is written as a text")
 }
 
-async fn range(gateway: &Gateway, request: RangeRequest) -> Result<(Revision, RangeResult), Status> {
-    let (revision, result) = gateway.txn(txn::always(vec![Op::Range(request)])).await?;
+async fn range(client: &Client, request: RangeRequest) -> Result<(Revision, RangeResult), Error> {
+    let (revision, result) = client.txn(txn::always(vec![Op::Range(request)])).await?;
     match result.responses.into_iter().next().map(|response| response.result) {
         Some(OpResult::Range(range)) => Ok((revision, range)),
-        _ => Err(Status::internal("a read was answered like something else")),
+        _ => Err(errors::mismatched_response()),
     }
 }
 
 /// Streams the results of a job's tasks, or their errors if `failed`, while the client listens.
 pub(super) async fn send_results(
-    gateway: &Gateway,
+    client: &Client,
     known: &Known,
     failed: bool,
-    results: &mpsc::Sender<Result<pb::ResultsResponse, Status>>,
-) -> Result<(), Status> {
+    results: &mpsc::Sender<Result<pb::ResultsResponse, tonic::Status>>,
+) -> Result<(), Error> {
     let mut revision = Revision(0);
     // Reading lane by lane yields the tasks in order.
     for place in known.places() {
         let group = if failed { Group::Failed } else { Group::Committed };
         let mut request = RangeRequest { revision, ..txn::first_of(place.group(group), PAGE) };
         loop {
-            let (read, page) = range(gateway, request.clone()).await?;
+            let (read, page) = range(client, request.clone()).await?;
             if revision == Revision(0) {
                 revision = read;
             }
             let last = page.kvs.last().map(|kv| kv.key.clone()).filter(|_| page.more);
-            for result in page_of_results(gateway, &place, page.kvs, failed).await? {
+            for result in page_of_results(client, &place, page.kvs, failed).await? {
                 if results.send(Ok(result)).await.is_err() {
                     return Ok(());
                 }
@@ -129,11 +129,11 @@ pub(super) async fn send_results(
 }
 
 async fn page_of_results(
-    gateway: &Gateway,
+    client: &Client,
     place: &Place,
     kvs: Vec<KeyValue>,
     failed: bool,
-) -> Result<Vec<pb::ResultsResponse>, Status> {
+) -> Result<Vec<pb::ResultsResponse>, Error> {
     let index = |kv: &KeyValue| match place.read(&kv.key) {
         Some(Entry::State(_, index)) => Some(index),
         _ => None,
@@ -144,7 +144,7 @@ async fn page_of_results(
     }
     // Tasks never change, so the latest ones are right.
     let tasks = found.iter().map(|(index, _)| txn::get(place.task(*index))).collect();
-    let (_, tasks) = gateway.txn(txn::always(tasks)).await?;
+    let (_, tasks) = client.txn(txn::always(tasks)).await?;
     let mut results = Vec::with_capacity(found.len());
     for ((index, kv), response) in found.into_iter().zip(tasks.responses) {
         let task = match response.result {

@@ -17,14 +17,17 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::client::{Backend, Client};
 use super::member_clocks::MemberClocks;
 use super::submit::submit;
-use super::worker_pool::{CrewHost, Event};
-use super::{find, hello, responses, unix_ms};
+use super::worker_pool::{Event, WorkerPoolHost};
+use super::{find, hello, responses};
+use crate::clock::{self, unix_ms};
+use crate::errors::Error;
 use crate::grpc::convert;
 use crate::mutex::Locked;
-use crate::request::Gateway;
-use crate::{clock, errors};
+use crate::request::{Authorizer, RequestPath};
+use crate::state::MemberState;
 
 /// Runs that one worker may name: those under way, and as many whose report was not answered.
 const HELD_MAX: usize = 2 * ROOM_MAX;
@@ -34,33 +37,46 @@ const ANSWERS_MAX: usize = 3 * ROOM_MAX;
 /// The crews of one client thread, by user and the create revisions of their jobs.
 type Crews = Mutex<BTreeMap<(Option<String>, Vec<(String, Revision)>), mpsc::UnboundedSender<Event>>>;
 
+/// Serves `sinew.v1.Jobs`.
 pub(crate) struct JobsService {
-    gateway: Arc<Gateway>,
+    authorizer: Arc<Authorizer>,
+    backend: Arc<Backend>,
     crews: Arc<Crews>,
     clocks: tokio::sync::Mutex<MemberClocks>,
     next: AtomicU64,
 }
 
 impl JobsService {
-    pub(crate) fn new(gateway: Arc<Gateway>) -> Self {
-        Self { gateway, crews: Arc::default(), clocks: tokio::sync::Mutex::default(), next: AtomicU64::new(0) }
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            backend: Arc::new(Backend::new(state, path)),
+            crews: Arc::default(),
+            clocks: tokio::sync::Mutex::new(MemberClocks::new(state, path)),
+            next: AtomicU64::new(0),
+        }
+    }
+
+    /// A client with the permissions of the request's sender.
+    fn client<M>(&self, request: &Request<M>) -> Arc<Client> {
+        Arc::new(Client::new(Arc::clone(&self.backend), self.authorizer.context(request)))
     }
 
     /// The time that most members agree on; this member's own while too few of them have answered.
     async fn now_ms(&self) -> u64 {
-        let agreed = self.clocks.lock().await.current(&self.gateway).await;
+        let agreed = self.clocks.lock().await.current().await;
         agreed.map_or_else(unix_ms, |agreed| agreed.now_ms(clock::now()))
     }
 
     /// The crew for these jobs, which is started if there is none.
-    fn crew(&self, gateway: &Arc<Gateway>, jobs: &[Known]) -> Result<mpsc::UnboundedSender<Event>, Status> {
-        let user = gateway.identity()?.map(|identity| identity.user.to_string());
+    fn crew(&self, client: &Arc<Client>, jobs: &[Known]) -> Result<mpsc::UnboundedSender<Event>, Status> {
+        let user = client.user()?;
         let mut crews = self.crews.locked();
         crews.retain(|_, crew| !crew.is_closed());
         let names: Vec<_> = jobs.iter().map(|known| (known.name.clone(), known.created)).collect();
         let crew = crews.entry((user, names)).or_insert_with(|| {
             let (events, happened) = mpsc::unbounded_channel();
-            let host = CrewHost::new(Arc::clone(gateway), jobs, events.clone());
+            let host = WorkerPoolHost::new(Arc::clone(client), jobs, events.clone());
             tokio::spawn(host.run(happened));
             events
         });
@@ -73,7 +89,7 @@ impl pb::jobs_server::Jobs for JobsService {
     type WorkStream = Pin<Box<dyn Stream<Item = Result<pb::WorkResponse, Status>> + Send>>;
 
     async fn work(&self, request: Request<Streaming<pb::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let client = self.client(&request);
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.is);
         let Some(Is::Hello(hello)) = first else {
@@ -82,12 +98,12 @@ impl pb::jobs_server::Jobs for JobsService {
         if hello.held.len() > HELD_MAX {
             return Err(Status::invalid_argument(format!("a worker holds at most {HELD_MAX} tasks")));
         }
-        let jobs = hello::jobs(&gateway, &hello.job).await?;
-        let fates = hello::fates(&gateway, &jobs, &hello.held).await?;
-        let crew = self.crew(&gateway, &jobs)?;
+        let jobs = hello::jobs(&client, &hello.job).await?;
+        let fates = hello::fates(&client, &jobs, &hello.held).await?;
+        let crew = self.crew(&client, &jobs)?;
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (answers, stream) = mpsc::channel(ANSWERS_MAX);
-        let joined = Event::Joined(id, answers.clone(), gateway, fates);
+        let joined = Event::Joined(id, answers.clone(), client, fates);
         crew.send(joined).map_err(|_| Status::unavailable("the job has just ended for this member: try again"))?;
         tokio::spawn(async move {
             let refused = listen(id, &crew, requests).await.err();
@@ -104,35 +120,34 @@ impl pb::jobs_server::Jobs for JobsService {
         &self,
         request: Request<Streaming<pb::SubmitRequest>>,
     ) -> Result<Response<pb::SubmitResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
-        let tasks = submit(&gateway, self.now_ms().await, request.into_inner()).await?;
+        let client = self.client(&request);
+        let tasks = submit(&client, self.now_ms().await, request.into_inner()).await?;
         Ok(Response::new(pb::SubmitResponse { tasks }))
     }
 
     async fn progress(&self, request: Request<pb::ProgressRequest>) -> Result<Response<pb::ProgressResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let client = self.client(&request);
         let pb::ProgressRequest { job, wait } = request.into_inner();
-        let told =
-            if wait { responses::end(&gateway, &job).await? } else { responses::progress(&gateway, &job).await? };
+        let told = if wait { responses::end(&client, &job).await? } else { responses::progress(&client, &job).await? };
         Ok(Response::new(told))
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
-        Ok(Response::new(pb::ListResponse { jobs: responses::list(&gateway).await? }))
+        let client = self.client(&request);
+        Ok(Response::new(pb::ListResponse { jobs: responses::list(&client).await? }))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeResponse>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let client = self.client(&request);
         let request = request.into_inner();
         let control = control(&request)?;
         loop {
-            let known = find(&gateway, &request.job).await?;
+            let known = find(&client, &request.job).await?;
             let step = control.step(&known, self.now_ms().await).map_err(Status::failed_precondition)?;
             // The guard fails if the job was changed concurrently; then try again.
-            if gateway.txn(step).await?.1.succeeded {
+            if client.txn(step).await?.1.succeeded {
                 let state =
-                    find(&gateway, &request.job).await.map_or_else(|_| String::new(), |now| responses::state(&now));
+                    find(&client, &request.job).await.map_or_else(|_| String::new(), |now| responses::state(&now));
                 return Ok(Response::new(pb::ChangeResponse { state }));
             }
         }
@@ -145,14 +160,14 @@ impl pb::jobs_server::Jobs for JobsService {
     type ResultsStream = Pin<Box<dyn Stream<Item = Result<pb::ResultsResponse, Status>> + Send>>;
 
     async fn results(&self, request: Request<pb::ResultsRequest>) -> Result<Response<Self::ResultsStream>, Status> {
-        let gateway = self.gateway.for_caller(&request);
+        let client = self.client(&request);
         let pb::ResultsRequest { job, failed } = request.into_inner();
-        let known = find(&gateway, &job).await?;
+        let known = find(&client, &job).await?;
         let (results, stream) = mpsc::channel(responses::RESULTS_MAX);
         tokio::spawn(async move {
-            if let Err(status) = responses::send_results(&gateway, &known, failed, &results).await {
+            if let Err(status) = responses::send_results(&client, &known, failed, &results).await {
                 // Fails only if the client is gone.
-                let _ = results.send(Err(status)).await;
+                let _ = results.send(Err(status.into())).await;
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
@@ -222,7 +237,7 @@ fn without_run() -> Status {
 
 fn changes(compare: Vec<etcd::Compare>, success: Vec<etcd::RequestOp>) -> Result<Changes, String> {
     let txn = convert::txn_request(etcd::TxnRequest { compare, success, failure: Vec::new() });
-    let txn = txn.map_err(|bad| errors::bad_txn(&bad).message().to_owned())?;
+    let txn = txn.map_err(|bad| Error::from(bad).to_string())?;
     let changes = Changes { conditions: txn.compares, ops: txn.success };
     changes.check()?;
     Ok(changes)

@@ -5,38 +5,35 @@ use std::time::Duration;
 
 use base::LeaseId;
 use jobs::{Place, txn};
-use mvcc::{Command, LeaseGrant, LeaseRevoke};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tonic::Status;
 
-use crate::request::Gateway;
+use super::client::Client;
+use crate::errors::Error;
 
 /// How long tasks stay with a member that is gone.
 const TTL_S: i64 = 10;
 
 /// Makes a lease with the key of a session.
-pub(super) async fn open(gateway: &Gateway, place: &Place) -> Result<String, Status> {
-    let context = &gateway.context;
-    let (id, ttl_s) = (context.lease_ids.next(), TTL_S.max(context.lease_ttl_min_s));
-    gateway.propose(&Command::LeaseGrant(LeaseGrant { id, ttl_s })).await?;
+pub(super) async fn open(client: &Client, place: &Place) -> Result<String, Error> {
+    let id = client.grant(TTL_S).await?;
     let name = format!("{:x}", id.0);
-    let member = format!("{:x}", context.member_list.me().id.0);
+    let member = format!("{:x}", client.member().0);
     let put = txn::put_leased(place.session(&name), member.into(), id);
-    gateway.txn(txn::always(vec![put])).await?;
+    client.txn(txn::always(vec![put])).await?;
     Ok(name)
 }
 
 /// Renews the session with the newest worker's token, until the lease is gone or renewals fail for a whole TTL.
-pub(super) async fn keep(newest: watch::Receiver<Arc<Gateway>>, session: String) {
+pub(super) async fn keep(newest: watch::Receiver<Arc<Client>>, session: String) {
     let Some(id) = lease(&session) else { return };
     let life = Duration::from_secs(TTL_S.unsigned_abs());
     let mut renewed = Instant::now();
     while renewed.elapsed() < life {
         sleep(life / 4).await;
-        let gateway = Arc::clone(&newest.borrow());
+        let client = Arc::clone(&newest.borrow());
         let asked = Instant::now();
-        match gateway.renew(id).await {
+        match client.renew(id).await {
             Ok(Some(_)) => renewed = asked,
             Ok(None) => return,
             // Tried again: an election takes a moment.
@@ -46,9 +43,9 @@ pub(super) async fn keep(newest: watch::Receiver<Arc<Gateway>>, session: String)
 }
 
 /// Revokes the session's lease.
-pub(super) async fn close(gateway: &Gateway, session: &str) {
+pub(super) async fn close(client: &Client, session: &str) {
     let Some(id) = lease(session) else { return };
-    if let Err(status) = gateway.propose(&Command::LeaseRevoke(LeaseRevoke { id })).await {
+    if let Err(status) = client.revoke(id).await {
         tracing::debug!(%status, "the session of a crew ends by itself");
     }
 }

@@ -8,17 +8,19 @@ use base::Revision;
 use jobs::job::{List, Loaded, TASKS_MAX};
 use jobs::lanes::{LANES_MAX, Lane, spread};
 use jobs::{Answer, Job, JobState, Known, Rules, Task, input, job, keys};
-use tonic::{Code, Status, Streaming};
+use tonic::Streaming;
 
-use super::{data_loss, find, get, send, unix_ms};
-use crate::request::Gateway;
+use super::client::Client;
+use super::{data_loss, find, get, send};
+use crate::clock::unix_ms;
+use crate::errors::{Denial, Error};
 
 /// The largest task in bytes. A client that wants a lower limit must enforce it.
 const TASK_BYTES_MAX: usize = 1_000_000;
 
 /// The state of one `Submit` call.
 struct Submission<'a> {
-    gateway: &'a Gateway,
+    client: &'a Client,
     /// The job as it is stored, or as it will be created.
     known: Known,
     is_made: bool,
@@ -38,27 +40,24 @@ struct Submission<'a> {
 
 /// Takes a list of tasks. Returns how many there were.
 pub(super) async fn submit(
-    gateway: &Gateway,
+    client: &Client,
     now_ms: u64,
     mut requests: Streaming<pb::SubmitRequest>,
-) -> Result<u32, Status> {
-    let first = requests.message().await?.unwrap_or_default();
+) -> Result<u32, Error> {
+    let first = requests.message().await.map_err(Error::from_request_stream)?.unwrap_or_default();
     let Some(definition) = first.job else {
-        return Err(Status::invalid_argument("the first message says what the job is to be like"));
+        return Err(Error::invalid("the first message says what the job is to be like"));
     };
-    let mut submission = Submission::begin(gateway, &definition, now_ms).await?;
+    let mut submission = Submission::begin(client, &definition, now_ms).await?;
     let done = submission.take_all(first.tasks, requests, &definition).await;
-    if let Err(status) = &done
-        && submission.is_made
-        && [Code::InvalidArgument, Code::ResourceExhausted].contains(&status.code())
-    {
+    if submission.is_made && matches!(done, Err(Error::Denied(Denial::Invalid(_) | Denial::Exhausted(_)))) {
         // If this fails, the job is removed like every job that never gets all its tasks.
-        let _ = send(gateway, job::remove(&submission.known, now_ms)).await;
+        let _ = send(client, job::remove(&submission.known, now_ms)).await;
     }
     done
 }
 
-fn rules(definition: &pb::Definition, now_ms: u64) -> Result<Rules, Status> {
+fn rules(definition: &pb::Definition, now_ms: u64) -> Result<Rules, Error> {
     let given = definition.clone();
     let usual = Rules::default();
     let or = |given: u32, usual| if given == 0 { usual } else { given };
@@ -75,25 +74,25 @@ fn rules(definition: &pb::Definition, now_ms: u64) -> Result<Rules, Status> {
         after_any: given.after_any,
         share: or(given.share, usual.share),
     };
-    rules.check().map_err(Status::invalid_argument)?;
+    rules.check().map_err(Error::invalid)?;
     Ok(rules)
 }
 
-fn lanes(definition: &pb::Definition) -> Result<Vec<Lane>, Status> {
+fn lanes(definition: &pb::Definition) -> Result<Vec<Lane>, Error> {
     let count = definition.lanes as usize;
     if !definition.beside.is_empty() {
         return match count {
             0 | 1 => Ok(vec![Lane { name: keys::lane_beside(&definition.beside), from: 0 }]),
-            _ => Err(Status::invalid_argument("a job lies beside a directory or in several lanes, not both")),
+            _ => Err(Error::invalid("a job lies beside a directory or in several lanes, not both")),
         };
     }
     if count > LANES_MAX || definition.limit > 0 && count > definition.limit as usize {
-        return Err(Status::invalid_argument(format!(
+        return Err(Error::invalid(format!(
             "{count} lanes are too many: a job has at most {LANES_MAX}, and not more than its limit"
         )));
     }
     if count > 1 && definition.tasks == 0 {
-        return Err(Status::invalid_argument("say how many tasks will come, or leave out the lanes"));
+        return Err(Error::invalid("say how many tasks will come, or leave out the lanes"));
     }
     Ok(spread(&definition.name, definition.tasks, count))
 }
@@ -107,28 +106,28 @@ fn task(new: pb::NewTask) -> Result<Task, String> {
 }
 
 impl<'a> Submission<'a> {
-    async fn begin(gateway: &'a Gateway, definition: &pb::Definition, now_ms: u64) -> Result<Self, Status> {
+    async fn begin(client: &'a Client, definition: &pb::Definition, now_ms: u64) -> Result<Self, Error> {
         let name = &definition.name;
-        keys::check_name(name).map_err(Status::invalid_argument)?;
+        keys::check_name(name).map_err(Error::invalid)?;
         let rules = rules(definition, now_ms)?;
         for other in &rules.after {
-            find(gateway, other).await?;
+            find(client, other).await?;
         }
         // The tasks are counted when all are there; until then each lane but the last ends where the next begins.
         let job = Job { tasks: definition.tasks, ..Job::new(lanes(definition)?, rules, now_ms) };
-        let found = get(gateway, keys::job(name)).await?;
+        let found = get(client, keys::job(name)).await?;
         let known = match &found {
             Some(kv) => Known::read(kv).map_err(|damaged| data_loss(&damaged))?,
             None => Known { name: name.clone(), job: job.clone(), changed: Revision(0), created: Revision(0) },
         };
         if !known.job.has_rules_of(&job) {
-            return Err(Status::already_exists(format!("there is a job {name:?} with other rules: remove it first")));
+            return Err(Error::exists(format!("there is a job {name:?} with other rules: remove it first")));
         }
         let mut submission = Self {
-            gateway,
+            client,
             known,
             is_made: false,
-            stored_bytes: gateway.context.stored_bytes(),
+            stored_bytes: client.stored_bytes(),
             list: List::default(),
             written: List::default(),
             earlier: (0, None),
@@ -147,9 +146,9 @@ impl<'a> Submission<'a> {
     }
 
     /// Finds out where an earlier call stopped.
-    async fn go_on(&mut self) -> Result<(), Status> {
+    async fn go_on(&mut self) -> Result<(), Error> {
         if !self.known.job.list.is_empty() || self.known.job.schedule.is_some() {
-            return Err(Status::already_exists(format!("somebody else submits the job {:?}", self.known.name)));
+            return Err(Error::exists(format!("somebody else submits the job {:?}", self.known.name)));
         }
         self.is_made = true;
         for (place, range) in self.known.lanes() {
@@ -163,8 +162,8 @@ impl<'a> Submission<'a> {
         Ok(())
     }
 
-    async fn loaded(&self, place: &jobs::Place, from: u32) -> Result<Loaded, Status> {
-        Loaded::read(get(self.gateway, place.load()).await?.as_ref(), from).map_err(|damaged| data_loss(&damaged))
+    async fn loaded(&self, place: &jobs::Place, from: u32) -> Result<Loaded, Error> {
+        Loaded::read(get(self.client, place.load()).await?.as_ref(), from).map_err(|damaged| data_loss(&damaged))
     }
 
     async fn take_all(
@@ -172,24 +171,24 @@ impl<'a> Submission<'a> {
         first: Vec<pb::NewTask>,
         mut requests: Streaming<pb::SubmitRequest>,
         definition: &pb::Definition,
-    ) -> Result<u32, Status> {
+    ) -> Result<u32, Error> {
         self.take(first).await?;
-        while let Some(request) = requests.message().await? {
+        while let Some(request) = requests.message().await.map_err(Error::from_request_stream)? {
             if request.job.is_some() {
-                return Err(Status::invalid_argument("only the first message says what the job is to be like"));
+                return Err(Error::invalid("only the first message says what the job is to be like"));
             }
             self.take(request.tasks).await?;
         }
         let count = self.list.count();
         if count == 0 {
-            return Err(Status::invalid_argument("a job without tasks does nothing, and nothing was submitted"));
+            return Err(Error::invalid("a job without tasks does nothing, and nothing was submitted"));
         }
         if definition.tasks > 0 && definition.tasks != count {
             let announced = definition.tasks;
-            return Err(Status::invalid_argument(format!("{announced} tasks were to come, and {count} came")));
+            return Err(Error::invalid(format!("{announced} tasks were to come, and {count} came")));
         }
         if definition.lanes > 1 && self.list.has_keys {
-            return Err(Status::invalid_argument("tasks with the same key wait for each other in one lane"));
+            return Err(Error::invalid("tasks with the same key wait for each other in one lane"));
         }
         if !self.is_loading() {
             return if self.known.job.list == self.list.fingerprint() { Ok(count) } else { Err(self.other_tasks()) };
@@ -204,20 +203,18 @@ impl<'a> Submission<'a> {
         Ok(count)
     }
 
-    fn other_tasks(&self) -> Status {
+    fn other_tasks(&self) -> Error {
         let (name, state) = (&self.known.name, self.known.job.state);
-        Status::already_exists(format!("there is a job {name:?} with other tasks, which is {state}: remove it first"))
+        Error::exists(format!("there is a job {name:?} with other tasks, which is {state}: remove it first"))
     }
 
     /// Checks tasks, and writes them as soon as they fill a request.
-    async fn take(&mut self, tasks: Vec<pb::NewTask>) -> Result<(), Status> {
+    async fn take(&mut self, tasks: Vec<pb::NewTask>) -> Result<(), Error> {
         for new in tasks {
             let number = self.list.count();
-            let task = task(new).map_err(|error| Status::invalid_argument(format!("task {number}: {error}")))?;
+            let task = task(new).map_err(|error| Error::invalid(format!("task {number}: {error}")))?;
             if number as usize == TASKS_MAX {
-                return Err(Status::invalid_argument(format!(
-                    "a job has at most {TASKS_MAX} tasks: make several jobs"
-                )));
+                return Err(Error::invalid(format!("a job has at most {TASKS_MAX} tasks: make several jobs")));
             }
             self.list.add(&task);
             let (earlier, fingerprint) = &self.earlier;
@@ -234,9 +231,8 @@ impl<'a> Submission<'a> {
             self.waiting.clear();
             return Ok(());
         }
-        // There may be no quota.
-        let quota = u64::try_from(self.gateway.context.quota.quota_for_etcd()).unwrap_or(0);
-        self.list.check_room(self.known.job.tasks, self.stored_bytes, quota).map_err(Status::resource_exhausted)?;
+        let quota = self.client.quota_bytes();
+        self.list.check_room(self.known.job.tasks, self.stored_bytes, quota).map_err(Error::exhausted)?;
         while job::chunk(&self.waiting) < self.waiting.len() {
             self.write().await?;
         }
@@ -244,7 +240,7 @@ impl<'a> Submission<'a> {
     }
 
     /// Writes as many of the waiting tasks as one request takes.
-    async fn write(&mut self) -> Result<(), Status> {
+    async fn write(&mut self) -> Result<(), Error> {
         self.make().await?;
         let next = self.written.count();
         let place = self.known.place_of(next);
@@ -259,41 +255,41 @@ impl<'a> Submission<'a> {
         tasks.iter().for_each(|task| self.written.add(task));
         let loaded = Loaded { next, changed: self.changed, fingerprint: None };
         let fingerprint = self.written.fingerprint();
-        match send(self.gateway, job::load(&place, &loaded, &tasks, Some(&fingerprint))).await {
+        match send(self.client, job::load(&place, &loaded, &tasks, Some(&fingerprint))).await {
             Answer::Done(revision, result) if result.succeeded => {
                 self.changed = revision;
                 Ok(())
             }
-            Answer::Done(..) => Err(Status::aborted("somebody else submits the same job, or removed it: try again")),
-            Answer::Refused(reason) => Err(Status::failed_precondition(reason)),
-            Answer::Unknown => Err(Status::unavailable("the tasks could not be written yet: the same call goes on")),
+            Answer::Done(..) => Err(Error::conflict("somebody else submits the same job, or removed it: try again")),
+            Answer::Refused(reason) => Err(Error::precondition(reason)),
+            Answer::Unknown => Err(Error::unavailable("the tasks could not be written yet: the same call goes on")),
         }
     }
 
     /// Makes the job, unless it is there.
-    async fn make(&mut self) -> Result<(), Status> {
+    async fn make(&mut self) -> Result<(), Error> {
         if self.is_made {
             return Ok(());
         }
-        match send(self.gateway, job::create(&self.known.name, &self.known.job)).await {
+        match send(self.client, job::create(&self.known.name, &self.known.job)).await {
             Answer::Done(revision, result) if result.succeeded => {
                 (self.known.changed, self.is_made) = (revision, true);
                 Ok(())
             }
-            Answer::Done(..) => Err(Status::aborted("somebody else submits a job of this name: try again")),
-            Answer::Refused(reason) => Err(Status::failed_precondition(reason)),
-            Answer::Unknown => Err(Status::unavailable("the job could not be made yet: try again")),
+            Answer::Done(..) => Err(Error::conflict("somebody else submits a job of this name: try again")),
+            Answer::Refused(reason) => Err(Error::precondition(reason)),
+            Answer::Unknown => Err(Error::unavailable("the job could not be made yet: try again")),
         }
     }
 
     /// Marks the job as loaded, so that its tasks can run.
-    async fn finish(&mut self) -> Result<(), Status> {
+    async fn finish(&mut self) -> Result<(), Error> {
         self.known.job = self.known.job.clone().with(&self.list);
-        match send(self.gateway, job::loaded(&self.known, unix_ms())).await {
+        match send(self.client, job::loaded(&self.known, unix_ms())).await {
             Answer::Done(_, result) if result.succeeded => Ok(()),
-            Answer::Done(..) => Err(Status::aborted("somebody else submits the same job, or removed it: try again")),
-            Answer::Refused(reason) => Err(Status::failed_precondition(reason)),
-            Answer::Unknown => Err(Status::unavailable("whether the job has begun is not known: the same call tells")),
+            Answer::Done(..) => Err(Error::conflict("somebody else submits the same job, or removed it: try again")),
+            Answer::Refused(reason) => Err(Error::precondition(reason)),
+            Answer::Unknown => Err(Error::unavailable("whether the job has begun is not known: the same call tells")),
         }
     }
 }

@@ -17,11 +17,13 @@ use mvcc::{RangeRequest, Reject, Txn};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
-use tonic::{Code, Status};
+use tonic::Status;
 
+use super::client::Client;
 use super::hello::{Fate, Fates};
-use super::{answer_of, range, session, unix_ms};
-use crate::request::Gateway;
+use super::{answer_of, range, session};
+use crate::clock::unix_ms;
+use crate::errors::{Denial, Error};
 use crate::shared::key_waits::On;
 
 /// An idle crew is woken by changes; it polls at this interval only in case one was missed.
@@ -34,7 +36,7 @@ pub(super) type Answers = mpsc::Sender<Result<pb::WorkResponse, Status>>;
 /// An input of the crew host.
 pub(super) enum Event {
     /// A worker has connected, with the runs that it holds.
-    Joined(u64, Answers, Arc<Gateway>, Fates),
+    Joined(u64, Answers, Arc<Client>, Fates),
     /// A worker has room for more tasks.
     Ready(u64, usize),
     /// A worker has ended a run.
@@ -44,7 +46,7 @@ pub(super) enum Event {
     /// A worker has reported a result that cannot be written, and why not.
     Unfit(u64, u32, Revision, String),
     /// The target of the task assigned to a worker cannot be read.
-    Unread(u64, Box<Run>, Status),
+    Unread(u64, Box<Run>, Error),
     /// The token of the workers is no longer valid.
     SignedOut,
     /// A task of a crew can begin, with the value of its target.
@@ -52,7 +54,7 @@ pub(super) enum Event {
     /// This and the following variants are inputs for the crew with the given index.
     Looked(usize, Answer),
     Answered(usize, u64, Answer),
-    Opened(usize, Result<String, Status>),
+    Opened(usize, Result<String, Error>),
     SessionEnded(usize, String),
     Woken(usize),
 }
@@ -66,9 +68,9 @@ struct Worker {
     counted: BTreeSet<(u32, Revision)>,
 }
 
-pub(super) struct CrewHost {
-    /// The gateway of the newest worker, which has the newest token.
-    gateway: watch::Sender<Arc<Gateway>>,
+pub(super) struct WorkerPoolHost {
+    /// The client of the newest worker, which has the newest token.
+    client: watch::Sender<Arc<Client>>,
     crews: Crews,
     events: mpsc::UnboundedSender<Event>,
     workers: BTreeMap<u64, Worker>,
@@ -85,18 +87,18 @@ pub(super) struct CrewHost {
     background: Vec<JoinHandle<()>>,
 }
 
-impl Drop for CrewHost {
+impl Drop for WorkerPoolHost {
     fn drop(&mut self) {
         self.background.iter().for_each(JoinHandle::abort);
     }
 }
 
-impl CrewHost {
-    pub(super) fn new(gateway: Arc<Gateway>, jobs: &[Known], events: mpsc::UnboundedSender<Event>) -> Self {
-        let seed = unix_ms() ^ u64::from_le_bytes(gateway.context.lease_ids.next().0.to_le_bytes());
+impl WorkerPoolHost {
+    pub(super) fn new(client: Arc<Client>, jobs: &[Known], events: mpsc::UnboundedSender<Event>) -> Self {
+        let seed = unix_ms() ^ u64::from_le_bytes(client.next_lease_id().0.to_le_bytes());
         let crews = Crews::new(jobs, seed, PATIENCE_MS);
         Self {
-            gateway: watch::Sender::new(gateway),
+            client: watch::Sender::new(client),
             crews,
             events,
             workers: BTreeMap::new(),
@@ -143,12 +145,12 @@ impl CrewHost {
             return self.workers.values().for_each(|worker| drop(worker.answers.try_send(Err(status.clone()))));
         }
         for id in std::mem::take(&mut self.sessions).into_values() {
-            session::close(&self.gateway(), &id).await;
+            session::close(&self.client(), &id).await;
         }
     }
 
-    fn gateway(&self) -> Arc<Gateway> {
-        Arc::clone(&self.gateway.borrow())
+    fn client(&self) -> Arc<Client> {
+        Arc::clone(&self.client.borrow())
     }
 
     /// Subscribes to changes of the jobs, and of the slots that other jobs in their lanes free.
@@ -158,7 +160,7 @@ impl CrewHost {
             signs.map(|sign| (crew, sign))
         });
         for (crew, sign) in signs {
-            let wait = self.gateway.borrow().context.key_waits.register(sign);
+            let wait = self.client.borrow().wait_for(sign);
             let events = self.events.clone();
             match wait {
                 Ok(wait) => self.background.push(tokio::spawn(async move {
@@ -176,8 +178,8 @@ impl CrewHost {
 
     fn take(&mut self, event: Event) {
         match event {
-            Event::Joined(id, answers, gateway, held) => {
-                self.gateway.send_replace(gateway);
+            Event::Joined(id, answers, client, held) => {
+                self.client.send_replace(client);
                 self.had_workers = true;
                 self.workers.insert(id, Worker { answers, room: 0, is_silent: false, counted: BTreeSet::new() });
                 held.into_iter().for_each(|(run, fate)| self.welcome(id, run, fate));
@@ -213,9 +215,9 @@ impl CrewHost {
             Event::Opened(crew, Ok(id)) => {
                 self.sessions.insert(crew, id.clone());
                 self.crews.at(crew).session_opened(&id);
-                let (gateway, events) = (self.gateway.subscribe(), self.events.clone());
+                let (client, events) = (self.client.subscribe(), self.events.clone());
                 self.background.push(tokio::spawn(async move {
-                    session::keep(gateway, id.clone()).await;
+                    session::keep(client, id.clone()).await;
                     let _ = events.send(Event::SessionEnded(crew, id));
                 }));
             }
@@ -247,30 +249,30 @@ impl CrewHost {
     }
 
     /// The task has not begun, so this costs it no try.
-    fn on_unread(&mut self, id: u64, run: &Run, status: &Status) {
+    fn on_unread(&mut self, id: u64, run: &Run, error: &Error) {
         self.runs.remove(&(run.index, run.token));
         self.orphans.remove(&(run.index, run.token));
         self.crews.finished(run.index, run.token, End::unread(&run.task));
-        if status.code() != Code::PermissionDenied {
+        if !matches!(error, Error::Rejected(Reject::PermissionDenied)) {
             return self.take(Event::Ready(id, 1));
         }
         if let Some(worker) = self.workers.get(&id) {
             let target = run.task.target.as_deref().unwrap_or_default();
-            let reason = format!("{}: a worker must be allowed to read its target {target}", status.message());
+            let reason = format!("{error}: a worker must be allowed to read its target {target}");
             let _ = worker.answers.try_send(Err(Status::permission_denied(reason)));
         }
         self.take(Event::Left(id));
     }
 
-    fn on_no_session(&mut self, crew: usize, status: Status) {
-        tracing::debug!(%status, "a crew has no session");
+    fn on_no_session(&mut self, crew: usize, error: Error) {
+        tracing::debug!(status = %error, "a crew has no session");
         self.crews.at(crew).session_lost(unix_ms());
-        if is_about_token(&status) {
+        if is_about_token(&error) {
             self.take(Event::SignedOut);
-        } else if status.code() == Code::PermissionDenied {
-            let reason = format!("{}: a worker must be allowed to write {}", status.message(), keys::ROOT);
+        } else if matches!(error, Error::Rejected(Reject::PermissionDenied)) {
+            let reason = format!("{error}: a worker must be allowed to write {}", keys::ROOT);
             self.given_up = Some(Status::permission_denied(reason));
-        } else if self.gateway().context.node_status.look(|status| status.leader.is_none()) {
+        } else if self.client().leader().is_none() {
             self.given_up = Some(Status::unavailable("this member has no leader: try another one"));
         }
     }
@@ -308,17 +310,17 @@ impl CrewHost {
     }
 
     fn carry_out(&mut self, crew: usize, effect: Effect) {
-        let gateway = self.gateway();
+        let client = self.client();
         match effect {
             Effect::Look(txn) => self.ask(txn, move |answer| Event::Looked(crew, answer)),
             Effect::Write(number, txn) => self.ask(txn, move |answer| Event::Answered(crew, number, answer)),
             Effect::OpenSession => {
                 let place = self.crews.at(crew).place().clone();
-                self.spawn(async move { Event::Opened(crew, session::open(&gateway, &place).await) });
+                self.spawn(async move { Event::Opened(crew, session::open(&client, &place).await) });
             }
             Effect::CloseSession(id) => {
                 self.sessions.remove(&crew);
-                tokio::spawn(async move { session::close(&gateway, &id).await });
+                tokio::spawn(async move { session::close(&client, &id).await });
             }
             Effect::Start(run) => self.start(crew, run),
             Effect::Stop(index, token, why) => {
@@ -358,9 +360,9 @@ impl CrewHost {
         worker.room -= 1;
         self.runs.insert((run.index, run.token), id);
         let Some(target) = run.task.target.clone() else { return self.begin(id, crew, &run, None) };
-        let gateway = self.gateway();
+        let client = self.client();
         self.spawn(async move {
-            let read = range(&gateway, RangeRequest { key: target.into(), ..RangeRequest::default() }).await;
+            let read = range(&client, RangeRequest { key: target.into(), ..RangeRequest::default() }).await;
             match read {
                 Ok(mut found) => {
                     let value = found.pop().map_or_else(Default::default, |kv| (kv.value, kv.mod_revision));
@@ -396,9 +398,9 @@ impl CrewHost {
     }
 
     fn ask(&self, txn: Txn, heard: impl FnOnce(Answer) -> Event + Send + 'static) {
-        let gateway = self.gateway();
+        let client = self.client();
         self.spawn(async move {
-            match gateway.txn(txn).await {
+            match client.txn(txn).await {
                 Err(status) if is_about_token(&status) => Event::SignedOut,
                 told => heard(answer_of(told)),
             }
@@ -414,8 +416,8 @@ impl CrewHost {
 }
 
 /// Whether a request would be allowed after signing in again.
-fn is_about_token(status: &Status) -> bool {
-    status.code() == Code::Unauthenticated || status.message() == Reject::OldAuthRevision.to_string()
+fn is_about_token(error: &Error) -> bool {
+    matches!(error, Error::Denied(Denial::InvalidToken) | Error::Rejected(Reject::OldAuthRevision))
 }
 
 fn outcome(index: u32, token: Revision, counts: bool) -> Is {

@@ -4,6 +4,7 @@ use kernel::Refusal;
 use mvcc::Reject;
 use node::Response;
 
+use crate::errors::{self, Error};
 use crate::metrics::{Counter, header, line};
 
 /// Why a write was refused.
@@ -46,12 +47,12 @@ impl From<Reject> for Reason {
 
 impl Reason {
     /// Why the node did not do a write; nothing if it may have done it.
-    pub(crate) fn of(response: &Response) -> Option<Self> {
+    fn of(response: &Response) -> Option<Self> {
         match response {
             Response::Refused(Refusal::Overloaded) => Some(Self::Overloaded),
             Response::Refused(Refusal::TooLarge) => Some(Self::TooLarge),
             Response::Refused(_) | Response::Superseded | Response::TimedOut => Some(Self::NoLeader),
-            // The gateway authorizes the write again and retries it.
+            // The writer authorizes the write again and retries it.
             Response::UsersChanged => None,
             Response::Unknown(_) | Response::Done | Response::Lease(_) => None,
             Response::ReadReady
@@ -70,6 +71,25 @@ pub(crate) struct Refusals([Counter; REASONS.len()]);
 impl Refusals {
     pub(crate) fn count(&self, reason: Reason) {
         self.0[reason as usize].add(1);
+    }
+
+    /// Counts a refused write, and returns its error.
+    pub(crate) fn counted(&self, reason: Reason, error: Error) -> Error {
+        self.count(reason);
+        error
+    }
+
+    /// Counts a rejected write, and returns its error.
+    pub(crate) fn rejected(&self, reject: Reject) -> Error {
+        self.counted(reject.into(), reject.into())
+    }
+
+    /// Returns the error for the node's response to a write, and counts the write if it was certainly not applied.
+    pub(crate) fn of_node(&self, response: &Response) -> Error {
+        if let Some(reason) = Reason::of(response) {
+            self.count(reason);
+        }
+        errors::refused(response)
     }
 
     pub(crate) fn write(&self, out: &mut String) {

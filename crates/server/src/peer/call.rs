@@ -14,7 +14,7 @@ use tls::Socket;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status};
 
-use crate::errors;
+use crate::errors::Error;
 use crate::peer::context::Shared;
 use crate::peer::frame;
 use crate::peer::socket::{self, read_frame};
@@ -138,7 +138,7 @@ impl Line {
         &mut self,
         method: &str,
         message: &M,
-    ) -> Result<R, Status> {
+    ) -> Result<R, Error> {
         let question =
             Question { cluster: self.cluster, method: method.to_owned(), message: message.encode_to_vec().into() };
         let mut out = Vec::new();
@@ -147,11 +147,11 @@ impl Line {
             socket::send(&mut self.socket, &out).await?;
             read_frame(&mut self.socket, &mut self.input).await
         };
-        let unknown = |why: String| errors::unknown_outcome(format!("etcdserver: request timed out: {why}"));
+        let unknown = |why: String| Error::unknown(format!("etcdserver: request timed out: {why}"));
         let body = tokio::time::timeout(CALL_TIMEOUT, asked).await;
         let body = body.map_err(|_| unknown(format!("no answer within {CALL_TIMEOUT:?}")))?.map_err(unknown)?;
-        let answer = decode_answer(body).map_err(|error| unknown(error.to_string()))??;
-        R::decode(answer).map_err(|error| unknown(error.to_string()))
+        let answer = decode_answer(body).map_err(|error| unknown(error.to_string()))?;
+        R::decode(answer.map_err(Error::from_other_member)?).map_err(|error| unknown(error.to_string()))
     }
 }
 
@@ -186,7 +186,7 @@ async fn answer(questions: &mpsc::Sender<Asked>, question: Question) -> Result<B
     let asked = Asked { method: question.method, message: question.message, answer };
     // Nothing was done yet, so the error may invite a retry.
     questions.try_send(asked).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
-    answered.await.unwrap_or_else(|_| Err(errors::unknown_outcome("etcdserver: server stopped")))
+    answered.await.unwrap_or_else(|_| Err(Error::unknown("etcdserver: server stopped").into()))
 }
 
 #[cfg(test)]

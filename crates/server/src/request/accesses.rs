@@ -3,13 +3,27 @@
 use bytes::Bytes;
 use mvcc::{Command, Op, Txn};
 
+use crate::shared::call_timing;
+use crate::shared::hot_prefixes::ThreadHeat;
+
 /// One key or range that a request names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyAccess<'a> {
     pub(crate) kind: AccessKind,
     pub(crate) key: &'a Bytes,
-    /// As the protocol writes it; empty for a single key.
+    /// In the encoding of the protocol; empty for a single key.
     pub(crate) range_end: &'a Bytes,
+}
+
+impl KeyAccess<'_> {
+    /// Adds this access to the hot-prefix statistics.
+    pub(super) fn count(self, heat: &ThreadHeat) {
+        let now = call_timing::about_now();
+        match self.kind {
+            AccessKind::Read => heat.read(self.key, now),
+            AccessKind::Write(value_bytes) => heat.written(self.key, value_bytes, now),
+        }
+    }
 }
 
 /// Whether a key is read or written.

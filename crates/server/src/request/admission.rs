@@ -1,22 +1,22 @@
 //! Limits the requests that a node works on at the same time, weighted by their cost.
 //!
-//! Invariant: requests under way never cost more than the bound together. Part of it is reserved for requests that keep
-//! the cluster working, such as renewals of leases: a flood of writes ends no lease and holds up no operator.
+//! Invariant: requests in flight never cost more than the bound together. Part of it is reserved for requests that keep
+//! the cluster working, such as renewals of leases: a flood of writes neither expires leases nor blocks operators.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::limits::{ADMISSION_UNIT_BYTES, REQUESTS_IN_FLIGHT_MAX, REQUESTS_IN_FLIGHT_RESERVED};
 use node::Request;
 
-/// The requests under way on a node.
+/// The requests in flight on a node.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    /// Writes under way; they may still fail.
+    /// Writes in flight; they may still fail.
     proposals: AtomicUsize,
     cost: AtomicUsize,
 }
 
-/// Counts a request as under way until this is dropped.
+/// Counts a request as in flight until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Admitted<'a> {
     admission: &'a Admission,
@@ -25,18 +25,18 @@ pub(crate) struct Admitted<'a> {
 }
 
 impl Admission {
-    /// Admits a request, unless too much is under way.
+    /// Admits a request, unless too much is in flight.
     pub(crate) fn admit(&self, request: &Request) -> Option<Admitted<'_>> {
         let (cost, bound) = weigh(request);
         let proposals = usize::from(matches!(request, Request::Propose { .. } | Request::Transact(_)));
         self.proposals.fetch_add(proposals, Ordering::Relaxed);
         let before = self.cost.fetch_add(cost, Ordering::Relaxed);
-        // Dropping this gives the cost back, also when the request is refused here.
+        // Dropping this releases the cost, also when the request is refused here.
         let admitted = Admitted { admission: self, cost, proposals };
         (before + cost <= bound).then_some(admitted)
     }
 
-    /// How many writes are under way.
+    /// How many writes are in flight.
     pub(crate) fn proposals(&self) -> usize {
         self.proposals.load(Ordering::Relaxed)
     }
@@ -49,7 +49,7 @@ impl Drop for Admitted<'_> {
     }
 }
 
-/// The cost of a request, and the bound for the cost of all requests under way, this one included.
+/// The cost of a request, and the bound for the cost of all requests in flight, this one included.
 fn weigh(request: &Request) -> (usize, usize) {
     const ORDINARY: usize = REQUESTS_IN_FLIGHT_MAX - REQUESTS_IN_FLIGHT_RESERVED;
     match request {

@@ -1,74 +1,116 @@
-//! Signing in: from a name and a password to a token.
+//! Authenticates users by password, issues tokens, and changes users and roles.
 //!
-//! Invariant: passwords go no further than the member that took the request; what is replicated is made here once, so
-//! that all members hold the same bytes.
+//! Invariant: a password never leaves the member that received it. Replicated values such as hashes and secrets are
+//! generated once, on that member, so that all members hold the same bytes.
 
 use std::sync::Arc;
 
-use base::ClusterVersion;
+use base::{ClusterVersion, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, AuthChange, Command, Identity, Secret};
-use node::consistency::Consistency;
-use tonic::Status;
 
-use super::{Gateway, Who};
-use crate::errors;
+use super::{Authorizer, Context, NodeClient, OnLearner, Writer, reaches_version};
+use crate::access::Access;
+use crate::errors::{self, Error};
+use crate::shared::member_list::MemberList;
+use crate::state::MemberState;
 
 const SECRET_BYTES: usize = 32;
 
-impl Gateway {
+/// Serves authentication, and the administration of users and roles.
+pub(crate) struct Authenticator {
+    node: Arc<NodeClient>,
+    authorizer: Arc<Authorizer>,
+    writer: Arc<Writer>,
+    access: Arc<Access>,
+    member_list: Arc<MemberList>,
+}
+
+impl Authenticator {
+    pub(super) fn new(
+        state: &MemberState,
+        node: &Arc<NodeClient>,
+        authorizer: &Arc<Authorizer>,
+        writer: &Arc<Writer>,
+    ) -> Self {
+        Self {
+            node: Arc::clone(node),
+            authorizer: Arc::clone(authorizer),
+            writer: Arc::clone(writer),
+            access: Arc::clone(&state.access),
+            member_list: Arc::clone(&state.member_list),
+        }
+    }
+
     /// Checks the user's password and issues a token.
-    pub(crate) async fn sign_in(&self, user: String, password: String) -> Result<String, Status> {
-        // By naming the level a learner does this, too: its readers need a token.
-        self.reading_at(Consistency::Strong).read_point().await?;
-        let (_, auth) = self.context.access.state.get();
+    pub(crate) async fn authenticate(
+        &self,
+        context: &Context,
+        user: String,
+        password: String,
+    ) -> Result<String, Error> {
+        // A learner serves this too, because its readers need a token.
+        self.node.read_point(OnLearner::Serve).await?;
+        let (_, auth) = self.access.state.get();
         if !auth.is_enabled() {
             return Err(errors::auth_not_enabled());
         }
-        let passwords = &self.context.access.passwords;
-        // The token is bound to the state in which the password was right.
-        let (gateway, name) = (self.clone(), user.clone());
-        let heard = move |is_right| gateway.note_sign_in(&name, is_right);
-        let identity = passwords.check(&auth, user, password, self.client_address(), heard).await?;
+        let passwords = &self.access.passwords;
+        // The token is bound to the state in which the password was valid.
+        let address = self.authorizer.client_address(context);
+        let (authorizer, context, name) = (Arc::clone(&self.authorizer), context.clone(), user.clone());
+        let audit = move |succeeded| authorizer.audit_authentication(&context, &name, succeeded);
+        let identity = passwords.check(&auth, user, password, address, audit).await?;
         let auth = self.with_secret().await?;
-        self.context.access.sign(&auth, &identity)
+        self.access.sign(&auth, &identity)
+    }
+
+    /// Hashes a password for storage.
+    pub(crate) async fn hash_password(&self, password: String) -> Result<Secret, Error> {
+        self.access.passwords.hash(password).await
+    }
+
+    /// Whether authentication is enabled, and the auth revision, by a linearizable read that needs no identity.
+    pub(crate) async fn status(&self) -> Result<(bool, u64), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        let (_, auth) = self.access.state.get();
+        Ok((auth.is_enabled(), auth.revision()))
     }
 
     /// A token that identifies the caller to another member; `None` if the caller has no identity.
-    pub(crate) async fn token_for_members(&self) -> Result<Option<String>, Status> {
-        let Some(identity) = self.identity()? else { return Ok(None) };
+    pub(crate) async fn token_for_members(&self, context: &Context) -> Result<Option<String>, Error> {
+        let Some(identity) = self.authorizer.identity(context)? else { return Ok(None) };
         let auth = self.with_secret().await?;
-        self.context.access.sign_for_members(&auth, &identity).map(Some)
+        self.access.sign_for_members(&auth, &identity).map(Some)
     }
 
     /// Users and roles, after creating the secret for signing tokens if there is none.
-    async fn with_secret(&self) -> Result<Arc<Auth>, Status> {
-        let (_, auth) = self.context.access.state.get();
+    async fn with_secret(&self) -> Result<Arc<Auth>, Error> {
+        let (_, auth) = self.access.state.get();
         if auth.secret().is_some() {
             return Ok(auth);
         }
         let mut secret = [0; SECRET_BYTES];
-        aws_lc_rs::rand::fill(&mut secret).map_err(|_| Status::internal("the system gives no random numbers"))?;
+        aws_lc_rs::rand::fill(&mut secret).map_err(|_| Error::internal("the system gives no random numbers"))?;
         let change = AuthChange::Secret(Secret(Bytes::copy_from_slice(&secret)));
         // If two members do this, the first one wins.
-        let member = Self { who: Who::Member, ..self.clone() };
-        member.propose(&Command::Auth(change)).await?;
-        self.read_point().await?;
-        Ok(self.context.access.state.get().1)
+        self.writer.write(&Context::MEMBER, &Command::Auth(change)).await?;
+        self.node.read_point(OnLearner::Reject).await?;
+        Ok(self.access.state.get().1)
     }
 
     /// Changes users or roles, on behalf of the caller.
-    pub(crate) async fn change_auth(&self, change: AuthChange) -> Result<base::Revision, Status> {
-        if !self.reaches_cluster_level(ClusterVersion::USERS).await {
-            return Err(errors::users_not_understood());
+    pub(crate) async fn change(&self, context: &Context, change: AuthChange) -> Result<Revision, Error> {
+        if !reaches_version(&self.member_list, ClusterVersion::USERS).await {
+            return Err(errors::users_not_supported());
         }
-        self.propose(&Command::Auth(change)).await.map(|(revision, _)| revision)
+        self.writer.write(context, &Command::Auth(change)).await.map(|(revision, _)| revision)
     }
 
     /// A linearizable read of users and roles, and the caller's identity.
-    pub(crate) async fn latest_auth(&self) -> Result<(Arc<Auth>, Option<Identity>), Status> {
-        self.read_point().await?;
-        let identity = self.identity()?;
-        Ok((self.context.access.state.get().1, identity))
+    pub(crate) async fn latest(&self, context: &Context) -> Result<(Arc<Auth>, Option<Identity>), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        let identity = self.authorizer.identity(context)?;
+        Ok((self.access.state.get().1, identity))
     }
 }

@@ -2,45 +2,28 @@
 //!
 //! Invariant: the decoded request is checked with everything nested in it, against state at least as new as the
 //! request: before a member refuses, it catches up and checks again. Every member checks a write again when applying
-//! it; a partition refuses it if users have changed since (`node::revision_oracle::auth`). A read is returned only if users and
-//! roles did not change while it ran, or still allow it. A service that does not set the caller is anonymous, and is
-//! refused while authentication is enabled.
+//! it; a partition refuses it if users have changed since (`node::revision_oracle::auth`). A read is returned only if
+//! users and roles did not change while it ran, or still allow it.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, LazyLock};
 
-use base::{Index, Revision};
 use http::{Extensions, HeaderMap};
-use mvcc::{Command, Identity, Need, OutcomeResult, Reject, Right, Span};
+use mvcc::{Command, Identity, Need, Reject, Right, Span};
 use placement::Reach;
-use tonic::Status;
 
-use super::{Gateway, read_error};
+use super::context::Sender;
+use super::{Context, NodeClient, OnLearner};
 use crate::access::audit::{self, Entry};
 use crate::access::caller::{Caller, FromMember};
-use crate::access::rules;
-use crate::errors;
+use crate::access::{Access, rules};
+use crate::errors::{self, Denial, Error};
+use crate::state::MemberState;
+use crate::store::Stores;
 
-/// For how long a write is proposed again because users or roles changed while it was on its way.
-const REAUTHORIZING: Duration = Duration::from_secs(5);
-/// The audit log truncates the user name of a sign-in attempt to this many characters.
+/// The audit log truncates the user name of an authentication attempt to this many characters.
 const NAME_CHARS_MAX: usize = 256;
 
-/// On whose behalf a gateway acts.
-#[derive(Clone)]
-pub(crate) enum Who {
-    /// The member itself, as in background tasks.
-    Member,
-    /// The client that sent a call.
-    Client(Arc<Caller>),
-}
-
-impl Who {
-    /// An anonymous client.
-    pub(crate) fn nobody() -> Self {
-        Self::Client(Arc::default())
-    }
-}
+static ANONYMOUS: LazyLock<Caller> = LazyLock::new(Caller::default);
 
 /// What was allowed, and the state of users and roles that allowed it.
 pub(crate) struct Verdict {
@@ -49,217 +32,196 @@ pub(crate) struct Verdict {
     needs: Option<Vec<Need>>,
 }
 
-/// For whom a write is proposed, and the index of group 0 whose users and roles allowed it.
-pub(super) struct Authorized {
-    pub(super) who: Option<Identity>,
-    pub(super) at: Index,
-    /// What must be proposed instead of the client's command.
-    replacement: Option<Command>,
+/// Checks permissions, and writes the audit log.
+pub(crate) struct Authorizer {
+    node: Arc<NodeClient>,
+    access: Arc<Access>,
+    stores: Arc<Stores>,
 }
 
-impl Gateway {
-    /// A gateway that acts on behalf of the sender of `request`.
-    pub(crate) fn for_caller<M>(self: &Arc<Self>, request: &tonic::Request<M>) -> Arc<Self> {
-        self.asked_with(request.metadata().as_ref(), request.extensions())
+impl Authorizer {
+    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>) -> Self {
+        Self { node: Arc::clone(node), access: Arc::clone(&state.access), stores: Arc::clone(&state.stores) }
     }
 
-    /// Like [`Self::for_caller`], for a request that is not decoded yet.
-    pub(crate) fn asked_with(self: &Arc<Self>, headers: &HeaderMap, extensions: &Extensions) -> Arc<Self> {
-        if !self.context.access.is_on() || extensions.get::<FromMember>().is_some() {
-            return Arc::clone(self);
-        }
-        let who = Who::Client(Arc::new(Caller::of(headers, extensions)));
-        Arc::new(Self { who, ..Self::clone(self) })
+    /// The context of a client's request, with default options.
+    pub(crate) fn context<M>(&self, request: &tonic::Request<M>) -> Context {
+        self.context_of(request.metadata().as_ref(), request.extensions())
+    }
+
+    /// The context of a request that is not decoded yet.
+    pub(crate) fn context_of(&self, headers: &HeaderMap, extensions: &Extensions) -> Context {
+        Context::of(match extensions.get::<FromMember>() {
+            Some(FromMember) => Sender::Member,
+            None if self.access.is_on() => Sender::Client(Arc::new(Caller::of(headers, extensions))),
+            None => Sender::Anonymous,
+        })
+    }
+
+    /// A number that changes whenever users or roles change.
+    pub(crate) fn generation(&self) -> u64 {
+        self.access.state.generation()
     }
 
     /// The calling client, if authentication or auditing is on.
-    fn caller(&self) -> Option<&Caller> {
-        match &self.who {
-            Who::Client(caller) if self.context.access.is_on() => Some(caller),
-            Who::Client(_) | Who::Member => None,
+    fn caller<'a>(&self, context: &'a Context) -> Option<&'a Caller> {
+        match &context.sender {
+            Sender::Client(caller) if self.access.is_on() => Some(caller),
+            Sender::Anonymous if self.access.is_on() => Some(&ANONYMOUS),
+            Sender::Client(_) | Sender::Anonymous | Sender::Member => None,
         }
     }
 
-    /// Where the request comes from, if that is known.
-    pub(crate) fn client_address(&self) -> Option<std::net::IpAddr> {
-        Some(self.caller()?.origin.as_ref()?.address.ip())
+    /// The client's address, if it is known.
+    pub(super) fn client_address(&self, context: &Context) -> Option<std::net::IpAddr> {
+        Some(self.caller(context)?.origin.as_ref()?.address.ip())
     }
 
     /// The caller's identity by the local state; `None` if it is anonymous or authentication is disabled.
-    pub(crate) fn identity(&self) -> Result<Option<Identity>, Status> {
-        self.check_access(&[]).map(|(_, identity)| identity)
+    pub(crate) fn identity(&self, context: &Context) -> Result<Option<Identity>, Error> {
+        self.check(context, &[]).map(|(_, identity)| identity)
     }
 
     /// Checks the role that a method requires regardless of its request.
-    pub(crate) async fn admit_call(&self, path: &str) -> Result<(), Status> {
-        if self.caller().is_none() {
+    pub(crate) async fn admit_call(&self, context: &Context, path: &str) -> Result<(), Error> {
+        if self.caller(context).is_none() {
             return Ok(());
         }
         match rules::rule(path).map(rules::Rule::need) {
-            Some(Some(need)) => self.allow(|| vec![need]).await.map(drop),
+            Some(Some(need)) => self.allow(context, || vec![need]).await.map(drop),
             Some(None) => Ok(()),
-            None if self.context.access.state.is_enabled() => Err(errors::no_rule(path)),
+            None if self.access.state.is_enabled() => Err(errors::unknown_method(path)),
             None => Ok(()),
         }
     }
 
     /// Checks that the client has the permissions in `needs`. After a read, pass the verdict to [`Self::confirm`].
-    pub(crate) async fn allow(&self, needs: impl FnOnce() -> Vec<Need>) -> Result<Verdict, Status> {
-        let Some(caller) = self.caller() else {
-            return Ok(Verdict { generation: self.context.access.state.generation(), needs: None });
+    pub(crate) async fn allow(&self, context: &Context, needs: impl FnOnce() -> Vec<Need>) -> Result<Verdict, Error> {
+        let Some(caller) = self.caller(context) else {
+            return Ok(Verdict { generation: self.access.state.generation(), needs: None });
         };
         let needs = needs();
-        let judged = self.check_access_fresh(&needs).await;
-        self.note(caller, &needs, judged.as_ref().err());
-        judged.map(|(generation, _)| Verdict { generation, needs: Some(needs) })
+        let checked = self.check_fresh(context, &needs).await;
+        self.audit(caller, &needs, checked.as_ref().err());
+        checked.map(|(generation, _)| Verdict { generation, needs: Some(needs) })
     }
 
     /// Checks `needs` against the local state; a refusal may be out of date.
-    pub(crate) fn try_allow(&self, needs: &[Need]) -> Result<(), Status> {
-        let verdict = self.check_access(needs).map(drop);
-        if let (Ok(()), Some(caller)) = (&verdict, self.caller()) {
-            self.note(caller, needs, None);
+    pub(crate) fn try_allow(&self, context: &Context, needs: &[Need]) -> Result<(), Error> {
+        let verdict = self.check(context, needs).map(drop);
+        if let (Ok(()), Some(caller)) = (&verdict, self.caller(context)) {
+            self.audit(caller, needs, None);
         }
         verdict
     }
 
-    /// Whether what was read under the verdict may be given out.
-    pub(crate) fn confirm(&self, verdict: &Verdict) -> Result<(), Status> {
-        if matches!(self.who, Who::Member) || verdict.generation == self.context.access.state.generation() {
+    /// Checks that data read under `verdict` may still be returned.
+    pub(crate) fn confirm(&self, context: &Context, verdict: &Verdict) -> Result<(), Error> {
+        if matches!(context.sender, Sender::Member) || verdict.generation == self.access.state.generation() {
             return Ok(());
         }
         match &verdict.needs {
-            Some(needs) => self.check_access(needs).map(drop),
-            None if !self.context.access.state.is_enabled() => Ok(()),
+            Some(needs) => self.check(context, needs).map(drop),
+            None if !self.access.state.is_enabled() => Ok(()),
             // Authentication was enabled during the read.
-            None => Err(errors::rejected(Reject::OldAuthRevision)),
+            None => Err(Reject::OldAuthRevision.into()),
         }
     }
 
     /// Checks `needs` against the local state; returns that state's generation and the caller's identity.
-    pub(crate) fn check_access(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
-        let access = &self.context.access;
+    pub(crate) fn check(&self, context: &Context, needs: &[Need]) -> Result<(u64, Option<Identity>), Error> {
+        let access = &self.access;
         let (generation, auth) = access.state.get();
-        let Some(caller) = self.caller().filter(|_| auth.is_enabled()) else { return Ok((generation, None)) };
+        let Some(caller) = self.caller(context).filter(|_| auth.is_enabled()) else { return Ok((generation, None)) };
         let identity = access.identify(&auth, caller)?;
         if !needs.is_empty() {
-            // The keys of a lease may lie anywhere.
+            // The keys of a lease may be in any partition.
             let about_leases = |need: &Need| matches!(need, Need::Attached(..) | Need::AllAttached(_));
-            let stores = &self.context.stores;
-            let view = if needs.iter().any(about_leases) { stores.latest(Reach::All) } else { Ok(stores.cluster()) };
-            let view = view.map_err(|fault| errors::fault(&fault))?;
-            auth.check(identity.as_ref(), needs, &*view).map_err(|error| read_error(&error))?;
+            let stores = &self.stores;
+            let view = if needs.iter().any(about_leases) { stores.latest(Reach::All)? } else { stores.cluster() };
+            auth.check(identity.as_ref(), needs, &*view)?;
         }
         Ok((generation, identity))
     }
 
     /// Whether an existing watch may continue. That depends on the user's permissions, not on the age of the token.
-    pub(crate) fn may_keep_watching(&self, span: &Span) -> bool {
-        let access = &self.context.access;
+    pub(crate) fn may_keep_watching(&self, context: &Context, span: &Span) -> bool {
+        let access = &self.access;
         let (_, auth) = access.state.get();
-        let Some(caller) = self.caller().filter(|_| auth.is_enabled()) else { return true };
+        let Some(caller) = self.caller(context).filter(|_| auth.is_enabled()) else { return true };
         let needs = [Need::Keys(Right::Read, span.clone())];
-        let is_allowed =
-            |who: Option<Identity>| auth.check(who.as_ref(), &needs, &*self.context.stores.cluster()).is_ok();
+        let is_allowed = |who: Option<Identity>| auth.check(who.as_ref(), &needs, &*self.stores.cluster()).is_ok();
         access.identify_again(&auth, caller).is_ok_and(is_allowed)
     }
 
-    /// Like [`Self::check_access`], but catches up before it refuses: this member may not have applied a user or a
+    /// Like [`Self::check`], but catches up before it refuses: this member may not have applied a user or a
     /// permission that another member has acknowledged.
-    pub(crate) async fn check_access_fresh(&self, needs: &[Need]) -> Result<(u64, Option<Identity>), Status> {
-        match self.check_access(needs) {
-            Err(refused) => match self.read_point().await {
-                Ok(()) => self.check_access(needs),
+    pub(crate) async fn check_fresh(
+        &self,
+        context: &Context,
+        needs: &[Need],
+    ) -> Result<(u64, Option<Identity>), Error> {
+        match self.check(context, needs) {
+            Err(refused) => match self.node.read_point(OnLearner::of(context.consistency)).await {
+                Ok(()) => self.check(context, needs),
                 Err(_) => Err(refused),
             },
             allowed => allowed,
         }
     }
 
-    /// Authorizes, proposes and audits a validated command.
-    pub(super) async fn propose_valid(&self, command: &Command) -> Result<(Revision, OutcomeResult), Status> {
-        let mut give_up_at = None;
-        let done = loop {
-            let done = match self.authorize(command).await {
-                Ok(authorized) => {
-                    self.propose_by(&authorized, authorized.replacement.as_ref().unwrap_or(command)).await
-                }
-                Err(refused) => break Err(refused),
-            };
-            // With a stale auth revision nothing was applied, and the client may still have the permission.
-            let is_old = done.as_ref().is_err_and(|status| status.message() == Reject::OldAuthRevision.to_string());
-            if !is_old || Instant::now() >= *give_up_at.get_or_insert_with(|| Instant::now() + REAUTHORIZING) {
-                break done;
-            }
-            if let Err(status) = self.read_point().await {
-                break Err(status);
-            }
-        };
-        let Some(caller) = self.caller() else { return done };
-        let needs = command.needs();
-        let refused = done.as_ref().err().filter(|status| is_about_users(status));
+    /// Writes a client's command to the audit log. An error is recorded only if it concerns the client's permissions.
+    pub(super) fn audit_write(&self, context: &Context, command: &Command, error: Option<&Error>) {
+        let Some(caller) = self.caller(context) else { return };
+        let refused = error.filter(|error| is_about_users(error));
         match audit::changed(command) {
-            (about, _) if about.is_empty() => self.note(caller, &needs, refused),
-            (about, keys) => self.note_about(caller, &about, &keys, refused),
+            (about, _) if about.is_empty() => self.audit(caller, &command.needs(), refused),
+            (about, keys) => self.audit_about(caller, &about, &keys, refused),
         }
-        done
     }
 
-    /// Authorizes a write. While authentication is enabled, client commands that the member issues itself, such as the
-    /// housekeeping of jobs, run as root.
-    async fn authorize(&self, command: &Command) -> Result<Authorized, Status> {
-        let state = &self.context.access.state;
-        let at = state.applied();
-        let (who, replacement) = match self.who {
-            Who::Member if state.is_enabled() && command.is_of_clients() => {
-                (Some(Identity { user: mvcc::auth::ROOT.to_owned(), revision: state.get().1.revision() }), None)
-            }
-            Who::Client(_) if self.caller().is_some() => Box::pin(self.authorize_client(command)).await?,
-            Who::Member | Who::Client(_) => (None, None),
-        };
-        Ok(Authorized { who, at, replacement })
-    }
-
-    /// Writes a sign-in attempt to the audit log, under the name that the client sent.
-    pub(super) fn note_sign_in(&self, name: &str, is_right: bool) {
-        let (Some(log), Some(caller)) = (&self.context.access.audit, self.caller()) else { return };
+    /// Writes an authentication attempt to the audit log, under the name that the client sent.
+    pub(super) fn audit_authentication(&self, context: &Context, name: &str, succeeded: bool) {
+        let (Some(log), Some(caller)) = (&self.access.audit, self.caller(context)) else { return };
         // An unauthenticated client can send a name of any length.
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
-        let refused = (!is_right).then(errors::sign_in_failed);
+        let refused = (!succeeded).then(|| errors::authentication_failed().to_string());
         log.note(&Entry {
             user: Some(&name),
             from: caller.origin.as_ref().map(|origin| origin.address),
             call: caller.origin.as_ref().map_or("", |origin| &origin.call),
             about: &[],
             needs: &[],
-            refused: refused.as_ref().map(Status::message),
+            refused: refused.as_deref(),
         });
     }
 
-    fn note(&self, caller: &Caller, needs: &[Need], refused: Option<&Status>) {
-        self.note_about(caller, &[], needs, refused);
+    fn audit(&self, caller: &Caller, needs: &[Need], refused: Option<&Error>) {
+        self.audit_about(caller, &[], needs, refused);
     }
 
-    fn note_about(&self, caller: &Caller, about: &[&str], needs: &[Need], refused: Option<&Status>) {
-        let Some(log) = &self.context.access.audit else { return };
-        let (_, auth) = self.context.access.state.get();
+    fn audit_about(&self, caller: &Caller, about: &[&str], needs: &[Need], refused: Option<&Error>) {
+        let Some(log) = &self.access.audit else { return };
+        let (_, auth) = self.access.state.get();
         // A certificate identifies its owner even if authentication is disabled or the call is refused.
-        let identity = self.context.access.identify(&auth, caller).ok().flatten();
-        let refused = refused.map(Status::message);
+        let identity = self.access.identify(&auth, caller).ok().flatten();
+        let refused = refused.map(Error::to_string);
         log.note(&Entry {
             user: identity.as_ref().map(|identity| identity.user.as_str()),
             from: caller.origin.as_ref().map(|origin| origin.address),
             call: caller.origin.as_ref().map_or("", |origin| &origin.call),
             about,
             needs,
-            refused,
+            refused: refused.as_deref(),
         });
     }
 }
 
 /// Whether a request failed because of who sent it.
-fn is_about_users(status: &Status) -> bool {
-    let of_state = [Reject::PermissionDenied, Reject::OldAuthRevision, Reject::UserEmpty];
-    status.code() == tonic::Code::Unauthenticated
-        || of_state.iter().any(|reject| status.message() == reject.to_string())
+const fn is_about_users(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Denied(Denial::InvalidToken)
+            | Error::Rejected(Reject::PermissionDenied | Reject::OldAuthRevision | Reject::UserEmpty)
+    )
 }

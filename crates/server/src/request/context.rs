@@ -1,4 +1,5 @@
-//! What a client may choose for one request, by its metadata. See `docs/consistency.md` and `docs/transactions.md`.
+//! The context of one request: its sender, and the options in its metadata. See `docs/consistency.md` and
+//! `docs/transactions.md`.
 //!
 //! ```text
 //! sinew-consistency: strong | bounded=AGE | session=REVISION | snapshot | eventual     reads
@@ -6,63 +7,63 @@
 //! sinew-commit: parallel | two-phase | three-phase                                     writes
 //! ```
 //!
-//! A read ignores the keys for writes and a write that for reads, so a client may send them with every call.
+//! Reads ignore the write options and writes ignore the read option, so a client may send them with every call.
 
 use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use node::consistency::{Ack, Consistency};
-use tonic::Status;
 use tonic::metadata::MetadataMap;
 use txn::CommitProtocol;
 
-use super::Gateway;
+use crate::access::caller::Caller;
+use crate::errors::Error;
 
-/// The choices that hold for a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Options {
+/// The sender and the options of a request.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(super) sender: Sender,
     /// Without a level, etcd's field `serializable` decides.
     pub(super) consistency: Option<Consistency>,
     pub(super) ack: Ack,
-    pub(super) commit_protocol: CommitProtocol,
+    /// Overrides the member's `--commit-protocol`.
+    pub(super) commit_protocol: Option<CommitProtocol>,
 }
 
-impl Options {
-    /// Those of a request that chooses nothing, on a member with this `--commit-protocol`.
-    pub(crate) const fn new(commit_protocol: CommitProtocol) -> Self {
-        Self { consistency: None, ack: Ack::Majority, commit_protocol }
+/// On whose behalf a request runs.
+#[derive(Clone)]
+pub(super) enum Sender {
+    /// This member, as in background tasks, or another member that has authorized the request.
+    Member,
+    /// A client whose request arrived while authentication and auditing were both disabled.
+    Anonymous,
+    Client(Arc<Caller>),
+}
+
+impl Context {
+    /// The context of the member's own requests, which need no permission.
+    pub(crate) const MEMBER: Self = Self::of(Sender::Member);
+
+    pub(super) const fn of(sender: Sender) -> Self {
+        Self { sender, consistency: None, ack: Ack::Majority, commit_protocol: None }
+    }
+
+    /// Adds the read options in `metadata`.
+    pub(crate) fn for_read(self, metadata: &MetadataMap) -> Result<Self, Error> {
+        Ok(Self { consistency: chosen(metadata, Consistency::METADATA)?, ..self })
+    }
+
+    /// Adds the write options in `metadata`.
+    pub(crate) fn for_write(self, metadata: &MetadataMap) -> Result<Self, Error> {
+        let ack = chosen(metadata, Ack::METADATA)?.unwrap_or(self.ack);
+        Ok(Self { ack, commit_protocol: chosen(metadata, "sinew-commit")?, ..self })
     }
 }
 
-impl Gateway {
-    /// The gateway for a read with this metadata.
-    pub(crate) fn for_read(self: Arc<Self>, metadata: &MetadataMap) -> Result<Arc<Self>, Status> {
-        let options = Options { consistency: chosen(metadata, Consistency::METADATA)?, ..self.options };
-        Ok(self.with(options))
-    }
-
-    /// The gateway for a write with this metadata.
-    pub(crate) fn for_write(self: Arc<Self>, metadata: &MetadataMap) -> Result<Arc<Self>, Status> {
-        let ack = chosen(metadata, Ack::METADATA)?.unwrap_or(self.options.ack);
-        let commit_protocol = chosen(metadata, "sinew-commit")?.unwrap_or(self.options.commit_protocol);
-        let options = Options { ack, commit_protocol, ..self.options };
-        Ok(self.with(options))
-    }
-
-    /// The same gateway for reads at this level.
-    pub(crate) fn reading_at(&self, level: Consistency) -> Self {
-        Self { options: Options { consistency: Some(level), ..self.options }, ..self.clone() }
-    }
-
-    fn with(self: Arc<Self>, options: Options) -> Arc<Self> {
-        if options == self.options { self } else { Arc::new(Self { options, ..Self::clone(&self) }) }
-    }
-}
-
-/// The value of a key. Two different ones are refused: to take either could promise less than the client relies on.
-fn chosen<T: FromStr<Err: Display>>(metadata: &MetadataMap, key: &'static str) -> Result<Option<T>, Status> {
-    let invalid = |why: &dyn Display| Status::invalid_argument(format!("sinew: {key}: {why}"));
+/// Parses the value of a key. Two different values are rejected: either could guarantee less than the client relies on.
+fn chosen<T: FromStr<Err: Display>>(metadata: &MetadataMap, key: &'static str) -> Result<Option<T>, Error> {
+    let invalid = |why: &dyn Display| Error::invalid(format!("sinew: {key}: {why}"));
     let mut values = metadata.get_all(key).into_iter();
     let Some(first) = values.next() else { return Ok(None) };
     if values.any(|other| other != first) {

@@ -1,8 +1,8 @@
-//! Fences: "do this only while KEY still is the one that was created at revision TOKEN".
+//! Fences: a write is executed only if KEY still exists with the create revision TOKEN.
 //!
 //! A client may have lost its lock a moment ago without knowing it. So it names the lock's key, and the token that it
 //! got, in the metadata of a put, delete or transaction. They become a compare in one transaction with the write, so
-//! nothing that a former holder sends is executed after another client got the lock. See `docs/locks.md`.
+//! nothing that a former holder sends is executed after another client has acquired the lock. See `docs/locks.md`.
 //!
 //! ```text
 //! sinew-fence: KEY=TOKEN            keys of printable characters; the last "=" separates
@@ -14,12 +14,13 @@
 use base::Revision;
 use bytes::Bytes;
 use mvcc::{Compare, CompareResult, CompareTarget, Op, Txn};
-use tonic::Status;
 use tonic::metadata::MetadataMap;
+
+use crate::errors::Error;
 
 const TEXT: &str = "sinew-fence";
 const BINARY: &str = "sinew-fence-bin";
-/// Fences of one request.
+/// The maximum number of fences in one request.
 const FENCES_MAX: usize = 16;
 
 /// The conditions that must hold for a request to be executed.
@@ -27,8 +28,8 @@ const FENCES_MAX: usize = 16;
 pub(crate) struct Fences(Vec<Compare>);
 
 impl Fences {
-    /// The fences in a request's metadata; mostly none.
-    pub(crate) fn read(metadata: &MetadataMap) -> Result<Self, Status> {
+    /// The fences in a request's metadata; usually there are none.
+    pub(crate) fn read(metadata: &MetadataMap) -> Result<Self, Error> {
         let mut fences = Vec::new();
         for value in metadata.get_all(TEXT) {
             fences.push(parse(value.as_encoded_bytes())?);
@@ -37,7 +38,7 @@ impl Fences {
             fences.push(parse(&value.to_bytes().map_err(|_| malformed())?)?);
         }
         if fences.len() > FENCES_MAX {
-            return Err(Status::invalid_argument(format!("sinew: more than {FENCES_MAX} fences in one request")));
+            return Err(Error::invalid(format!("sinew: more than {FENCES_MAX} fences in one request")));
         }
         Ok(Self(fences))
     }
@@ -52,7 +53,7 @@ impl Fences {
     }
 
     /// The error when a fence does not hold.
-    pub(crate) fn lost(&self) -> Status {
+    pub(crate) fn lost(&self) -> Error {
         let held: Vec<_> = self
             .0
             .iter()
@@ -61,15 +62,15 @@ impl Fences {
                 _ => unreachable!("fences compare create revisions"),
             })
             .collect();
-        Status::failed_precondition(format!("sinew: fence does not hold, nothing was done: {}", held.join(", ")))
+        Error::precondition(format!("sinew: fence does not hold, nothing was done: {}", held.join(", ")))
     }
 }
 
-fn malformed() -> Status {
-    Status::invalid_argument("sinew: malformed fence, write KEY=TOKEN; the token is the create revision of the key")
+fn malformed() -> Error {
+    Error::invalid("sinew: malformed fence, write KEY=TOKEN; the token is the create revision of the key")
 }
 
-fn parse(text: &[u8]) -> Result<Compare, Status> {
+fn parse(text: &[u8]) -> Result<Compare, Error> {
     let at = text.iter().rposition(|byte| *byte == b'=').ok_or_else(malformed)?;
     let token = std::str::from_utf8(&text[at + 1..]).ok().and_then(|token| token.parse::<i64>().ok());
     // Zero would mean that the key must not exist, which makes no sense for a lock that is held.
@@ -87,6 +88,7 @@ fn parse(text: &[u8]) -> Result<Compare, Status> {
 
 #[cfg(test)]
 mod tests {
+    use tonic::Status;
     use tonic::metadata::MetadataValue;
 
     use super::*;
@@ -103,7 +105,7 @@ mod tests {
         metadata.append_bin(BINARY, MetadataValue::from_bytes(b"\0\xff=3"));
         let fences = Fences::read(&metadata).expect("two");
         assert_eq!(fences, Fences(vec![fence(b"lock/a=b", 17), fence(b"\0\xff", 3)]));
-        let text = fences.lost();
+        let text = Status::from(fences.lost());
         assert!(text.message().contains("lock/a=b=17") && text.code() == tonic::Code::FailedPrecondition, "{text}");
     }
 

@@ -1,6 +1,6 @@
-//! What this member is busy with: hot and large keys, and who is connected.
+//! Reports this member's load: hot and large keys, and connected clients.
 //!
-//! Invariant: every report goes through [`Gateway::insight`]. It reveals keys and clients, so `access::rules` requires
+//! Invariant: every report goes through [`Inspector::report`]. It reveals keys and clients, so `access::rules` requires
 //! the root role for the call.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,24 +8,27 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use base::{Fault, Revision};
+use base::Fault;
 use bytes::Bytes;
 use mvcc::{RangeRequest, View};
 use placement::Reach;
-use tonic::Status;
 
-use crate::errors;
+use super::views::Recency;
+use super::{BlockingReads, Shared, Views};
+use crate::errors::Error;
 use crate::mutex::Locked;
-use crate::request::{Gateway, read_error};
-use crate::shared::clients::Caller;
-use crate::shared::hot_prefixes::{Heat, prefix_of};
+use crate::shared::clients::{Caller, Clients};
+use crate::shared::hot_prefixes::{Heat, HotPrefixes, prefix_of};
+use crate::state::MemberState;
+use crate::store::Stores;
+use crate::watch::Publisher;
 
 /// How many keys are sampled to estimate the stored size, and how many bytes may be read for that.
 const SAMPLED_KEYS: usize = 4096;
 const SAMPLED_BYTES: u64 = 64 * 1024 * 1024;
 /// How long an estimate is cached.
-const STORED_FOR: Duration = Duration::from_secs(60);
-/// Large keys that are remembered.
+const ESTIMATE_TTL: Duration = Duration::from_secs(60);
+/// How many of the largest keys are remembered.
 const LARGEST_KEYS: usize = 100;
 
 /// A report of this member's load.
@@ -60,43 +63,65 @@ pub(crate) struct Stored {
 #[derive(Debug, Default)]
 pub(crate) struct LastStored(Mutex<Option<(Instant, Arc<Stored>)>>);
 
-impl Gateway {
-    /// What the member is busy with: `limit` entries of each list, by each of its figures.
-    pub(crate) async fn insight(&self, limit: usize) -> Result<Insight, Status> {
+/// Reports this member's load.
+pub(crate) struct Inspector {
+    last_stored: Arc<LastStored>,
+    views: Arc<Views>,
+    blocking: Arc<BlockingReads>,
+    stores: Arc<Stores>,
+    hot_prefixes: Arc<HotPrefixes>,
+    clients: Arc<Clients>,
+    publisher: Arc<Publisher>,
+}
+
+impl Inspector {
+    pub(super) fn new(state: &MemberState, shared: &Shared, views: &Arc<Views>) -> Self {
+        Self {
+            last_stored: Arc::clone(&shared.last_stored),
+            views: Arc::clone(views),
+            blocking: Arc::clone(&shared.blocking),
+            stores: Arc::clone(&state.stores),
+            hot_prefixes: Arc::clone(&state.hot_prefixes),
+            clients: Arc::clone(&state.clients),
+            publisher: Arc::clone(&state.publisher),
+        }
+    }
+
+    /// Reports the top `limit` entries of each list, by each of its measures.
+    pub(crate) async fn report(&self, limit: usize) -> Result<Insight, Error> {
         let stored = self.stored().await?;
         let now = Instant::now();
-        let (heat, all) = self.context.hot_prefixes.rates(now);
-        let callers = self.context.clients.callers(now, &self.context.publisher.watches());
+        let (heat, all) = self.hot_prefixes.rates(now);
+        let callers = self.clients.callers(now, &self.publisher.watches());
         Ok(Insight {
             all,
             prefixes: first_by_any(&heat, &stored.prefixes, limit),
-            connections: self.context.clients.count(),
+            connections: self.clients.count(),
             callers: busiest(callers, limit),
             stored,
         })
     }
 
-    async fn stored(&self) -> Result<Arc<Stored>, Status> {
-        let last = || self.context.last_stored.0.locked();
+    async fn stored(&self) -> Result<Arc<Stored>, Error> {
+        let last = || self.last_stored.0.locked();
         let known = last().clone();
         let before = match known {
-            Some((at, stored)) if at.elapsed() < STORED_FOR => return Ok(stored),
+            Some((at, stored)) if at.elapsed() < ESTIMATE_TTL => return Ok(stored),
             Some((_, stored)) => stored.largest.iter().map(|(key, _)| key.clone()).collect(),
             None => Vec::new(),
         };
-        let candidates = [before, self.context.hot_prefixes.take_largest()].concat();
-        let stores = &self.context.stores;
-        let read_view = self.readable(Reach::All, true, Revision(0)).await?;
-        let parts = stores.groups(Reach::All).len();
-        let stored = self.read_blocking(read_view, move |view| look(view, parts, candidates)).await?;
-        let stored = Arc::new(stored.map_err(|fault| errors::fault(&fault))?);
+        let candidates = [before, self.hot_prefixes.take_largest()].concat();
+        let read_view = self.views.open_all(Recency::SERIALIZABLE).await?;
+        let parts = self.stores.groups(Reach::All).len();
+        let stored = self.blocking.read(read_view, move |view| estimate(view, parts, candidates)).await?;
+        let stored = Arc::new(stored?);
         *last() = Some((Instant::now(), Arc::clone(&stored)));
         Ok(stored)
     }
 }
 
 /// Estimates what is stored. `candidates` may be among the largest keys, or be gone.
-fn look(view: &dyn View, parts: usize, candidates: Vec<Bytes>) -> Result<Stored, Fault> {
+fn estimate(view: &dyn View, parts: usize, candidates: Vec<Bytes>) -> Result<Stored, Fault> {
     let mut stored = Stored::default();
     let mut largest = BTreeMap::new();
     let sample = |view: &dyn View| mvcc::sample(view, SAMPLED_KEYS / parts, SAMPLED_BYTES / parts as u64);
@@ -129,7 +154,7 @@ fn size_of(view: &dyn View, key: &Bytes) -> Result<Option<u64>, Fault> {
     match mvcc::range(view, &request) {
         Ok(found) => Ok(found.result.kvs.first().map(|kv| (kv.key.len() + kv.value.len()) as u64)),
         Err(mvcc::ReadError::Fault(fault)) => Err(fault),
-        Err(error) => panic!("a read of {key:?} was refused: {}", read_error(&error)),
+        Err(error) => panic!("a read of {key:?} was rejected: {}", Error::from(error)),
     }
 }
 
@@ -164,7 +189,7 @@ fn first_by_any(
     first
 }
 
-/// The clients that call most, then those with most watches.
+/// The clients with the highest call rate, then those with the most watches.
 fn busiest(callers: BTreeMap<IpAddr, Caller>, limit: usize) -> Vec<(IpAddr, Caller)> {
     let mut callers: Vec<_> = callers.into_iter().collect();
     callers.sort_by(|(_, one), (_, other)| {
@@ -179,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_is_told_if_it_is_first_by_any_figure() {
+    fn a_prefix_is_reported_if_it_ranks_first_by_any_measure() {
         let heat = |reads, writes, written_bytes| Heat { reads, writes, written_bytes };
         let named = |name: &str| name.as_bytes().to_vec();
         let heats = BTreeMap::from([
@@ -190,12 +215,12 @@ mod tests {
         ]);
         let size = |bytes| Size { keys: 1, bytes };
         let sizes = BTreeMap::from([(named("stored"), size(70)), (named("read"), size(60)), (named("dull"), size(1))]);
-        let told = |limit| -> Vec<String> {
+        let reported = |limit| -> Vec<String> {
             let first = first_by_any(&heats, &sizes, limit);
             first.into_iter().map(|(prefix, _, _)| String::from_utf8(prefix).expect("text")).collect()
         };
-        assert_eq!(told(1), ["read", "written", "fat", "stored"]);
-        assert_eq!(told(9).len(), 5);
+        assert_eq!(reported(1), ["read", "written", "fat", "stored"]);
+        assert_eq!(reported(9).len(), 5);
         let first = first_by_any(&heats, &sizes, 1);
         assert_eq!((first[0].1.reads, first[0].2.bytes), (9.0, 60), "all that is known of it");
     }

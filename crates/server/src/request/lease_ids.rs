@@ -1,4 +1,4 @@
-//! Ids for leases whose clients leave the choice to the server.
+//! Generates ids for leases whose clients do not choose one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,7 +15,7 @@ impl LeaseIds {
     }
 
     pub(crate) fn next(&self) -> LeaseId {
-        // An odd stride visits every number before any comes again.
+        // An odd stride visits every number before any repeats.
         let number = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         LeaseId(i64::try_from(number >> 1).unwrap_or(i64::MAX).max(1))
     }

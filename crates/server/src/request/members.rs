@@ -1,56 +1,191 @@
-//! Members of a running cluster: added, promoted, moved, removed. Runs on the leader's node.
+//! Adds, promotes, updates and removes members of a running cluster. Runs on the leader.
 //!
 //! Invariant: the log records a member's address before the member joins the group, and deletes it after the member has
-//! left, so the group never contains a node with an unknown address. A new member is a learner first: it cannot hold up
+//! left, so the group never contains a node with an unknown address. A new member is a learner first: it cannot block
 //! decisions, and votes as soon as it has the data. A change that could cost the cluster its majority is refused.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{ClusterVersion, NodeId};
 use kernel::{Refusal, Status as GroupStatus};
-use mvcc::{Command, MemberChange, MemberRecord, MemberStep};
-use node::{Reconfiguration, Response};
-use tonic::Status;
+use mvcc::{Command, MemberChange, MemberRecord, MemberStep, Reject};
+use node::{Reconfiguration, Response, Uncertainty};
 use tracing::info;
 
+use super::{Context, NodeClient, Writer};
 use crate::clock::random;
-use crate::errors;
-use crate::request::Gateway;
+use crate::config::Config;
+use crate::errors::{self, Error};
 use crate::shared::member_list::{Member, MemberList};
-use crate::shared::node_status::{learns, votes};
+use crate::shared::node_status::{NodeStatus, learns, votes};
 use crate::shared::peer_url::{self, Place};
+use crate::state::MemberState;
 
 /// How long a change may take to be decided.
-const PATIENCE: Duration = Duration::from_secs(7);
-/// How long a new leader may take to hear from the other members.
-const SETTLING: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long a new leader may take to reach the other members.
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-fn precondition(text: &str) -> Status {
-    Status::failed_precondition(format!("etcdserver: {text}"))
+/// Changes the membership of the cluster.
+pub(crate) struct Members {
+    node: Arc<NodeClient>,
+    writer: Arc<Writer>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+    learners_max: usize,
+    election_timeout: Duration,
 }
 
-pub(crate) fn not_enough_started() -> Status {
-    precondition("re-configuration failed due to not enough started members")
+impl Members {
+    pub(super) fn new(config: &Config, state: &MemberState, node: &Arc<NodeClient>, writer: &Arc<Writer>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            writer: Arc::clone(writer),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            learners_max: config.max_learners,
+            election_timeout: config.election_timeout,
+        }
+    }
+
+    /// Adds a member; it votes as soon as it has the data, unless it is to stay a learner.
+    pub(crate) async fn add(&self, context: &Context, urls: &[String], is_learner: bool) -> Result<NodeId, Error> {
+        let peer_urls = checked(urls)?;
+        let member_list = &self.member_list;
+        refuse_early_tls(member_list, &peer_urls)?;
+        refuse_taken(member_list, None, &peer_urls)?;
+        self.refuse_too_many(is_learner)?;
+        let id = member_list.new_id(&peer_urls, random());
+        let record = MemberRecord { id, peer_urls, promotes: !is_learner, ..MemberRecord::default() };
+        self.record(context, MemberStep::Add(record)).await?;
+        if let Err(response) = self.begin(Reconfiguration::AddLearner(id)).await {
+            // A second attempt must not find these URLs taken.
+            self.record(context, MemberStep::Remove(id)).await?;
+            return Err(refused(&response));
+        }
+        self.settled(|status| is_in(status, id)).await?;
+        info!(id = %format_args!("{:x}", id.0), "member added, as a learner first");
+        Ok(id)
+    }
+
+    /// Promotes a learner to a voter.
+    pub(crate) async fn promote(&self, id: NodeId) -> Result<(), Error> {
+        let (exists, is_learner) = self.node_status.look(|status| (is_in(status, id), learns(status, id)));
+        if !exists {
+            return Err(not_found());
+        }
+        if !is_learner {
+            return Err(precondition("can only promote a learner member"));
+        }
+        match self.begin(Reconfiguration::Promote(id)).await {
+            Ok(()) => self.settled(|status| !learns(status, id)).await,
+            Err(Response::Refused(Refusal::NotReady)) => {
+                Err(precondition("can only promote a learner member which is in sync with leader"))
+            }
+            Err(response) => Err(refused(&response)),
+        }
+    }
+
+    /// Removes a member. If it is the leader, it must have transferred leadership first.
+    pub(crate) async fn remove(&self, context: &Context, id: NodeId) -> Result<(), Error> {
+        let (exists, is_voter) = self.node_status.look(|status| (is_in(status, id), votes(status, id)));
+        if !exists {
+            return Err(not_found());
+        }
+        if is_voter {
+            // After this pause the leader counts a member as alive only if it has received a message from it since the
+            // request. A member that died a moment ago must not count towards the majority that remains.
+            tokio::time::sleep(self.election_timeout * 3 / 2).await;
+        }
+        if let Err(response) = self.begin(Reconfiguration::Remove(id)).await {
+            return Err(refused(&response));
+        }
+        self.settled(|status| !is_in(status, id)).await?;
+        info!(id = %format_args!("{:x}", id.0), "member removed");
+        self.record(context, MemberStep::Remove(id)).await
+    }
+
+    /// Records new peer URLs for a member.
+    pub(crate) async fn update(&self, context: &Context, id: NodeId, urls: &[String]) -> Result<(), Error> {
+        // As in etcd, an unknown member is reported before invalid URLs.
+        let exists = || self.node_status.look(|status| is_in(status, id));
+        let peer_urls = checked(urls).map_err(|bad| if exists() { bad } else { not_found() })?;
+        refuse_early_tls(&self.member_list, &peer_urls)?;
+        refuse_taken(&self.member_list, Some(id), &peer_urls)?;
+        self.record(context, MemberStep::Update(id, peer_urls)).await
+    }
+
+    /// Refuses a learner beyond `--max-learners`, and a voter while the one that was added before is still catching up.
+    fn refuse_too_many(&self, is_learner: bool) -> Result<(), Error> {
+        let status = self.node_status.get();
+        let members = self.member_list.members();
+        let (future_voters, learners): (Vec<_>, Vec<_>) =
+            members.iter().filter(|member| learns(&status, member.id)).partition(|member| member.promotes);
+        if is_learner && learners.len() >= self.learners_max {
+            return Err(precondition("too many learner members in cluster"));
+        }
+        if !is_learner && !future_voters.is_empty() {
+            return Err(errors::not_enough_started());
+        }
+        Ok(())
+    }
+
+    async fn record(&self, context: &Context, step: MemberStep) -> Result<(), Error> {
+        let founders = self.member_list.records();
+        self.writer.write(context, &Command::Member(MemberChange { founders, step })).await.map(drop)
+    }
+
+    /// Starts a change. A leader that was just elected refuses it until it has reached the others, so it is retried.
+    async fn begin(&self, change: Reconfiguration) -> Result<(), Response> {
+        let deadline = Instant::now() + NEW_LEADER_TIMEOUT;
+        loop {
+            match self.node.reconfigure(change).await {
+                Err(Response::Refused(Refusal::NotReady | Refusal::MembershipBusy)) if Instant::now() < deadline => {}
+                result => return result,
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the group's membership satisfies `is` and is committed.
+    async fn settled(&self, is: impl Fn(&GroupStatus) -> bool) -> Result<(), Error> {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let done = |status: &GroupStatus| {
+            let membership = &status.membership;
+            is(status) && !membership.is_joint() && membership.index <= status.commit
+        };
+        while !self.node_status.look(done) {
+            if Instant::now() > deadline {
+                return Err(Uncertainty::Timeout.into());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
 }
 
-fn not_found() -> Status {
-    Status::not_found("etcdserver: member not found")
+fn precondition(text: &str) -> Error {
+    Error::precondition(format!("etcdserver: {text}"))
 }
 
-/// The status of a change that did not begin. `bad` makes the one for a change that the kernel finds invalid.
-fn refused(response: &Response, bad: fn() -> Status) -> Status {
+fn not_found() -> Error {
+    Reject::MemberNotFound.into()
+}
+
+/// The error of a change that did not start.
+fn refused(response: &Response) -> Error {
     match response {
-        Response::Refused(Refusal::BadMembership) => bad(),
-        Response::Refused(Refusal::MembershipBusy) => not_enough_started(),
+        Response::Refused(Refusal::BadMembership) => errors::not_enough_started(),
         other => errors::refused(other),
     }
 }
 
-/// Checks peer URLs from a client and returns them as a starting member writes its own. URLs that no member can be
-/// started with are refused.
-fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
+/// Checks peer URLs from a client and returns them in the form that a starting member uses for its own. URLs that no
+/// member can be started with are refused.
+fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
     let is_bare = |url: &str| {
         url.trim().split_once("://").is_some_and(|(_, rest)| !rest.trim_end_matches('/').contains(['/', '?', '@', '#']))
     };
@@ -58,12 +193,12 @@ fn checked(urls: &[String]) -> Result<Vec<String>, Status> {
     let places: Option<BTreeSet<Place>> = urls.iter().map(place).collect();
     match places.filter(|places| !places.is_empty() && places.len() == urls.len()) {
         Some(places) => Ok(places.iter().map(Place::to_string).collect()),
-        None => Err(Status::invalid_argument("etcdserver: given member URLs are invalid")),
+        None => Err(Error::invalid("etcdserver: given member URLs are invalid")),
     }
 }
 
 /// Refuses `https://` URLs while some member's version lacks peer TLS and so could not connect to them.
-fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Status> {
+fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Error> {
     let needs_tls = urls.iter().any(|url| Place::of(url).is_some_and(|place| place.is_secure()));
     if needs_tls && member_list.level() < ClusterVersion::QUESTIONS_AT_PEER_PORTS {
         return Err(precondition("https:// peer URLs need all members upgraded first"));
@@ -73,7 +208,7 @@ fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Sta
 
 /// Refuses URLs if another member has the same address in another spelling. The state machine compares texts, so it
 /// decides about equal ones itself.
-fn refuse_taken(member_list: &MemberList, id: Option<NodeId>, urls: &[String]) -> Result<(), Status> {
+fn refuse_taken(member_list: &MemberList, id: Option<NodeId>, urls: &[String]) -> Result<(), Error> {
     let is_there = |member: &Member| {
         let is_text = member.peer_urls.iter().any(|url| urls.contains(url));
         Some(member.id) != id && !is_text && peer_url::overlap(&member.peer_urls, urls)
@@ -84,124 +219,8 @@ fn refuse_taken(member_list: &MemberList, id: Option<NodeId>, urls: &[String]) -
     }
 }
 
-/// Refuses a learner beyond `--max-learners`, and a voter while the one that was added before is still catching up.
-fn refuse_too_many(gateway: &Gateway, is_learner: bool) -> Result<(), Status> {
-    let context = &gateway.context;
-    let status = context.node_status.get();
-    let members = context.member_list.members();
-    let (future_voters, learners): (Vec<_>, Vec<_>) =
-        members.iter().filter(|member| learns(&status, member.id)).partition(|member| member.promotes);
-    if is_learner && learners.len() >= context.learners_max {
-        return Err(precondition("too many learner members in cluster"));
-    }
-    if !is_learner && !future_voters.is_empty() {
-        return Err(not_enough_started());
-    }
-    Ok(())
-}
-
 fn is_in(status: &GroupStatus, id: NodeId) -> bool {
     status.membership.nodes.values().any(|node| *node == id)
-}
-
-async fn write_down(gateway: &Gateway, step: MemberStep) -> Result<(), Status> {
-    let founders = gateway.context.member_list.records();
-    gateway.propose(&Command::Member(MemberChange { founders, step })).await.map(drop)
-}
-
-/// Starts a change. A leader that was just elected refuses it until it has heard from the others, so it is asked again.
-async fn begin(gateway: &Gateway, change: Reconfiguration) -> Result<(), Response> {
-    let deadline = Instant::now() + SETTLING;
-    loop {
-        match gateway.reconfigure(change).await {
-            Err(Response::Refused(Refusal::NotReady | Refusal::MembershipBusy)) if Instant::now() < deadline => {}
-            result => return result,
-        }
-        tokio::time::sleep(LOOK).await;
-    }
-}
-
-/// Waits until the group's membership satisfies `is` and is committed.
-async fn settled(gateway: &Gateway, is: impl Fn(&GroupStatus) -> bool) -> Result<(), Status> {
-    let deadline = Instant::now() + PATIENCE;
-    let done = |status: &GroupStatus| {
-        let membership = &status.membership;
-        is(status) && !membership.is_joint() && membership.index <= status.commit
-    };
-    while !gateway.context.node_status.look(done) {
-        if Instant::now() > deadline {
-            return Err(errors::unknown_outcome("etcdserver: request timed out"));
-        }
-        tokio::time::sleep(LOOK).await;
-    }
-    Ok(())
-}
-
-/// Adds a member; it votes as soon as it has the data, unless it is to stay a learner.
-pub(crate) async fn add(gateway: &Gateway, urls: &[String], is_learner: bool) -> Result<NodeId, Status> {
-    let peer_urls = checked(urls)?;
-    let member_list = &gateway.context.member_list;
-    refuse_early_tls(member_list, &peer_urls)?;
-    refuse_taken(member_list, None, &peer_urls)?;
-    refuse_too_many(gateway, is_learner)?;
-    let id = member_list.new_id(&peer_urls, random());
-    let record = MemberRecord { id, peer_urls, promotes: !is_learner, ..MemberRecord::default() };
-    write_down(gateway, MemberStep::Add(record)).await?;
-    if let Err(response) = begin(gateway, Reconfiguration::AddLearner(id)).await {
-        // A second attempt must not find these URLs taken.
-        write_down(gateway, MemberStep::Remove(id)).await?;
-        return Err(refused(&response, not_enough_started));
-    }
-    settled(gateway, |status| is_in(status, id)).await?;
-    info!(id = %format_args!("{:x}", id.0), "member added, as a learner first");
-    Ok(id)
-}
-
-/// Makes a learner vote.
-pub(crate) async fn promote(gateway: &Gateway, id: NodeId) -> Result<(), Status> {
-    let (exists, is_learner) = gateway.context.node_status.look(|status| (is_in(status, id), learns(status, id)));
-    if !exists {
-        return Err(not_found());
-    }
-    if !is_learner {
-        return Err(precondition("can only promote a learner member"));
-    }
-    match begin(gateway, Reconfiguration::Promote(id)).await {
-        Ok(()) => settled(gateway, |status| !learns(status, id)).await,
-        Err(Response::Refused(Refusal::NotReady)) => {
-            Err(precondition("can only promote a learner member which is in sync with leader"))
-        }
-        Err(response) => Err(refused(&response, not_enough_started)),
-    }
-}
-
-/// Removes a member. If that is the leader, it must have handed over leadership before.
-pub(crate) async fn remove(gateway: &Gateway, id: NodeId) -> Result<(), Status> {
-    let (exists, is_voter) = gateway.context.node_status.look(|status| (is_in(status, id), votes(status, id)));
-    if !exists {
-        return Err(not_found());
-    }
-    if is_voter {
-        // After this pause the leader counts a member as alive only if it has heard from it since the request. A member
-        // that died a moment ago must not count towards the majority that remains.
-        tokio::time::sleep(gateway.context.election_timeout * 3 / 2).await;
-    }
-    if let Err(response) = begin(gateway, Reconfiguration::Remove(id)).await {
-        return Err(refused(&response, not_enough_started));
-    }
-    settled(gateway, |status| !is_in(status, id)).await?;
-    info!(id = %format_args!("{:x}", id.0), "member removed");
-    write_down(gateway, MemberStep::Remove(id)).await
-}
-
-/// Records new peer URLs for a member.
-pub(crate) async fn update(gateway: &Gateway, id: NodeId, urls: &[String]) -> Result<(), Status> {
-    // As in etcd, an unknown member is reported before invalid URLs.
-    let exists = || gateway.context.node_status.look(|status| is_in(status, id));
-    let peer_urls = checked(urls).map_err(|bad| if exists() { bad } else { not_found() })?;
-    refuse_early_tls(&gateway.context.member_list, &peer_urls)?;
-    refuse_taken(&gateway.context.member_list, Some(id), &peer_urls)?;
-    write_down(gateway, MemberStep::Update(id, peer_urls)).await
 }
 
 #[cfg(test)]
@@ -224,8 +243,8 @@ mod tests {
             &["http://u@a:1"],
             &["http://0.0.0.0:1"],
         ] {
-            let status = checked(&texts(wrong)).expect_err("refused");
-            assert_eq!(status.message(), "etcdserver: given member URLs are invalid", "{wrong:?}");
+            let error = checked(&texts(wrong)).expect_err("refused");
+            assert_eq!(error.to_string(), "etcdserver: given member URLs are invalid", "{wrong:?}");
         }
     }
 }

@@ -4,6 +4,7 @@
 //! if that requires neither TLS nor a client certificate.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterVersion, NodeId};
@@ -13,12 +14,14 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use tonic_prost::ProstCodec;
 
-use crate::errors;
+use crate::errors::Error;
 use crate::peer::call::Line;
-use crate::request::{Context, Gateway};
+use crate::shared::certificates::Certificates;
+use crate::shared::member_list::MemberList;
+use crate::state::MemberState;
 
 /// Metadata of a forwarded request, which must not be forwarded again.
 pub(crate) const PASSED_ON: &str = "sinew-passed-on";
@@ -34,15 +37,51 @@ pub(crate) enum OtherMember {
 }
 
 impl OtherMember {
-    /// Connects. If this fails, nothing was asked; the error says where the member was looked for.
-    pub(crate) async fn reach(context: &Context, id: NodeId) -> Result<Self, String> {
-        let urls = context.member_list.client_urls(id);
+    /// Calls a gRPC method, such as `/etcdserverpb.Cluster/MemberAdd`.
+    pub(crate) async fn call<M, R>(&mut self, method: &'static str, message: M) -> Result<R, Error>
+    where
+        M: Message + 'static,
+        R: Message + Default + 'static,
+    {
+        let (channel, token) = match self {
+            Self::AsMember(line) => return line.ask(method, &message).await,
+            Self::AsClient(channel, token) => (channel.clone(), token.clone()),
+        };
+        let mut client = Grpc::new(channel);
+        client.ready().await.map_err(|error| Error::unavailable(error.to_string()))?;
+        let mut request = Request::new(message);
+        request.metadata_mut().insert(PASSED_ON, MetadataValue::from_static("1"));
+        if let Some(token) = token {
+            let token =
+                MetadataValue::try_from(token).map_err(|_| Error::internal("the token is not valid metadata text"))?;
+            request.metadata_mut().insert("token", token);
+        }
+        let response = client.unary(request, PathAndQuery::from_static(method), ProstCodec::<M, R>::default()).await;
+        response.map(Response::into_inner).map_err(Error::from_other_member)
+    }
+}
+
+/// Connects to other members.
+#[derive(Clone)]
+pub(crate) struct Peers {
+    member_list: Arc<MemberList>,
+    certificates: Arc<Certificates>,
+}
+
+impl Peers {
+    pub(super) fn new(state: &MemberState) -> Self {
+        Self { member_list: Arc::clone(&state.member_list), certificates: Arc::clone(&state.certificates) }
+    }
+
+    /// Connects. On failure nothing was sent, and the error names the addresses that were tried.
+    pub(crate) async fn connect(&self, id: NodeId) -> Result<OtherMember, String> {
+        let urls = self.member_list.client_urls(id);
         let mut failed = urls.join(",");
-        if context.member_list.level() >= ClusterVersion::QUESTIONS_AT_PEER_PORTS {
-            let (cluster, member) = (context.member_list.cluster(), context.member_list.member(id));
+        if self.member_list.level() >= ClusterVersion::QUESTIONS_AT_PEER_PORTS {
+            let (cluster, member) = (self.member_list.cluster(), self.member_list.member(id));
             let peer_urls = member.ok_or("it is no member any more")?.peer_urls;
-            match Line::open(&context.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
-                Ok(line) => return Ok(Self::AsMember(line)),
+            match Line::open(&self.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
+                Ok(line) => return Ok(OtherMember::AsMember(line)),
                 // The other member may have switched its peer port to TLS before this one.
                 Err(reason) => failed = reason,
             }
@@ -51,61 +90,26 @@ impl OtherMember {
             let Ok(endpoint) = Endpoint::from_shared(url) else { continue };
             let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(CALL_TIMEOUT);
             if let Ok(channel) = endpoint.connect().await {
-                return Ok(Self::AsClient(channel, None));
+                return Ok(OtherMember::AsClient(channel, None));
             }
         }
         Err(failed)
     }
 
-    /// Makes later calls on behalf of the caller of `asking`. At the peer port this member is trusted instead.
-    pub(crate) async fn speak_for(&mut self, asking: &Gateway) -> Result<(), Status> {
-        if let Self::AsClient(_, token) = self {
-            *token = asking.token_for_members().await?;
-        }
-        Ok(())
-    }
-
-    /// Asks by a gRPC method, such as `/etcdserverpb.Cluster/MemberAdd`.
-    pub(crate) async fn ask<M, R>(&mut self, method: &'static str, message: M) -> Result<R, Status>
+    /// Calls several members concurrently. A member that fails or times out is left out of the responses.
+    pub(crate) async fn call_each<M, R>(&self, members: BTreeSet<NodeId>, method: &'static str, request: &M) -> Vec<R>
     where
-        M: Message + 'static,
+        M: Message + Clone + 'static,
         R: Message + Default + 'static,
     {
-        let (channel, token) = match self {
-            Self::AsMember(line) => return line.ask(method, &message).await.map_err(errors::from_other_member),
-            Self::AsClient(channel, token) => (channel.clone(), token.clone()),
-        };
-        let mut client = Grpc::new(channel);
-        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut request = Request::new(message);
-        request.metadata_mut().insert(PASSED_ON, MetadataValue::from_static("1"));
-        if let Some(token) = token {
-            let token = MetadataValue::try_from(token).map_err(|_| Status::internal("a token that is no text"))?;
-            request.metadata_mut().insert("token", token);
+        const TIMEOUT: Duration = Duration::from_secs(2);
+        let mut calls = JoinSet::new();
+        for member in members {
+            let (peers, request) = (self.clone(), request.clone());
+            calls.spawn(tokio::time::timeout(TIMEOUT, async move {
+                peers.connect(member).await.ok()?.call(method, request).await.ok()
+            }));
         }
-        let response = client.unary(request, PathAndQuery::from_static(method), ProstCodec::<M, R>::default()).await;
-        response.map(Response::into_inner).map_err(errors::from_other_member)
+        calls.join_all().await.into_iter().filter_map(|response| response.ok()?).collect()
     }
-}
-
-/// Asks several members at once. A member that fails or takes too long is left out of the answers.
-pub(crate) async fn ask_each<Q, A>(
-    gateway: &Gateway,
-    members: BTreeSet<NodeId>,
-    method: &'static str,
-    request: &Q,
-) -> Vec<A>
-where
-    Q: Message + Clone + 'static,
-    A: Message + Default + 'static,
-{
-    const TIMEOUT: Duration = Duration::from_secs(2);
-    let mut asking = JoinSet::new();
-    for member in members {
-        let (gateway, request) = (gateway.clone(), request.clone());
-        asking.spawn(tokio::time::timeout(TIMEOUT, async move {
-            OtherMember::reach(&gateway.context, member).await.ok()?.ask(method, request).await.ok()
-        }));
-    }
-    asking.join_all().await.into_iter().filter_map(|answer| answer.ok()?).collect()
 }

@@ -1,167 +1,265 @@
-//! What a read sees: the state of the partitions that it is about, at one revision.
+//! Opens a view of the local state that is as recent as a read requires.
 //!
-//! Invariant: a linearizable read sees everything that was acknowledged anywhere before it came. A read over several
+//! For a read that names a consistency level, [`node::consistency`] decides whether the local state suffices. If it
+//! does not, the read waits for replication or passes a read barrier.
+//!
+//! Invariant: a linearizable read sees everything that any member acknowledged before it arrived. A read of several
 //! partitions sees all of them at the same revision, and a read of the latest state never fails as compacted.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Fault, GroupId, Revision};
-use mvcc::{ReadError, Reject, View};
-use node::consistency::Consistency;
-use node::{Request, Response};
+use base::Revision;
+use mvcc::{Joined, ReadError, Reject, View};
+use node::consistency::{Consistency, Plan};
+use node::routing::Routing;
 use placement::Reach;
-use tonic::Status;
+use tokio::time::Instant;
 
-use super::{Gateway, read_error};
-use crate::errors;
-use crate::shared::mailbox::Answer;
-use crate::store::stores::{Parts, Stores};
+use super::{NodeClient, OnLearner};
+use crate::clock;
+use crate::errors::{self, Error};
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
+use crate::store::{Layout, Parts, ReadView, Stores};
 
 /// How long a serializable read waits for a revision that all partitions have reached.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a read is overtaken by compactions before it fails.
-const TRIES: usize = 8;
+/// How long a read waits for a revision to be replicated to this member before it contacts the leader.
+const REPLICATION_TIMEOUT: Duration = Duration::from_millis(50);
+/// How often compactions may overtake a read before it fails.
+const ATTEMPTS_MAX: usize = 8;
 
-/// What a read sees.
+/// How recent the state of a read must be.
+#[derive(Clone, Copy)]
+pub(super) struct Recency {
+    /// If present, it takes precedence over `serializable`.
+    pub(super) level: Option<Consistency>,
+    pub(super) serializable: bool,
+    /// The highest revision that the request names, or 0.
+    pub(super) revision: Revision,
+}
+
+impl Recency {
+    pub(super) const SERIALIZABLE: Self = Self { level: None, serializable: true, revision: Revision(0) };
+
+    pub(super) const fn at(level: Consistency) -> Self {
+        Self { level: Some(level), serializable: false, revision: Revision(0) }
+    }
+}
+
+/// Opens views for reads.
 #[derive(Clone)]
-pub(crate) enum ReadView {
-    /// The store of group 0 as it is when it is read: everything, if there is one partition.
-    First,
-    /// Several partitions, or one of them, at a revision.
-    At(Arc<dyn View>, Reach, Revision),
+pub(crate) struct Views {
+    node: Arc<NodeClient>,
+    stores: Arc<Stores>,
+    node_status: Arc<NodeStatus>,
+    quota: Arc<StorageQuota>,
 }
 
-impl ReadView {
-    /// Runs `read` on this view.
-    pub(crate) fn look<T>(&self, stores: &Stores, read: impl FnOnce(&dyn View) -> T) -> T {
-        match self {
-            Self::First => read(&*stores.cluster()),
-            Self::At(view, ..) => read(&**view),
+impl Views {
+    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            stores: Arc::clone(&state.stores),
+            node_status: Arc::clone(&state.node_status),
+            quota: Arc::clone(&state.quota),
         }
     }
 
-    /// A function that opens the same state again, for a read that goes on later. It holds on to no files meanwhile.
-    pub(crate) fn reopener(&self) -> impl Fn(&Stores) -> Result<Self, ReadError> + use<> {
-        let at = if let Self::At(_, reach, revision) = self { Some((*reach, *revision)) } else { None };
-        move |stores| match at {
-            None => Ok(Self::First),
-            Some((reach, revision)) => Ok(Self::At(stores.at(reach, revision)?.into(), reach, revision)),
+    /// A view of the partitions that `reach_of` finds for a read, by a routing table that is recent enough for it.
+    pub(super) async fn open(&self, reach_of: impl Fn(&Routing) -> Reach, recency: Recency) -> Result<ReadView, Error> {
+        loop {
+            let layout = self.stores.layout();
+            let reach = match &layout {
+                Layout::Single => Reach::All,
+                Layout::Partitioned(routing) => reach_of(routing),
+            };
+            let view = self.open_in(&layout, reach, recency).await?;
+            let Layout::Partitioned(routing) = layout else { return Ok(view) };
+            if self.stores.newest_rule() <= routing.known() {
+                return Ok(view);
+            }
+            // A partition has applied a rule that the local replica of group 0 lacks.
+            let caught_up = self.node.read_point(OnLearner::of(recency.level)).await;
+            if !recency.serializable || recency.level.is_some() {
+                caught_up?;
+            }
+            if self.stores.routing().known() == routing.known() {
+                return Ok(view);
+            }
         }
     }
-}
 
-impl Gateway {
-    /// Waits until a read may be answered here. A serializable read does not wait, unless it asks for a `revision` that
-    /// this node has not reached: the client knows that revision from another member, so refusing it would be wrong.
-    /// A level that the request names takes the place of `serializable`.
-    pub(crate) async fn readable(
+    /// A view of all keys, which needs no routing.
+    pub(super) async fn open_all(&self, recency: Recency) -> Result<ReadView, Error> {
+        self.open_in(&self.stores.layout(), Reach::All, recency).await
+    }
+
+    /// Waits until a read of all keys could be served at `level`.
+    pub(crate) async fn wait_until_readable(&self, level: Consistency) -> Result<(), Error> {
+        self.open_all(Recency::at(level)).await.map(drop)
+    }
+
+    /// A view of all keys that includes everything that any member acknowledged before the call.
+    pub(crate) async fn latest(&self) -> Result<ReadView, Error> {
+        self.latest_in(&self.stores.layout(), Reach::All, OnLearner::Reject).await
+    }
+
+    /// A view of all keys at one revision. A single partition is read without contacting the leader, as in etcd.
+    pub(super) async fn complete(&self) -> Result<ReadView, Error> {
+        match self.stores.layout() {
+            Layout::Single => Ok(ReadView::Meta),
+            layout @ Layout::Partitioned(_) => self.latest_in(&layout, Reach::All, OnLearner::Reject).await,
+        }
+    }
+
+    /// The contents of a snapshot for a client: the store of group 0, and the partitions if there are several.
+    pub(crate) async fn snapshot(&self) -> Result<(Box<dyn View>, Option<Joined>), Error> {
+        match self.stores.layout() {
+            Layout::Single => Ok((self.stores.cluster(), None)),
+            Layout::Partitioned(_) => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions))),
+        }
+    }
+
+    /// All partitions at one revision, with everything that was acknowledged before the call. Without a leader, this is
+    /// the local state, as with one partition.
+    async fn parts(&self) -> Result<Parts, Error> {
+        for _ in 0..ATTEMPTS_MAX {
+            if !self.has_leader() {
+                return Ok(self.stores.salvaged()?);
+            }
+            let revision = self.node.read_barrier(self.stores.groups(Reach::All), OnLearner::Reject).await?;
+            // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
+            self.node.read_point(OnLearner::Reject).await?;
+            match self.stores.parts_at(revision) {
+                Err(ReadError::Reject(Reject::Compacted)) => {}
+                parts => return Ok(parts?),
+            }
+        }
+        Err(errors::overloaded())
+    }
+
+    async fn open_in(&self, layout: &Layout, reach: Reach, recency: Recency) -> Result<ReadView, Error> {
+        if self.quota.is_corrupt() {
+            return Err(errors::corrupt());
+        }
+        if let Some(level) = recency.level {
+            return Box::pin(self.at_level(layout, reach, level, recency.revision, OnLearner::Serve)).await;
+        }
+        if !recency.serializable {
+            return self.latest_in(layout, reach, OnLearner::Reject).await;
+        }
+        match layout {
+            Layout::Single => {
+                // A serializable read waits only for a revision that this member has not reached. The client knows that
+                // revision from another member, so rejecting it would be wrong.
+                if recency.revision.0 > 0 && recency.revision > self.stores.state()?.revision {
+                    // Without a leader, the local state reports that the revision is in the future.
+                    drop(self.node.read_point(OnLearner::Reject).await);
+                }
+                Ok(ReadView::Meta)
+            }
+            Layout::Partitioned(_) => {
+                // An idle partition does not know the current revision, and clients must not see revisions decrease. So
+                // the local state alone is used only if no leader responds.
+                if self.has_leader()
+                    && let Ok(Ok(view)) =
+                        tokio::time::timeout(FRESH_TIMEOUT, self.latest_in(layout, reach, OnLearner::Reject)).await
+                {
+                    return Ok(view);
+                }
+                // If the local state is too old as well, this waits for the leader, which may only be busy.
+                Box::pin(self.at_level(layout, reach, Consistency::Eventual, Revision(0), OnLearner::Reject)).await
+            }
+        }
+    }
+
+    async fn latest_in(&self, layout: &Layout, reach: Reach, on_learner: OnLearner) -> Result<ReadView, Error> {
+        if let Layout::Single = layout {
+            return self.node.read_point(on_learner).await.map(|()| ReadView::Meta);
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let revision = self.node.read_barrier(self.stores.groups(reach), on_learner).await?;
+            if let Some(view) = self.local(layout, reach, revision)? {
+                return Ok(view);
+            }
+        }
+        Err(errors::overloaded())
+    }
+
+    /// A view that satisfies `level`. `named` is the highest revision that the request names, or 0.
+    async fn at_level(
         &self,
+        layout: &Layout,
         reach: Reach,
-        serializable: bool,
-        revision: Revision,
-    ) -> Result<ReadView, Status> {
-        self.refuse_if_corrupt()?;
-        let stores = &self.context.stores;
-        if let Some(level) = self.options.consistency {
-            return Box::pin(self.at_level(reach, level, revision)).await;
+        level: Consistency,
+        named: Revision,
+        on_learner: OnLearner,
+    ) -> Result<ReadView, Error> {
+        if level == Consistency::Snapshot && named.0 <= 0 {
+            return Err(errors::snapshot_without_revision());
         }
-        if !serializable {
-            return self.latest(reach).await;
-        }
-        let fault = |fault: Fault| errors::fault(&fault);
-        if !stores.has_several() {
-            if revision.0 > 0 && revision > stores.state().map_err(fault)?.revision {
-                // If there is no leader, the local state answers: that this revision is in the future.
-                drop(self.read_point().await);
+        let mut deadline = None;
+        loop {
+            // Created before the plan, so that no change is missed in between.
+            let advanced = self.stores.advanced.notified();
+            match self.stores.plan(reach, level, named) {
+                Plan::Local { revision, refresh } => {
+                    if refresh {
+                        let views = self.clone();
+                        // If this fails, a later read finds the state too old and reports why.
+                        tokio::spawn(
+                            async move { drop(views.refresh(&views.stores.layout(), reach, on_learner).await) },
+                        );
+                    }
+                    match self.local(layout, reach, revision)? {
+                        Some(view) => return Ok(view),
+                        None => break,
+                    }
+                }
+                Plan::Behind => {
+                    let deadline = *deadline.get_or_insert_with(|| Instant::now() + REPLICATION_TIMEOUT);
+                    if Instant::now() >= deadline || tokio::time::timeout_at(deadline, advanced).await.is_err() {
+                        break;
+                    }
+                }
+                Plan::Barrier => break,
             }
-            return Ok(ReadView::First);
         }
-        // An idle partition does not know the current revision, and clients must not see revisions go back. So the
-        // local state alone is used only if no leader answers.
-        let is_led = self.context.node_status.look(|status| status.leader.is_some());
-        if is_led && let Ok(Ok(read_view)) = tokio::time::timeout(FRESH_TIMEOUT, self.latest(reach)).await {
-            return Ok(read_view);
+        if level == Consistency::Eventual && !self.has_leader() {
+            return Err(errors::no_leader());
         }
-        // If the local state is too old as well, this waits for the leader, which may only be busy.
-        Box::pin(self.at_level(reach, Consistency::Eventual, Revision(0))).await
+        let view = self.refresh(layout, reach, on_learner).await?;
+        if let Consistency::Session(least) = level
+            && view.read(&self.stores, mvcc::state)?.revision < least
+        {
+            return Err(Reject::FutureRevision.into());
+        }
+        Ok(view)
     }
 
-    /// A view of these partitions that includes everything acknowledged, anywhere, before the call.
-    pub(crate) async fn latest(&self, reach: Reach) -> Result<ReadView, Status> {
-        let stores = &self.context.stores;
-        if !stores.has_several() {
-            return self.read_point().await.map(|()| ReadView::First);
-        }
-        for _ in 0..TRIES {
-            let revision = self.read_barrier(reach).await?;
-            match stores.at(reach, revision) {
-                Ok(view) => return Ok(ReadView::At(view.into(), reach, revision)),
-                Err(ReadError::Reject(Reject::Compacted)) => {}
-                Err(error) => return Err(read_error(&error)),
-            }
-        }
-        Err(errors::overloaded())
-    }
-
-    /// What a snapshot for clients is made of, if there are several partitions: all of them with everything that was
-    /// acknowledged before the call, at one revision. Without a leader it is what this member has, as with one
-    /// partition.
-    pub(crate) async fn parts(&self) -> Result<Parts, Status> {
-        let stores = &self.context.stores;
-        for _ in 0..TRIES {
-            if self.context.node_status.look(|status| status.leader.is_none()) {
-                return stores.salvaged().map_err(|fault| errors::fault(&fault));
-            }
-            let revision = self.read_barrier(Reach::All).await?;
-            // The leases of the snapshot's keys were granted earlier, in group 0: catch up on that group too.
-            self.read_point().await?;
-            match stores.parts_at(revision) {
-                Err(ReadError::Reject(Reject::Compacted)) => {}
-                parts => return parts.map_err(|error| read_error(&error)),
-            }
-        }
-        Err(errors::overloaded())
-    }
-
-    /// A revision up to which these partitions are complete here, and at which everything acknowledged before the call
-    /// is to be seen.
-    pub(crate) async fn read_barrier(&self, reach: Reach) -> Result<Revision, Status> {
-        self.read_barrier_in(self.context.stores.groups(reach)).await
-    }
-
-    /// Like [`Self::read_barrier`], for the partitions of these groups.
-    pub(super) async fn read_barrier_in(&self, groups: Vec<GroupId>) -> Result<Revision, Status> {
-        let stores = &self.context.stores;
-        let request = Request::ReadPartitions { groups: groups.clone() };
-        match self.ask(request).await?.ok_or_else(errors::stopped)? {
-            Answer::Node(Response::ReadReadyAt(revision)) => {
-                stores.completed(&groups, revision);
-                Ok(revision)
-            }
-            answer => Err(self.read_failure(answer)),
+    /// The local state at a revision up to which it is complete; `None` if that revision is compacted.
+    fn local(&self, layout: &Layout, reach: Reach, revision: Revision) -> Result<Option<ReadView>, Error> {
+        match layout {
+            Layout::Single => Ok(Some(ReadView::Meta)),
+            Layout::Partitioned(_) => match ReadView::at(&self.stores, reach, revision) {
+                Err(ReadError::Reject(Reject::Compacted)) => Ok(None),
+                view => Ok(Some(view?)),
+            },
         }
     }
 
-    /// Returns when the store of group 0 contains everything acknowledged, anywhere, before the call: all data with one
-    /// partition, otherwise the cluster-wide state.
-    pub(crate) async fn read_point(&self) -> Result<(), Status> {
-        match self.ask(Request::Read { group: GroupId::META }).await?.ok_or_else(errors::stopped)? {
-            Answer::Node(Response::ReadReady) => Ok(()),
-            answer => Err(self.read_failure(answer)),
-        }
+    /// Opens the latest state, and resets the age of the local state to the start of this call.
+    async fn refresh(&self, layout: &Layout, reach: Reach, on_learner: OnLearner) -> Result<ReadView, Error> {
+        let requested_at = clock::now();
+        let view = self.latest_in(layout, reach, on_learner).await?;
+        self.stores.confirmed(reach, requested_at);
+        Ok(view)
     }
 
-    /// Why a read cannot be answered.
-    fn read_failure(&self, answer: Answer) -> Status {
-        match answer {
-            Answer::Node(response) => {
-                let metrics = &self.context.metrics;
-                let counter = if response == Response::TimedOut { &metrics.slow_reads } else { &metrics.failed_reads };
-                counter.add(1);
-                errors::refused(&response)
-            }
-            Answer::Applied(..) => Status::internal("a read was answered like a write"),
-        }
+    fn has_leader(&self) -> bool {
+        self.node_status.look(|status| status.leader.is_some())
     }
 }

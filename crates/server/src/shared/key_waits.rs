@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use mvcc::Change;
 use tokio::sync::Notify;
-use tonic::Status;
 
+use crate::errors::{self, Error};
 use crate::mutex::Locked;
 
 /// Waiting requests of one node.
@@ -78,10 +78,10 @@ impl Drop for Wait {
 
 impl KeyWaits {
     /// Registers a request, which must read the state after that, and only then wait.
-    pub(crate) fn register(self: &Arc<Self>, on: On) -> Result<Wait, Status> {
+    pub(crate) fn register(self: &Arc<Self>, on: On) -> Result<Wait, Error> {
         if self.count.fetch_add(1, Ordering::SeqCst) >= WAITS_MAX {
             self.count.fetch_sub(1, Ordering::SeqCst);
-            return Err(crate::errors::overloaded());
+            return Err(errors::overloaded());
         }
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let notify = Arc::new(Notify::new());

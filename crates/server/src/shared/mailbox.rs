@@ -9,9 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use base::{GroupId, Revision};
 use node::{Event, Request, Response, Ticket};
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use crate::errors::{self, Error};
 use crate::mutex::Locked;
 
 /// What a handler gets back.
@@ -21,6 +23,16 @@ pub(crate) enum Answer {
     Node(Response),
     /// From this node's own apply thread, with the time since the write was decided.
     Applied(mvcc::Outcome, Duration),
+}
+
+impl Answer {
+    /// The error for an answer other than the success that its request expects.
+    pub(crate) fn into_error(self) -> Error {
+        match self {
+            Self::Node(response) => errors::refused(&response),
+            Self::Applied(..) => errors::mismatched_response(),
+        }
+    }
 }
 
 /// The answers of one turn for one mailbox.
@@ -69,6 +81,14 @@ impl Mailbox {
             self.any_asked.notify_one();
         }
         open
+    }
+
+    /// Sends [`Request::ReadPartitions`] for the member itself: without admission control, and on a learner too.
+    pub(crate) async fn read_partitions(self: &Arc<Self>, groups: Vec<GroupId>) -> Result<Revision, Error> {
+        match self.ask(Request::ReadPartitions { groups }).answer().await.ok_or_else(errors::stopped)? {
+            Answer::Node(Response::ReadReadyAt(revision)) => Ok(revision),
+            other => Err(other.into_error()),
+        }
     }
 
     /// Hands the queued requests to the node. Once the node is gone, all requests that wait end without an answer.
@@ -162,8 +182,6 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
-    use base::GroupId;
-
     use super::*;
 
     #[tokio::test]

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use node::Event;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -10,22 +9,26 @@ use tracing::warn;
 
 use super::error::StartError;
 use super::sockets::{Bound, to_async};
-use crate::background::{
-    auto_compaction, certificates, learners, member_comparison, quota_advice, quota_alarm, read_barrier, readiness,
-    step_back,
-};
+use crate::background;
 use crate::client_port::listener::{self, Services};
 use crate::client_port::probes;
-use crate::config::AutoCompaction;
-use crate::grpc::member_calls;
+use crate::config::Config;
+use crate::grpc::member_calls::MemberCalls;
+use crate::http::Endpoints;
 use crate::jobs::reaper;
 use crate::peer::call::Asked;
-use crate::request::Gateway;
-use crate::shared::mailbox::AnswerBatch;
+use crate::request::RequestPath;
+use crate::shared::mailbox::{AnswerBatch, Mailbox};
+use crate::state::MemberState;
+use crate::watch::LocalHub;
 
 /// What one client thread needs.
 pub(super) struct ClientThread {
-    pub(super) gateway: Gateway,
+    pub(super) config: Arc<Config>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) path: RequestPath,
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) hub: Arc<LocalHub>,
     pub(super) node: mpsc::UnboundedSender<Vec<Event>>,
     pub(super) batches: mpsc::UnboundedReceiver<AnswerBatch>,
     pub(super) listeners: Vec<Bound>,
@@ -34,9 +37,6 @@ pub(super) struct ClientThread {
     /// What other members ask; one thread answers them.
     pub(super) questions: Option<mpsc::Receiver<Asked>>,
     pub(super) connections: Arc<Semaphore>,
-    pub(super) streams_max: u32,
-    pub(super) auto_compaction: Option<AutoCompaction>,
-    pub(super) corrupt_check: Option<Duration>,
     pub(super) stop: watch::Receiver<bool>,
 }
 
@@ -48,45 +48,30 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
         .name(format!("sinew-client-{number}"))
         .spawn(move || {
             runtime.block_on(async move {
-                let mailbox = &thread.gateway.mailbox;
-                tokio::spawn(Arc::clone(mailbox).deliver(thread.batches));
-                tokio::spawn(Arc::clone(mailbox).hand_over(thread.node));
+                let ClientThread { config, state, path, mailbox, hub, stop, .. } = thread;
+                tokio::spawn(Arc::clone(&mailbox).deliver(thread.batches));
+                tokio::spawn(Arc::clone(&mailbox).hand_over(thread.node));
                 if number == 0 {
-                    tokio::spawn(readiness::follow(thread.gateway.clone(), thread.stop.clone()));
-                    tokio::spawn(read_barrier::run(thread.gateway.clone(), thread.stop.clone()));
-                    tokio::spawn(quota_alarm::run(thread.gateway.clone(), thread.stop.clone()));
-                    tokio::spawn(quota_advice::run(
-                        thread.gateway.clone(),
-                        thread.auto_compaction,
-                        thread.stop.clone(),
-                    ));
-                    tokio::spawn(step_back::run(thread.gateway.clone(), thread.stop.clone()));
-                    let kept = Arc::clone(&thread.gateway.context.certificates);
-                    tokio::spawn(certificates::keep_current(kept, thread.stop.clone()));
-                    tokio::spawn(reaper::run(thread.gateway.clone(), thread.stop.clone()));
-                    if let Some(keys) = thread.gateway.context.access.token_keys() {
-                        tokio::spawn(keys.keep_current(thread.stop.clone()));
-                    }
-                    tokio::spawn(learners::promote_learners(thread.gateway.clone(), thread.stop.clone()));
-                    if let Some(questions) = thread.questions {
-                        tokio::spawn(member_calls::serve(thread.gateway.clone(), questions));
-                    }
-                    if let Some(policy) = thread.auto_compaction {
-                        tokio::spawn(auto_compaction::run(thread.gateway.clone(), policy, thread.stop.clone()));
-                    }
-                    if let Some(interval) = thread.corrupt_check {
-                        tokio::spawn(member_comparison::run(thread.gateway.clone(), interval, thread.stop.clone()));
-                    }
+                    background::spawn_all(&config, &state, &path, &mailbox, &stop);
+                    tokio::spawn(reaper::task(&state, &path, stop.clone()));
                 }
-                tokio::spawn(Arc::clone(&thread.gateway.hub).run(thread.stop.clone()));
+                if let Some(questions) = thread.questions {
+                    tokio::spawn(MemberCalls::new(&state, &path).serve(questions));
+                }
+                tokio::spawn(Arc::clone(&hub).run(stop.clone()));
                 match to_async(thread.http_listeners) {
                     Ok(listeners) => listeners.into_iter().for_each(|(listener, port)| {
-                        tokio::spawn(probes::serve(thread.gateway.clone(), listener, port, thread.stop.clone()));
+                        tokio::spawn(probes::serve(
+                            Arc::new(Endpoints::new(&state, &path)),
+                            listener,
+                            port,
+                            stop.clone(),
+                        ));
                     }),
                     Err(fault) => return warn!(%fault, "health and metrics cannot be served"),
                 }
-                let services = Arc::new(Services::new(thread.gateway));
-                services.report_health().await;
+                let services = Arc::new(Services::new(&config, &state, &path, &hub));
+                services.report_health(state.readiness.subscribe()).await;
                 let mut serving = tokio::task::JoinSet::new();
                 let listeners = match to_async(thread.listeners) {
                     Ok(listeners) => listeners,
@@ -98,8 +83,8 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                         listener,
                         port,
                         Arc::clone(&thread.connections),
-                        thread.streams_max,
-                        thread.stop.clone(),
+                        config.max_concurrent_streams,
+                        stop.clone(),
                     ));
                 }
                 serving.join_all().await;

@@ -15,7 +15,7 @@ use storage::wal::WalOptions;
 use storage::{DataDir, EngineBuilder, EngineOptions, FirstMembers, Identity, LsmEngine, Wal, log_place};
 
 use crate::clock::random;
-use crate::store::stores::groups;
+use crate::store::groups;
 
 /// Bytes of rows that are written to the engine at a time.
 const BATCH_BYTES: usize = 1 << 20;

@@ -32,11 +32,11 @@ use crate::peer::inbox::Inbox;
 use crate::peer::introduction;
 use crate::peer::link_meter::LinkMeter;
 use crate::peer::transport::Transport;
-use crate::request::Context;
 use crate::shared::failure::Failure;
 use crate::shared::mailbox::{AnswerBatch, Outbox};
 use crate::shared::member_list::MemberList;
-use crate::store::stores::Stores;
+use crate::state::MemberState;
+use crate::store::{Layout, Stores};
 
 /// The events that load the stores' leases, transactions, clock and levels into the node, before any other event.
 fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {
@@ -56,7 +56,7 @@ pub(super) struct HostThreads<'a> {
     pub(super) failure: &'a Arc<Failure>,
     pub(super) metrics: &'a Arc<Metrics>,
     pub(super) maintenance: &'a Arc<Maintenance>,
-    pub(super) context: &'a Arc<Context>,
+    pub(super) state: &'a MemberState,
 }
 
 impl HostThreads<'_> {
@@ -83,7 +83,7 @@ impl HostThreads<'_> {
         let (met, data) = (PeerRecords { known, starts }, Arc::new(data));
         let known = known_to_node(&stores)?;
         member_list.reached(mvcc::level(&*stores.cluster())?);
-        let clock_start = stores.has_several().then_some(stores.partitioning().start);
+        let clock_start = matches!(stores.layout(), Layout::Partitioned(_)).then_some(stores.partitioning().start);
         let (log_jobs, log_receiver) = std_mpsc::channel();
         let (apply_jobs, mut apply_receiver) = mpsc::unbounded_channel();
         let (io_jobs, io_receiver) = std_mpsc::channel();
@@ -95,10 +95,10 @@ impl HostThreads<'_> {
         let writer = LogWriter::new(Arc::clone(&log), log_jobs);
         self.failure.knows(DirWatch::of(&data)?);
         let watch =
-            DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.context.disk))?;
+            DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.state.disk))?;
         let stop = self.failure.watch();
         threads.push(self.spawn("disk", move || watch.run(&stop))?);
-        let (sender, space) = (node_sender.clone(), Arc::clone(&self.context.disk));
+        let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
         threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);
 
         let applied = Arc::new(AppliedEvents::new(node_sender.clone()));
@@ -107,10 +107,10 @@ impl HostThreads<'_> {
             data: Arc::clone(&data),
             metrics: Arc::clone(self.metrics),
             maintenance: Arc::clone(self.maintenance),
-            key_waits: Arc::clone(&self.context.key_waits),
-            publisher: Arc::clone(&self.context.publisher),
-            quota: Arc::clone(&self.context.quota),
-            auth: Arc::clone(&self.context.access.state),
+            key_waits: Arc::clone(&self.state.key_waits),
+            publisher: Arc::clone(&self.state.publisher),
+            quota: Arc::clone(&self.state.quota),
+            auth: Arc::clone(&self.state.access.state),
             member_list: Arc::clone(member_list),
             applied: Arc::clone(&applied),
         })?);
@@ -147,8 +147,8 @@ impl HostThreads<'_> {
         known.into_iter().for_each(|event| node.handle(clock::now(), event));
         let failure = Arc::clone(self.failure);
         let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(self.metrics), self.failure.watch());
-        let node_status = Arc::clone(&self.context.node_status);
-        let certificates = Arc::clone(&self.context.certificates);
+        let node_status = Arc::clone(&self.state.node_status);
+        let certificates = Arc::clone(&self.state.certificates);
         let link_meter = LinkMeter::new(Arc::clone(self.metrics), config.heartbeat_interval);
         let outbox = Outbox::new(mailboxes);
         // DNS lookups and disk writes about peers block; one that hangs must not keep the others waiting.

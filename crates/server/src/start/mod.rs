@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, NodeId, limits};
 use node::{Event, Request};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use crate::access::Access;
@@ -30,16 +30,16 @@ use crate::config::Config;
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::peer::call::QUESTIONS_MAX;
-use crate::request::{AckLinks, Admission, Context, Gateway, LastStored, LeaseIds, Options, Who};
+use crate::request::{RequestPath, Shared};
 use crate::shared::certificates::Certificates;
-use crate::shared::clients::Clients;
 use crate::shared::disk_space::DiskSpace;
 use crate::shared::failure::Failure;
-use crate::shared::hot_prefixes::HotPrefixes;
 use crate::shared::mailbox::{AnswerBatch, Mailbox};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::shared::readiness::Readiness;
+use crate::state::MemberState;
+use crate::store::Layout;
 use crate::watch::{CountLimit, HeldPartitions, LocalHub, Publisher};
 use client_thread::ClientThread;
 use host_threads::HostThreads;
@@ -69,7 +69,7 @@ pub struct Server {
 struct Control {
     mailbox: Arc<Mailbox>,
     node: mpsc::UnboundedSender<Vec<Event>>,
-    context: Arc<Context>,
+    state: Arc<MemberState>,
 }
 
 impl std::fmt::Debug for Control {
@@ -85,6 +85,7 @@ impl Server {
     /// # Errors
     /// Anything that keeps the node from running, said before any client is accepted.
     pub fn start(config: Config) -> Result<Self, StartError> {
+        let config = Arc::new(config);
         recover::before_start(&config)?;
         let certificates = Certificates::load(config.client_tls.as_ref(), config.peer_tls.as_ref());
         let certificates = Arc::new(certificates.map_err(StartError::Config)?);
@@ -121,44 +122,30 @@ impl Server {
         };
         let hubs: Vec<_> = mailboxes.iter().map(|(mailbox, _)| new_hub(mailbox)).collect();
         let disk = Arc::<DiskSpace>::default();
-        let context = Arc::new(Context {
+        let state = Arc::new(MemberState {
             stores: Arc::clone(&opened.stores),
             member_list: Arc::clone(&member_list),
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
             metrics: Arc::clone(&metrics),
-            limits: mvcc::Limits { txn_ops_max: config.max_txn_ops },
-            max_request_bytes: config.max_request_bytes,
             quota: Arc::new(StorageQuota::new(
                 Arc::clone(&maintenance.sizes),
                 quota_bytes(config.quota_backend_bytes),
                 Arc::clone(&disk),
-                opened.stores.has_several(),
+                matches!(opened.stores.layout(), Layout::Partitioned(_)),
             )),
             disk,
-            admission: Admission::default(),
-            access: Access::new(&config.access),
-            lease_ids: LeaseIds::new(random()),
-            learners_max: config.max_learners,
-            lease_ttl_min_s: node::lease_ttl_min_s(config.election_timeout),
-            election_timeout: config.election_timeout,
+            access: Arc::new(Access::new(&config.access)),
             key_waits: Arc::default(),
-            large_reads: Context::large_reads(),
-            history_reads: Arc::new(Semaphore::new(limits::WATCH_HISTORY_READS_MAX)),
             publisher: Publisher::new(hubs.clone()),
-            large_answers: Context::large_answers(),
             maintenance: Arc::clone(&maintenance),
-            client_ping: config.client_ping,
-            slow_request: config.slow_request,
-            clients: Clients::default(),
-            hot_prefixes: HotPrefixes::default(),
-            last_stored: LastStored::default(),
-            ack_links: AckLinks::default(),
+            clients: Arc::default(),
+            hot_prefixes: Arc::default(),
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
         });
         let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
         let mut asked = Some(asked);
-        let host = HostThreads { failure: &failure, metrics: &metrics, maintenance: &maintenance, context: &context };
+        let host = HostThreads { failure: &failure, metrics: &metrics, maintenance: &maintenance, state: &state };
         let host_threads = host.start(
             &config,
             &member_list,
@@ -171,28 +158,26 @@ impl Server {
         )?;
         let (clients_stop, stop) = watch::channel(false);
         let connections = Arc::new(connection_limit::of_clients(config.descriptors_max));
+        let shared = Shared::new(&state);
         let mut client_threads = Vec::new();
         for (number, (((mailbox, _), batches), hub)) in mailboxes.iter().zip(deliveries).zip(hubs).enumerate() {
-            let (mailbox, context) = (Arc::clone(mailbox), Arc::clone(&context));
-            let heat = context.hot_prefixes.for_thread();
-            let options = Options::new(config.commit_protocol);
-            let gateway = Gateway { mailbox, hub, heat, context, who: Who::Member, options };
             let listeners = clone_all(&client_listeners)?;
             // The first thread gets all health and metrics listeners.
             let http_listeners = std::mem::take(&mut http_listeners);
             client_threads.push(client_thread::start(
                 number,
                 ClientThread {
-                    gateway,
+                    config: Arc::clone(&config),
+                    state: Arc::clone(&state),
+                    path: RequestPath::new(&config, &state, &shared, mailbox),
+                    mailbox: Arc::clone(mailbox),
+                    hub,
                     node: node_sender.clone(),
                     batches,
                     listeners,
                     http_listeners,
                     questions: asked.take(),
                     connections: Arc::clone(&connections),
-                    streams_max: config.max_concurrent_streams,
-                    auto_compaction: config.auto_compaction,
-                    corrupt_check: config.corrupt_check_interval,
                     stop: stop.clone(),
                 },
             )?);
@@ -202,11 +187,10 @@ impl Server {
             cluster = %format_args!("{:x}", member_list.cluster().0),
             %consensus, clients = ?client_addresses, health_and_metrics = ?http_addresses, "serving"
         );
-        let control =
-            Control { mailbox: Arc::clone(&mailboxes[0].0), node: node_sender, context: Arc::clone(&context) };
+        let control = Control { mailbox: Arc::clone(&mailboxes[0].0), node: node_sender, state: Arc::clone(&state) };
         Ok(Self {
             client_addresses,
-            readiness: context.readiness.subscribe(),
+            readiness: state.readiness.subscribe(),
             failure,
             maintenance,
             clients_stop,
@@ -257,11 +241,11 @@ impl Server {
     fn hand_over(&self) {
         let until = Instant::now() + HANDOVER_TIMEOUT;
         self.transfer([GroupId::META], None, until);
-        let Control { context, .. } = &self.control;
-        if context.stores.has_several() {
+        let MemberState { stores, member_list, node_status, .. } = &*self.control.state;
+        if let Layout::Partitioned(_) = stores.layout() {
             // Partition leaders belong on the leader of group 0, the clock. They would move there in time, but this
             // node is stopping.
-            let (me, leaders) = (context.member_list.me().id, context.node_status.leaders());
+            let (me, leaders) = (member_list.me().id, node_status.leaders());
             let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
             let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));
             self.transfer(led.map(|(group, _)| *group), next.filter(|next| *next != me), until);

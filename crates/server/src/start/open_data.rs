@@ -16,7 +16,7 @@ use crate::clock::random;
 use crate::config::Config;
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::MemberList;
-use crate::store::stores::{self, Stores};
+use crate::store::{self, Stores};
 
 /// What was found on disk, opened.
 pub(super) struct Opened {
@@ -51,10 +51,7 @@ pub(super) fn open(
         name: me.name.clone(),
         incarnation: member.incarnation,
         partitioning: member.partitioning.agreement(),
-        replicas: stores::groups(&member.partitioning.map)
-            .into_iter()
-            .map(|group| (group, protocol, replica))
-            .collect(),
+        replicas: store::groups(&member.partitioning.map).into_iter().map(|group| (group, protocol, replica)).collect(),
     };
     let mode = if config.unsafe_no_fsync { SyncMode::UnsafeNoFsync } else { SyncMode::Durable };
     log_place::check(&config.data_dir)?;

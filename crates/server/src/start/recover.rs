@@ -27,7 +27,7 @@ use super::founder::Founder;
 use super::identity::understood;
 use crate::clock::random;
 use crate::config::{Config, INITIAL_CLUSTER_TOKEN};
-use crate::store::stores::{Stores, groups};
+use crate::store::{Layout, Stores, groups};
 
 /// By how much the revision grows at a start with `--force-new-cluster`, as by `sinew recover`.
 const BUMP_REVISION: i64 = 1_000_000_000;
@@ -228,11 +228,12 @@ impl Survivor {
 
     /// The rows of all partitions, as a single store.
     fn backup(&self) -> Result<Backup, Fault> {
-        if !self.partitioning.map.has_several() {
-            return Backup::new(self.engine.stream_view(Space::FIRST), None, &self.partitioning, WINDOW);
-        }
-        let (cluster, partitions) = Stores::new(Arc::clone(&self.engine), self.partitioning.clone())?.salvaged()?;
-        Backup::new(cluster, Some(partitions), &self.partitioning, WINDOW)
+        let stores = Stores::new(Arc::clone(&self.engine), self.partitioning.clone())?;
+        let (cluster, partitions) = match stores.layout() {
+            Layout::Single => (self.engine.stream_view(Space::FIRST), None),
+            Layout::Partitioned(_) => stores.salvaged().map(|(cluster, partitions)| (cluster, Some(partitions)))?,
+        };
+        Backup::new(cluster, partitions, &self.partitioning, WINDOW)
     }
 
     /// Makes the data directory of the new cluster. The cluster gets another identity, so that members of the old one

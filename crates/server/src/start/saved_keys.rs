@@ -10,9 +10,8 @@ use bytes::Bytes;
 use mvcc::{Batch, Engine as _, EventBudget, EventQuery, MemEngine, Span};
 use tonic::Status;
 
-use crate::errors;
+use crate::errors::Error;
 use crate::grpc::convert;
-use crate::request::read_error;
 use crate::start::restore::read;
 
 /// Some keys of a snapshot, with all that it holds of their past.
@@ -48,7 +47,7 @@ impl SavedKeys {
     /// What a member would answer.
     pub fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let found = mvcc::range(&*self.rows.view(), &convert::range_request(request));
-        let found = found.map_err(|error| read_error(&error))?;
+        let found = found.map_err(Error::from)?;
         let header = pb::ResponseHeader { revision: found.revision.0, ..Default::default() };
         Ok(convert::range_response(Some(header), found.result))
     }
@@ -58,7 +57,7 @@ impl SavedKeys {
     /// # Errors
     /// The file holds something else than a state.
     pub fn floor(&self) -> Result<i64, Status> {
-        let state = mvcc::state(&*self.rows.view()).map_err(|fault| errors::fault(&fault))?;
+        let state = mvcc::state(&*self.rows.view()).map_err(Error::from)?;
         Ok(state.compacted.0.max(0))
     }
 
@@ -69,7 +68,7 @@ impl SavedKeys {
     pub fn events(&self, from: i64) -> Result<Vec<mvccpb::Event>, Status> {
         let query = EventQuery { span: self.span.clone(), from: Revision(from), prev_kv: false };
         let budget = EventBudget { events_max: usize::MAX, bytes_max: usize::MAX };
-        let page = mvcc::events(&*self.rows.view(), &query, budget).map_err(|error| read_error(&error))?;
+        let page = mvcc::events(&*self.rows.view(), &query, budget).map_err(Error::from)?;
         Ok(page.changes.into_iter().flat_map(|change| change.events).map(convert::event).collect())
     }
 }

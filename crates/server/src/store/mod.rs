@@ -1,3 +1,10 @@
-//! The stores of this member's groups.
+//! The stores of this member's groups, and views of them for reads.
+//!
+//! This is the only module that knows how many partitions there are. Other code gets a [`Layout`] once per request, and
+//! must not keep it longer.
 
-pub(crate) mod stores;
+mod read_view;
+mod stores;
+
+pub(crate) use read_view::{Bookmark, ReadView};
+pub(crate) use stores::{Layout, Parts, Stores, groups};

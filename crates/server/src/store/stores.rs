@@ -1,42 +1,51 @@
-//! The stores of this member's groups, and which of them holds a key.
+//! The stores of this member's groups, and the routing of keys to them.
 //!
-//! With one partition there is one store, and it is the engine. With several, all share the engine: group 0 has what is
-//! about the cluster (members, alarms, users, leases), the groups from 1 on have the clients' keys.
+//! With one partition there is one store, which is the engine itself. With several, all stores share the engine: group
+//! 0 holds the cluster-wide state (members, alarms, users, leases), and the groups from 1 on hold the clients' keys.
 //!
-//! Invariant: what is read from several partitions is their state at one revision. Whoever reads sees to it that
-//! nothing will appear at or below that revision any more.
+//! Invariant: a read of several partitions sees their state at one revision. The reader must ensure that no write can
+//! still appear at or below that revision.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use base::{Fault, GroupId, Instant, Revision};
 use mvcc::engine::View;
 use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Space, State};
 use node::consistency::{Consistency, Freshness, Plan};
 use node::routing::Routing;
+use parking_lot::{Mutex, RwLock};
 use placement::{PartitionId, PartitionMap, Partitioning, Reach};
 use storage::LsmEngine;
 use tokio::sync::Notify;
 
 use crate::clock;
-use crate::mutex::Locked;
 
-/// The store of group 0, and the others at one revision: what [`mvcc::Saved`] makes one store of.
+/// How the keys are distributed at one moment.
+pub(crate) enum Layout {
+    /// Group 0 holds all data.
+    Single,
+    /// Several partitions hold the keys, according to this routing table.
+    Partitioned(Arc<Routing>),
+}
+
+/// The store of group 0, and the partitions at one revision. [`mvcc::Saved`] merges them into one store.
 pub(crate) type Parts = (Box<dyn View>, Joined);
 
+/// The stores of all groups of this member.
 pub(crate) struct Stores {
     engine: Arc<LsmEngine>,
-    /// As the cluster was founded.
+    /// The partitioning with which the cluster was created.
     partitioning: Partitioning,
     routing: RwLock<Arc<Routing>>,
-    /// The number of the newest rule that any store here has heard of.
+    /// The number of the newest rule that any store here has applied.
     newest_rule: AtomicU32,
     each: BTreeMap<GroupId, Arc<dyn Engine>>,
     freshness: Mutex<Freshness>,
     /// Notified when commands were applied.
     pub(crate) advanced: Notify,
-    /// Notified when the frontier is held up by a gap.
+    /// Notified when the frontier is blocked by a gap.
     pub(crate) gap_found: Notify,
 }
 
@@ -74,28 +83,40 @@ impl Stores {
         &self.partitioning
     }
 
-    /// Where keys lie.
-    pub(crate) fn routing(&self) -> Arc<Routing> {
-        Arc::clone(&self.routing.read().unwrap_or_else(PoisonError::into_inner))
+    /// The current layout.
+    pub(crate) fn layout(&self) -> Layout {
+        let routing = self.routing.read();
+        if routing.map().has_several() { Layout::Partitioned(Arc::clone(&routing)) } else { Layout::Single }
     }
 
-    /// The store of a group has these rules. What they say is decided in group 0.
+    fn is_partitioned(&self) -> bool {
+        self.routing.read().map().has_several()
+    }
+
+    /// The current routing table, in either layout.
+    pub(crate) fn routing(&self) -> Arc<Routing> {
+        Arc::clone(&self.routing.read())
+    }
+
+    /// Records the rules that a group has applied. Only those of group 0 change the routing.
     pub(crate) fn learn_rules(&self, group: GroupId, added: &AddedRules) -> Result<(), Fault> {
         self.newest_rule.fetch_max(added.count(), Ordering::AcqRel);
-        if group == GroupId::META && self.has_several() {
+        if group == GroupId::META && self.is_partitioned() {
             let routing = Routing::new(&self.partitioning.map, added)?;
-            *self.routing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(routing);
+            *self.routing.write() = Arc::new(routing);
         }
         Ok(())
     }
 
-    /// The number of the newest rule that any store here has heard of.
+    /// The number of the newest rule that any store here has applied.
     pub(crate) fn newest_rule(&self) -> u32 {
         self.newest_rule.load(Ordering::Acquire)
     }
 
-    pub(crate) fn has_several(&self) -> bool {
-        self.partitioning.map.has_several()
+    /// Bytes that the state takes, on disk and in write buffers.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        let stats = self.engine.stats();
+        stats.disk_bytes + stats.memtable_bytes
     }
 
     /// The store of each group, that of group 0 first.
@@ -103,13 +124,15 @@ impl Stores {
         self.each.iter().map(|(group, store)| (*group, store))
     }
 
-    /// # Panics
+    /// The store of a group.
+    ///
+    /// # Errors
     /// If this member has no such group.
-    pub(crate) fn of(&self, group: GroupId) -> &Arc<dyn Engine> {
-        &self.each[&group]
+    pub(crate) fn of(&self, group: GroupId) -> Result<&Arc<dyn Engine>, Fault> {
+        self.each.get(&group).ok_or_else(|| Fault::Refused(format!("this member has no store for group {}", group.0)))
     }
 
-    /// What is stored about the cluster.
+    /// A view of group 0, which holds the cluster-wide state.
     pub(crate) fn cluster(&self) -> Box<dyn View> {
         self.each[&GroupId::META].view()
     }
@@ -126,16 +149,16 @@ impl Stores {
     /// These partitions at a revision.
     ///
     /// # Errors
-    /// [`mvcc::Reject::Compacted`] if a floor has overtaken the revision.
-    pub(crate) fn at(&self, reach: Reach, revision: Revision) -> Result<Box<dyn View>, ReadError> {
+    /// [`mvcc::Reject::Compacted`] if the revision is below a compaction floor.
+    pub(super) fn at(&self, reach: Reach, revision: Revision) -> Result<Box<dyn View>, ReadError> {
         let spaces: Result<Vec<_>, _> = self.partitions(reach).map(|partition| Space::of(partition.group())).collect();
         Ok(Box::new(Joined::of_groups(self.engine.view(), spaces?, revision)?))
     }
 
-    /// What a snapshot at a revision is made of: what is stored about the cluster, and all partitions.
+    /// The contents of a snapshot at a revision: the cluster-wide state and all partitions.
     ///
     /// # Errors
-    /// As [`Stores::at`].
+    /// [`mvcc::Reject::Compacted`] if the revision is below a compaction floor.
     pub(crate) fn parts_at(&self, revision: Revision) -> Result<Parts, ReadError> {
         let shared: Arc<dyn View> = self.engine.view().into();
         let stores: Result<Vec<_>, Fault> =
@@ -143,15 +166,15 @@ impl Stores {
         Ok((Space::FIRST.part_of(&shared), Joined::new(stores?, revision)?))
     }
 
-    /// The same of whatever this member has, when no other can be asked.
+    /// The contents of a snapshot from the local state alone, for when no other member is reachable.
     pub(crate) fn salvaged(&self) -> Result<Parts, Fault> {
         let shared: Arc<dyn View> = self.engine.view().into();
         Ok((Space::FIRST.part_of(&shared), mvcc::cross_partition::salvage(&shared, &self.groups(Reach::All))?))
     }
 
-    /// Whatever is here of these partitions, which may be less than what others have confirmed.
+    /// The local state of these partitions, which may lack writes that other members have acknowledged.
     pub(crate) fn latest(&self, reach: Reach) -> Result<Box<dyn View>, Fault> {
-        if !self.has_several() {
+        if !self.is_partitioned() {
             return Ok(self.engine.view());
         }
         let shared: Arc<dyn View> = self.engine.view().into();
@@ -170,65 +193,64 @@ impl Stores {
         }
     }
 
-    /// The store of every partition, as all of them are here at this moment.
-    pub(crate) fn views(&self) -> Vec<Box<dyn View>> {
-        if !self.has_several() {
-            return vec![self.engine.view()];
+    /// A view of each partition, all taken at the same moment.
+    pub(crate) fn views(&self) -> Result<Vec<Box<dyn View>>, Fault> {
+        if !self.is_partitioned() {
+            return Ok(vec![self.engine.view()]);
         }
         let shared: Arc<dyn View> = self.engine.view().into();
-        let part = |partition: PartitionId| Space::of(partition.group()).map(|space| space.part_of(&shared));
-        self.partitions(Reach::All).map(|partition| part(partition).expect("it has a store")).collect()
+        self.partitions(Reach::All).map(|partition| Ok(Space::of(partition.group())?.part_of(&shared))).collect()
     }
 
-    /// See [`Freshness::plan`].
+    /// Decides whether the local state satisfies a consistency level; see [`Freshness::plan`].
     pub(crate) fn plan(&self, reach: Reach, level: Consistency, named: Revision) -> Plan {
         let groups = self.groups(reach);
-        self.freshness.locked().plan(clock::now(), &groups, level, named)
+        self.freshness.lock().plan(clock::now(), &groups, level, named)
     }
 
-    /// See [`Freshness::confirmed`].
+    /// Records that a read barrier requested at `asked_at` has passed; see [`Freshness::confirmed`].
     pub(crate) fn confirmed(&self, reach: Reach, asked_at: Instant) {
         let groups = self.groups(reach);
-        self.freshness.locked().confirmed(&groups, asked_at);
+        self.freshness.lock().confirmed(&groups, asked_at);
     }
 
-    /// A client is told that something was written in these groups, at this revision.
-    pub(crate) fn told(&self, groups: &[GroupId], revision: Revision) {
-        self.freshness.locked().told(groups, revision);
+    /// Records that a write in these groups is acknowledged to a client at this revision.
+    pub(crate) fn acknowledged(&self, groups: &[GroupId], revision: Revision) {
+        self.freshness.lock().told(groups, revision);
     }
 
     /// The highest revision at which all of several partitions are known to be complete here.
     pub(crate) fn complete_to(&self) -> Revision {
-        self.freshness.locked().frontier().complete_to()
+        self.freshness.lock().frontier().complete_to()
     }
 
-    /// The store of a group has written the commands with these revisions, and is in `state` now.
+    /// Records that a group has applied the commands with these revisions, and has reached `state`.
     pub(crate) fn applied(&self, group: GroupId, revisions: &[Revision], state: &State) {
-        self.freshness.locked().applied(group, revisions, state);
+        self.freshness.lock().applied(group, revisions, state);
     }
 
-    /// See [`node::revision_oracle::Frontier::gap`].
+    /// The gap that blocks the frontier; see [`node::revision_oracle::Frontier::gap`]. A single partition has none.
     pub(crate) fn gap(&self) -> Option<Revision> {
-        self.freshness.locked().frontier().gap()
+        if self.is_partitioned() { self.freshness.lock().frontier().gap() } else { None }
     }
 
-    /// After commands were applied: wakes the reads that wait for them, and the task that passes gaps if there is one.
+    /// Wakes the reads that wait for applied commands, and the task that passes gaps if there is a gap.
     pub(crate) fn report_applied(&self) {
         self.advanced.notify_waiters();
-        if self.has_several() && self.gap().is_some() {
+        if self.gap().is_some() {
             self.gap_found.notify_one();
         }
     }
 
-    /// The partitions of these groups are complete here at this revision.
+    /// Records that the local replicas of these groups are complete up to this revision.
     pub(crate) fn completed(&self, groups: &[GroupId], revision: Revision) {
-        self.freshness.locked().passed(groups, revision);
+        self.freshness.lock().passed(groups, revision);
     }
 
-    /// Revision, floor and number of keys of all partitions, as far as they are here.
+    /// The revision, compaction floor and key count of the local state of all partitions.
     pub(crate) fn state(&self) -> Result<State, Fault> {
         let mut state = mvcc::state(&*self.latest(Reach::All)?)?;
-        if self.has_several() {
+        if self.is_partitioned() {
             state.revision = state.revision.max(self.complete_to());
         }
         Ok(state)

@@ -13,13 +13,13 @@ use mvcc::rules::meets;
 use mvcc::{EventBudget, EventPage, ReadError, Span, State};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tonic::Status;
 use watch_hub::{Config, Counts, Create, Hub, Next, PageRead, Question, Refused, Source, Step, StreamId, WatcherId};
 
 use super::count_limit::CountLimit;
 use super::partitions::{Partitions, state_of};
 use super::shared_steps::SharedSteps;
 use crate::clock;
+use crate::errors::Error;
 use crate::shared::clients::ConnectionId;
 
 /// Changes given to the hub at once; other work of the thread runs in between.
@@ -169,7 +169,7 @@ impl LocalHub {
     }
 
     /// The present revision of the whole store, by the clock. A watch of one partition can begin without it.
-    pub(crate) async fn present(&self, create: &Create) -> Result<Option<Revision>, Status> {
+    pub(crate) async fn present(&self, create: &Create) -> Result<Option<Revision>, Error> {
         let present = self.partitions.read_barrier(Vec::new()).await;
         match self.source_of(create) {
             Source::All => present.map(Some),
@@ -216,7 +216,7 @@ impl LocalHub {
 
     /// Reads a page of history, or finds the floor below which it is compacted. Takes long.
     pub(crate) fn read(&self, read: &PageRead) -> Result<Result<EventPage, Revision>, Fault> {
-        read.read_joined(self.partitions.stores(read.source)).map_err(|error| match error {
+        read.read_joined(self.partitions.stores(read.source)?).map_err(|error| match error {
             ReadError::Fault(fault) => fault,
             ReadError::Reject(reject) => panic!("history from {} was refused: {reject}", read.query.from),
         })

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use base::{GroupId, Revision};
+use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, DeleteRange, Engine, GroupEngine, Machine, MemEngine, Put, Space, View};
 use tokio::sync::watch;
@@ -76,9 +76,9 @@ impl Partitions for Two {
         }
     }
 
-    fn stores(&self, source: Source) -> Vec<Box<dyn View>> {
+    fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
         let is_needed = |group| source == Source::All || source == Source::Partition(group);
-        self.stores.iter().filter(|(group, _)| is_needed(**group)).map(|(_, (engine, _))| engine.view()).collect()
+        Ok(self.stores.iter().filter(|(group, _)| is_needed(**group)).map(|(_, (engine, _))| engine.view()).collect())
     }
 
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {

@@ -6,17 +6,15 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{State, View};
-use node::{Request, Response};
 use placement::Reach;
-use tonic::Status;
 use watch_hub::Source;
 
-use crate::errors;
-use crate::shared::mailbox::{Answer, Mailbox};
-use crate::store::stores::Stores;
+use crate::errors::Error;
+use crate::shared::mailbox::Mailbox;
+use crate::store::{Layout, Stores};
 
 /// The future of [`Partitions::settle`].
-pub(crate) type PendingBarrier = Pin<Box<dyn Future<Output = Result<Revision, Status>> + Send>>;
+pub(crate) type PendingBarrier = Pin<Box<dyn Future<Output = Result<Revision, Error>> + Send>>;
 
 /// One client thread's access to the partitions.
 pub(crate) trait Partitions: Send + Sync {
@@ -27,7 +25,7 @@ pub(crate) trait Partitions: Send + Sync {
     fn source_of(&self, key: &[u8], range_end: &[u8], start: Revision) -> Source;
 
     /// The stores of a source, as they are here and now.
-    fn stores(&self, source: Source) -> Vec<Box<dyn View>>;
+    fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault>;
 
     /// Waits until this member has applied whatever will ever be at or below the present revision in these partitions,
     /// and returns that revision, as [`node::Request::ReadPartitions`] does. If `groups` is empty, the clock alone is
@@ -37,7 +35,7 @@ pub(crate) trait Partitions: Send + Sync {
 
 /// The newest revision in any store of a source, and the highest floor.
 pub(super) fn state_of(partitions: &dyn Partitions, source: Source) -> Result<State, Fault> {
-    mvcc::joined::newest(&partitions.stores(source))
+    mvcc::joined::newest(&partitions.stores(source)?)
 }
 
 /// The partitions as this member has them.
@@ -71,9 +69,9 @@ impl Partitions for HeldPartitions {
         }
     }
 
-    fn stores(&self, source: Source) -> Vec<Box<dyn View>> {
+    fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
         match source {
-            Source::Partition(group) => vec![self.stores.of(group).view()],
+            Source::Partition(group) => Ok(vec![self.stores.of(group)?.view()]),
             Source::All => self.stores.views(),
         }
     }
@@ -81,22 +79,13 @@ impl Partitions for HeldPartitions {
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
         let (stores, mailbox) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox));
         Box::pin(async move {
-            if !stores.has_several() {
-                // With one partition, a watch need not wait for more than the local state.
-                return stores.state().map(|state| state.revision).map_err(|fault| errors::fault(&fault));
-            }
-            match mailbox
-                .ask(Request::ReadPartitions { groups: groups.clone() })
-                .answer()
-                .await
-                .ok_or_else(errors::stopped)?
-            {
-                Answer::Node(Response::ReadReadyAt(revision)) => {
-                    stores.completed(&groups, revision);
-                    Ok(revision)
-                }
-                Answer::Node(response) => Err(errors::refused(&response)),
-                Answer::Applied(..) => Err(Status::internal("a read was answered like a write")),
+            match stores.layout() {
+                // A watch need not wait for more than the local state.
+                Layout::Single => Ok(stores.state()?.revision),
+                Layout::Partitioned(_) => mailbox
+                    .read_partitions(groups.clone())
+                    .await
+                    .inspect(|revision| stores.completed(&groups, *revision)),
             }
         })
     }

@@ -1,0 +1,225 @@
+//! The health endpoints `/health`, `/livez` and `/readyz`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use http_body_util::Full;
+use mvcc::AlarmKind;
+use node::consistency::Consistency;
+use placement::Reach;
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::{Query, json_answer, text};
+use crate::errors::Error;
+use crate::metrics::Metrics;
+use crate::request::{NodeClient, OnLearner, RequestPath, Views};
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
+use crate::shared::readiness::Readiness;
+use crate::state::MemberState;
+use crate::store::{Layout, Stores};
+
+/// A health probe that gets no answer within this time is a failed one.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The conditions behind `/livez` and `/readyz`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Check {
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+    /// A read at this consistency level, which a learner serves too.
+    Read(Consistency),
+}
+
+const LIVEZ: [Check; 1] = [Check::SerializableRead];
+const READYZ: [Check; 4] = [Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+
+impl Check {
+    fn name(self) -> &'static str {
+        match self {
+            Self::DataCorruption => "data_corruption",
+            Self::SerializableRead => "serializable_read",
+            Self::LinearizableRead => "linearizable_read",
+            Self::NonLearner => "non_learner",
+            Self::Read(Consistency::Strong) => "strong_read",
+            Self::Read(Consistency::Bounded(_)) => "bounded_read",
+            Self::Read(Consistency::Session(_)) => "session_read",
+            Self::Read(Consistency::Snapshot) => "snapshot_read",
+            Self::Read(Consistency::Eventual) => "eventual_read",
+        }
+    }
+}
+
+/// Runs health checks.
+pub(super) struct Health {
+    node: Arc<NodeClient>,
+    views: Arc<Views>,
+    stores: Arc<Stores>,
+    quota: Arc<StorageQuota>,
+    node_status: Arc<NodeStatus>,
+    metrics: Arc<Metrics>,
+    readiness: watch::Sender<Readiness>,
+}
+
+impl Health {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            node: Arc::clone(&path.node),
+            views: Arc::clone(&path.views),
+            stores: Arc::clone(&state.stores),
+            quota: Arc::clone(&state.quota),
+            node_status: Arc::clone(&state.node_status),
+            metrics: Arc::clone(&state.metrics),
+            readiness: state.readiness.clone(),
+        }
+    }
+
+    /// Serves `/health`, and counts the result.
+    pub(super) async fn serve_health(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
+        let answer = self.health(query).await;
+        let Metrics { healthy_answers, unhealthy_answers, .. } = &*self.metrics;
+        (if answer.status().is_success() { healthy_answers } else { unhealthy_answers }).add(1);
+        answer
+    }
+
+    /// Serves `/livez`, `/readyz` and the paths below them. Any other path is not found.
+    pub(super) async fn serve_probe(&self, path: &str, query: &Query<'_>) -> Response<Full<Bytes>> {
+        if matches!(path, "/readyz" | "/readyz/") && query.has("consistency") {
+            return self.probe_levels(query).await;
+        }
+        match path.strip_prefix("/livez").map(|rest| (rest, &LIVEZ[..])).or_else(|| {
+            let rest = path.strip_prefix("/readyz")?;
+            Some((rest, &READYZ[..]))
+        }) {
+            Some(("" | "/", checks)) => self.probe(checks, query).await,
+            Some((one, _)) if one.starts_with('/') => {
+                let name = &one[1..];
+                match READYZ.iter().find(|check| check.name() == name) {
+                    Some(check) => self.probe(&[*check], query).await,
+                    None => text(StatusCode::NOT_FOUND, "no such check\n"),
+                }
+            }
+            _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        }
+    }
+
+    /// `/readyz?consistency=LEVEL`: whether this member serves reads at each of the given levels.
+    async fn probe_levels(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
+        let mut checks = vec![Check::DataCorruption];
+        for level in query.all("consistency") {
+            // Some HTTP clients escape the `=` of `bounded=1s`.
+            match level.replace("%3D", "=").replace("%3d", "=").parse() {
+                Ok(level) => checks.push(Check::Read(level)),
+                Err(advice) => return text(StatusCode::BAD_REQUEST, &format!("invalid consistency level: {advice}\n")),
+            }
+        }
+        self.probe(&checks, query).await
+    }
+
+    async fn probe(&self, checks: &[Check], query: &Query<'_>) -> Response<Full<Bytes>> {
+        let mut lines = String::new();
+        let mut failed = false;
+        for check in checks {
+            if query.all("exclude").any(|name| name == check.name()) {
+                lines.push_str(&format!("[+]{} excluded: ok\n", check.name()));
+                continue;
+            }
+            match self.run(*check).await {
+                Ok(()) => lines.push_str(&format!("[+]{} ok\n", check.name())),
+                Err(reason) => {
+                    failed = true;
+                    lines.push_str(&format!("[-]{} failed: {reason}\n", check.name()));
+                }
+            }
+        }
+        if !failed && checks == READYZ && self.quota.is_out_of_space() {
+            // Stay ready: load balancers must keep sending reads here.
+            lines.push_str("[+]reads only: alarm NOSPACE is up, and writes that need space are refused\n");
+        }
+        match (failed, query.has("verbose")) {
+            (true, _) => text(StatusCode::SERVICE_UNAVAILABLE, &lines),
+            (false, true) => text(StatusCode::OK, &format!("{lines}ok\n")),
+            (false, false) => text(StatusCode::OK, "ok\n"),
+        }
+    }
+
+    async fn health(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
+        let excluded = |name: &str| query.all("exclude").any(|excluded| excluded == name);
+        for alarm in self.quota.alarms() {
+            let name = match alarm.kind {
+                AlarmKind::NoSpace => "NOSPACE",
+                AlarmKind::Corrupt => "CORRUPT",
+            };
+            if !excluded(name) {
+                return unhealthy(&format!("ALARM {name}"));
+            }
+        }
+        let serializable = query.all("serializable").any(|value| value == "true");
+        if !serializable && self.node_status.look(|status| status.leader.is_none()) {
+            return unhealthy("RAFT NO LEADER");
+        }
+        let check = if serializable { Check::SerializableRead } else { Check::LinearizableRead };
+        match self.run(check).await {
+            Ok(()) => json_answer(StatusCode::OK, &json!({ "health": "true", "reason": "" })),
+            Err(reason) => unhealthy(&format!("RANGE ERROR:{reason}")),
+        }
+    }
+
+    async fn run(&self, check: Check) -> Result<(), String> {
+        match check {
+            Check::DataCorruption if self.quota.is_corrupt() => Err(String::from("alarm CORRUPT is up")),
+            // A damaged engine or log stops the node; while it runs, its own state can be read.
+            Check::DataCorruption | Check::SerializableRead => {
+                self.stores.state().map(drop).map_err(|fault| fault.to_string())
+            }
+            Check::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, self.read()).await {
+                Ok(Ok(())) => match self.node_status.leaderless().len() {
+                    0 => Ok(()),
+                    count => Err(format!("no leader in {count} partitions")),
+                },
+                Ok(Err(status)) => Err(status.to_string()),
+                Err(_) => Err(String::from("etcdserver: request timed out")),
+            },
+            Check::Read(_) if !self.readiness.borrow().is_reached() => {
+                Err(String::from("this member is still starting"))
+            }
+            Check::Read(level) => match tokio::time::timeout(PROBE_TIMEOUT, self.read_at(level)).await {
+                Ok(result) => result.map_err(|status| status.to_string()),
+                Err(_) => Err(String::from("etcdserver: request timed out")),
+            },
+            Check::NonLearner => {
+                if self.node_status.is_learner() {
+                    Err(String::from("this member is a learner"))
+                } else {
+                    Ok(())
+                }
+            }
+        }
+    }
+
+    /// A linearizable read. Only a member that is starting reads all partitions: later that would wake the idle ones.
+    async fn read(&self) -> Result<(), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        let is_starting = !self.readiness.borrow().is_reached();
+        if is_starting && let Layout::Partitioned(_) = self.stores.layout() {
+            self.node.read_barrier(self.stores.groups(Reach::All), OnLearner::Reject).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a read of all keys could be served at `level`.
+    async fn read_at(&self, level: Consistency) -> Result<(), Error> {
+        // A snapshot read must name a revision; it is served locally whenever an eventual read is.
+        let level = if level == Consistency::Snapshot { Consistency::Eventual } else { level };
+        self.views.wait_until_readable(level).await
+    }
+}
+
+fn unhealthy(reason: &str) -> Response<Full<Bytes>> {
+    json_answer(StatusCode::SERVICE_UNAVAILABLE, &json!({ "health": "false", "reason": reason }))
+}

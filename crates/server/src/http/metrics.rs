@@ -1,0 +1,84 @@
+//! The endpoint `/metrics`. The gauges get their values here.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use http_body_util::Full;
+
+use super::text;
+use crate::metrics::{Gauges, Metrics};
+use crate::request::{NodeClient, RequestPath};
+use crate::shared::certificates::Certificates;
+use crate::shared::clients::Clients;
+use crate::shared::member_list::MemberList;
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
+use crate::store::Stores;
+use crate::watch::Publisher;
+
+/// Reads the gauges, and renders all metrics.
+pub(super) struct Exporter {
+    node: Arc<NodeClient>,
+    stores: Arc<Stores>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+    quota: Arc<StorageQuota>,
+    publisher: Arc<Publisher>,
+    clients: Arc<Clients>,
+    certificates: Arc<Certificates>,
+    metrics: Arc<Metrics>,
+}
+
+impl Exporter {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            node: Arc::clone(&path.node),
+            stores: Arc::clone(&state.stores),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            quota: Arc::clone(&state.quota),
+            publisher: Arc::clone(&state.publisher),
+            clients: Arc::clone(&state.clients),
+            certificates: Arc::clone(&state.certificates),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    pub(super) fn serve(&self) -> Response<Full<Bytes>> {
+        let me = self.member_list.me().id;
+        let state = self.stores.state();
+        let status = self.node_status.get();
+        let leaders = self.node_status.leaders();
+        let lacking = self.node_status.leaderless().len();
+        let gauges = Gauges {
+            member: me,
+            is_learner: self.node_status.is_learner(),
+            keys: state.as_ref().map_or(0, |state| state.keys),
+            has_leader: status.leader.is_some(),
+            partitions: (!leaders.is_empty()).then(|| (leaders.len() - 1, lacking)),
+            under_replicated: self.node_status.under_replicated().len(),
+            complete_revision: self.stores.complete_to().0,
+            transactions: self.node_status.transactions(),
+            is_leader: status.leader == Some(me),
+            applied_index: status.applied.0,
+            committed_index: status.commit.0,
+            log_first_index: status.first.0,
+            pending_proposals: self.node.pending_proposals() as u64,
+            db_size_bytes: self.stores.stored_bytes(),
+            quota_bytes: self.quota.quota_for_etcd(),
+            revision: state.as_ref().map_or(0, |state| state.revision.0),
+            compacted_revision: state.as_ref().map_or(0, |state| state.compacted.0),
+            watch: self.publisher.counts(),
+            client_connections: self.clients.count(),
+            members: self.member_list.members().iter().map(|member| member.id).collect(),
+            alarms: self.quota.alarms(),
+            certificates: self.certificates.kept(),
+        };
+        let mut response = text(StatusCode::OK, &self.metrics.render(&gauges));
+        let kind = http::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+        response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
+        response
+    }
+}

@@ -1,0 +1,151 @@
+//! Grants, renews, revokes and inspects leases.
+
+use std::sync::Arc;
+
+use base::limits::ANSWER_BYTES_MAX;
+use base::{Fault, LeaseId, Revision};
+use bytes::Bytes;
+use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
+use node::{LeaseAsk, LeaseTimes};
+
+use super::lease_ids::LeaseIds;
+use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Shared, Views, Writer};
+use crate::config::Config;
+use crate::errors::{self, Denial, Error};
+use crate::metrics::Metrics;
+use crate::state::MemberState;
+use crate::store::{Layout, ReadView, Stores};
+
+/// How many generated ids are tried for a grant that names none.
+const ID_ATTEMPTS_MAX: usize = 8;
+
+/// Serves lease requests.
+pub(crate) struct Leases {
+    ids: Arc<LeaseIds>,
+    ttl_min_s: i64,
+    node: Arc<NodeClient>,
+    views: Arc<Views>,
+    authorizer: Arc<Authorizer>,
+    writer: Arc<Writer>,
+    blocking: Arc<BlockingReads>,
+    stores: Arc<Stores>,
+    metrics: Arc<Metrics>,
+}
+
+impl Leases {
+    pub(super) fn new(
+        config: &Config,
+        state: &MemberState,
+        shared: &Shared,
+        node: &Arc<NodeClient>,
+        views: &Arc<Views>,
+        authorizer: &Arc<Authorizer>,
+        writer: &Arc<Writer>,
+    ) -> Self {
+        Self {
+            ids: Arc::clone(&shared.lease_ids),
+            ttl_min_s: node::lease_ttl_min_s(config.election_timeout),
+            node: Arc::clone(node),
+            views: Arc::clone(views),
+            authorizer: Arc::clone(authorizer),
+            writer: Arc::clone(writer),
+            blocking: Arc::clone(&shared.blocking),
+            stores: Arc::clone(&state.stores),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    /// Generates a lease id.
+    pub(crate) fn next_id(&self) -> LeaseId {
+        self.ids.next()
+    }
+
+    /// The time to live that is granted for a requested one.
+    pub(crate) fn granted_ttl_s(&self, requested_s: i64) -> i64 {
+        requested_s.max(self.ttl_min_s)
+    }
+
+    /// Grants a lease. With id 0, the server chooses the id.
+    pub(crate) async fn grant(
+        &self,
+        context: &Context,
+        id: LeaseId,
+        ttl_s: i64,
+    ) -> Result<(Revision, LeaseGrant), Error> {
+        let ttl_s = self.granted_ttl_s(ttl_s);
+        for _ in 0..ID_ATTEMPTS_MAX {
+            let grant = LeaseGrant { id: if id.0 == 0 { self.next_id() } else { id }, ttl_s };
+            match self.writer.write(context, &Command::LeaseGrant(grant)).await {
+                Ok((revision, OutcomeResult::LeaseGrant(granted))) => {
+                    self.metrics.leases_granted.add(1);
+                    return Ok((revision, LeaseGrant { id: granted.id, ttl_s: granted.ttl_s }));
+                }
+                Ok(_) => return Err(errors::mismatched_response()),
+                Err(Error::Rejected(Reject::LeaseExists) | Error::Denied(Denial::Learner)) if id.0 == 0 => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(Error::internal("no free lease id was found"))
+    }
+
+    /// Revokes a lease, and deletes its keys.
+    pub(crate) async fn revoke(&self, context: &Context, id: LeaseId) -> Result<Revision, Error> {
+        let (revision, _) = self.writer.write(context, &Command::LeaseRevoke(LeaseRevoke { id })).await?;
+        self.metrics.leases_revoked.add(1);
+        Ok(revision)
+    }
+
+    /// Renews a lease at the leader; `None` if there is no such lease.
+    pub(crate) async fn renew(&self, context: &Context, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
+        // A renewal keeps the lease's keys alive, so it counts as a write to them.
+        let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Write, id)]).await?;
+        let times = self.node.lease_times(id, LeaseAsk::KeepAlive).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(times)
+    }
+
+    /// Reads the remaining time of a lease at the leader. As in etcd, this needs no permission.
+    pub(crate) async fn time_to_live(&self, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
+        self.node.lease_times(id, LeaseAsk::TimeToLive).await
+    }
+
+    /// The keys attached to a lease, if it exists, and the revision at which they were read.
+    pub(crate) async fn attached(
+        &self,
+        context: &Context,
+        id: LeaseId,
+    ) -> Result<(Revision, Option<Vec<Bytes>>), Error> {
+        if let Layout::Partitioned(_) = self.stores.layout() {
+            // The lease itself is stored in group 0, which the view of the partitions does not cover.
+            self.node.read_point(OnLearner::Reject).await?;
+        }
+        let view = self.views.latest().await?;
+        let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Read, id)]).await?;
+        let stores = Arc::clone(&self.stores);
+        let read = move |view: &dyn View| -> Result<_, Fault> {
+            let keys = match mvcc::lease(&*stores.cluster(), id)? {
+                Some(_) => Some(mvcc::attached(view, id, ANSWER_BYTES_MAX)?),
+                None => None,
+            };
+            Ok((mvcc::state(view)?.revision, keys))
+        };
+        let (revision, keys) = self.blocking.read(view, read).await??;
+        self.authorizer.confirm(context, &verdict)?;
+        let Some(keys) = keys else { return Ok((revision, None)) };
+        let keys = keys.ok_or_else(errors::response_too_large)?;
+        // The verdict was reached on another view, in which the lease may have had other keys.
+        let need = |key: &Bytes| Need::Keys(Right::Read, Span::Key(key.clone()));
+        self.authorizer.check(context, &keys.iter().map(need).collect::<Vec<_>>())?;
+        Ok((revision, Some(keys)))
+    }
+
+    /// Lists all leases. As in etcd, this reads the local state without contacting the leader.
+    pub(crate) async fn list(&self, context: &Context) -> Result<(Revision, Vec<Lease>), Error> {
+        let verdict = self.authorizer.allow(context, || vec![Need::User, Need::AllAttached(Right::Read)]).await?;
+        // There may be millions, so this is a large read.
+        let leases = self.blocking.read(ReadView::Meta, mvcc::leases).await??;
+        let revision = self.stores.state()?.revision;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok((revision, leases))
+    }
+}

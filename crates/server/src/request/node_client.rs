@@ -1,0 +1,225 @@
+//! Typed calls to the local node, one for each [`Request`], with admission control and the metrics of their failures.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::{GroupId, LeaseId, NodeId, Revision};
+use bytes::Bytes;
+use mvcc::OutcomeResult;
+use node::consistency::Consistency;
+use node::{LeaseAsk, LeaseTimes, Reconfiguration, Request, Response, Transact, TxnQuery, TxnView, Uncertainty};
+use txn::TxnId;
+
+use super::Shared;
+use super::admission::Admission;
+use crate::errors::{self, Denial, Error};
+use crate::metrics::Metrics;
+use crate::metrics::refusals::Reason;
+use crate::shared::call_timing::{self, Stage};
+use crate::shared::mailbox::{Answer, Mailbox};
+use crate::shared::node_status::NodeStatus;
+use crate::state::MemberState;
+use crate::store::Stores;
+
+/// What a learner does with a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnLearner {
+    Reject,
+    Serve,
+}
+
+impl OnLearner {
+    /// As in etcd, a learner rejects everything, except reads that name their consistency level.
+    pub(super) const fn of(level: Option<Consistency>) -> Self {
+        if level.is_some() { Self::Serve } else { Self::Reject }
+    }
+}
+
+/// The decision about a cross-partition transaction.
+pub(super) struct Transacted {
+    /// The commit revision; `None` if the transaction was aborted.
+    pub(super) revision: Option<Revision>,
+    /// What each partition read and compared; see [`mvcc::cross_partition`].
+    pub(super) evaluations: Vec<Bytes>,
+}
+
+/// One client thread's handle to the node.
+pub(crate) struct NodeClient {
+    mailbox: Arc<Mailbox>,
+    admission: Arc<Admission>,
+    node_status: Arc<NodeStatus>,
+    stores: Arc<Stores>,
+    metrics: Arc<Metrics>,
+}
+
+impl NodeClient {
+    pub(super) fn new(state: &MemberState, shared: &Shared, mailbox: &Arc<Mailbox>) -> Self {
+        Self {
+            mailbox: Arc::clone(mailbox),
+            admission: Arc::clone(&shared.admission),
+            node_status: Arc::clone(&state.node_status),
+            stores: Arc::clone(&state.stores),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    /// The number of writes in flight on this member.
+    pub(crate) fn pending_proposals(&self) -> usize {
+        self.admission.proposals()
+    }
+
+    /// Proposes an entry in one group, and waits until this member has applied it.
+    pub(super) async fn propose(&self, group: GroupId, payload: Bytes) -> Result<(Revision, OutcomeResult), Error> {
+        let refusals = &self.metrics.refusals;
+        let answer = self.call(Request::Propose { group, payload }, OnLearner::Reject).await.inspect_err(|error| {
+            let is_learner = matches!(error, Error::Denied(Denial::Learner));
+            refusals.count(if is_learner { Reason::Learner } else { Reason::Overloaded });
+        })?;
+        let outcome = match answer.ok_or_else(errors::stopped_while_deciding)? {
+            Answer::Applied(outcome, _) => outcome,
+            Answer::Node(response) => {
+                self.metrics.proposals_failed.add(u64::from(response != Response::UsersChanged));
+                return Err(refusals.of_node(&response));
+            }
+        };
+        match outcome.result {
+            OutcomeResult::Rejected(reject) => Err(refusals.rejected(reject)),
+            OutcomeResult::AnswerTooLarge => Err(Error::ResponseDropped(outcome.revision)),
+            result => Ok((outcome.revision, result)),
+        }
+    }
+
+    /// [`Self::propose`] for a partitioned cluster, where later local reads must be told to include the revision.
+    pub(super) async fn propose_partitioned(
+        &self,
+        group: GroupId,
+        payload: Bytes,
+    ) -> Result<(Revision, OutcomeResult), Error> {
+        self.propose(group, payload).await.inspect(|(revision, _)| self.stores.acknowledged(&[group], *revision))
+    }
+
+    /// Runs a cross-partition transaction once.
+    pub(super) async fn transact(&self, transact: Transact) -> Result<Transacted, Error> {
+        let groups: Vec<GroupId> = transact.parts.keys().copied().collect();
+        let answer = self.call(Request::Transact(Box::new(transact)), OnLearner::Reject).await?;
+        match answer.ok_or_else(errors::stopped_while_deciding)? {
+            Answer::Node(Response::Committed { revision, evaluations }) => {
+                self.stores.acknowledged(&groups, revision);
+                Ok(Transacted { revision: Some(revision), evaluations })
+            }
+            Answer::Node(Response::Aborted { evaluations }) => Ok(Transacted { revision: None, evaluations }),
+            Answer::Node(response) => {
+                self.metrics.proposals_failed.add(1);
+                Err(self.metrics.refusals.of_node(&response))
+            }
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Waits until the local store of group 0 contains everything that any member acknowledged before the call: all
+    /// data with one partition, otherwise the cluster-wide state.
+    pub(crate) async fn read_point(&self, on_learner: OnLearner) -> Result<(), Error> {
+        match self.call(Request::Read { group: GroupId::META }, on_learner).await?.ok_or_else(errors::stopped)? {
+            Answer::Node(Response::ReadReady) => Ok(()),
+            other => Err(self.read_failure(other)),
+        }
+    }
+
+    /// Returns a revision up to which the local replicas of these partitions are complete, and which includes
+    /// everything that was acknowledged before the call.
+    pub(crate) async fn read_barrier(&self, groups: Vec<GroupId>, on_learner: OnLearner) -> Result<Revision, Error> {
+        let request = Request::ReadPartitions { groups: groups.clone() };
+        match self.call(request, on_learner).await?.ok_or_else(errors::stopped)? {
+            Answer::Node(Response::ReadReadyAt(revision)) => {
+                self.stores.completed(&groups, revision);
+                Ok(revision)
+            }
+            other => Err(self.read_failure(other)),
+        }
+    }
+
+    /// Waits until this member has applied everything that these partitions, if any, accepted before the call.
+    pub(super) async fn catch_up_with(&self, partitions: BTreeSet<GroupId>) -> Result<(), Error> {
+        if !partitions.is_empty() {
+            self.read_barrier(partitions.into_iter().collect(), OnLearner::Reject).await?;
+        }
+        Ok(())
+    }
+
+    /// Renews a lease or reads its time to live, at the leader; `None` if there is no such lease.
+    pub(super) async fn lease_times(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Option<LeaseTimes>, Error> {
+        match self.call_voter(Request::Lease { group: GroupId::META, lease, ask }).await? {
+            Answer::Node(Response::Lease(times)) => Ok(times),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Has the leader copy a lease to a partition, or waits until a lease has ended; false if there is no such lease.
+    pub(super) async fn lease_step(&self, lease: LeaseId, ask: LeaseAsk) -> Result<bool, Error> {
+        match self.call_voter(Request::Lease { group: GroupId::META, lease, ask }).await? {
+            Answer::Node(Response::Done) => Ok(true),
+            Answer::Node(Response::Lease(_)) => Ok(false),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Lists the cross-partition transactions that this member knows.
+    pub(crate) async fn transactions(&self, query: TxnQuery) -> Result<Vec<TxnView>, Error> {
+        match self.call_voter(Request::Transactions(query)).await? {
+            Answer::Node(Response::Transactions(views)) => Ok(views),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Recovers a transaction whose coordinator may be gone; false if this member does not know `id`.
+    pub(crate) async fn end_transaction(&self, id: TxnId) -> Result<bool, Error> {
+        match self.call_voter(Request::EndTransaction(id)).await? {
+            Answer::Node(response) => Ok(response == Response::Done),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Transfers leadership to the given node, or to the most suitable one.
+    pub(crate) async fn move_leader(&self, to: Option<NodeId>) -> Result<(), Error> {
+        match self.call_voter(Request::TransferLeadership { group: GroupId::META, to }).await? {
+            Answer::Node(Response::Done) => Ok(()),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Starts a membership change. The error is the node's response, whose meaning depends on the change.
+    pub(crate) async fn reconfigure(&self, change: Reconfiguration) -> Result<(), Response> {
+        match self.call(Request::Reconfigure { group: GroupId::META, change }, OnLearner::Reject).await {
+            Ok(Some(Answer::Node(Response::Done))) => Ok(()),
+            Ok(Some(Answer::Node(response))) => Err(response),
+            // The node stopped, possibly after it had proposed the change.
+            Ok(None) => Err(Response::Unknown(Uncertainty::LeaderFailed)),
+            Ok(Some(Answer::Applied(..))) | Err(_) => Err(Response::TimedOut),
+        }
+    }
+
+    /// Admits and sends a request. Returns `None` if the node stopped before it responded.
+    async fn call(&self, request: Request, on_learner: OnLearner) -> Result<Option<Answer>, Error> {
+        if on_learner == OnLearner::Reject && self.node_status.is_learner() {
+            return Err(Denial::Learner.into());
+        }
+        let _admitted = self.admission.admit(&request).ok_or_else(errors::overloaded)?;
+        let answer = call_timing::waits(Stage::Deciding, self.mailbox.ask(request).answer()).await;
+        if let Some(Answer::Applied(_, took)) = &answer {
+            call_timing::applied(*took);
+        }
+        Ok(answer)
+    }
+
+    /// Sends a request that a learner rejects, and that is safe to repeat if the node stops.
+    async fn call_voter(&self, request: Request) -> Result<Answer, Error> {
+        self.call(request, OnLearner::Reject).await?.ok_or_else(errors::stopped)
+    }
+
+    fn read_failure(&self, answer: Answer) -> Error {
+        let timed_out = matches!(answer, Answer::Node(Response::TimedOut));
+        let counter = if timed_out { &self.metrics.slow_reads } else { &self.metrics.failed_reads };
+        counter.add(1);
+        answer.into_error()
+    }
+}

@@ -1,0 +1,193 @@
+//! The path of a read: validate, open a view, authorize, read, and confirm the authorization.
+
+use std::sync::Arc;
+
+use base::Revision;
+use base::limits::ANSWER_BYTES_MAX;
+use bytes::Bytes;
+use mvcc::{
+    Chunk, EventBudget, EventPage, EventQuery, Need, OutcomeResult, RangeRequest, RangeResponse, RangeStream, Right,
+    SortOrder, SortTarget, Span, StateHash, Txn, TxnResult, View,
+};
+use node::routing;
+
+use super::authorizer::Verdict;
+use super::views::Recency;
+use super::{AccessKind, Authorizer, BlockingReads, Context, KeyAccess, ResponsePermit, Shared, Views, accesses};
+use crate::config::Config;
+use crate::errors::{self, Error};
+use crate::metrics::Metrics;
+use crate::shared::hot_prefixes::ThreadHeat;
+use crate::state::MemberState;
+use crate::store::{Bookmark, ReadView, Stores};
+
+/// A read that returns no more than this runs on the client thread. A larger one runs on a blocking thread, so that it
+/// does not delay other clients.
+const INLINE_READ_BYTES: usize = 64 * 1024;
+
+/// The response to a range read, with the permit that it must hold if it is large.
+pub(crate) struct Ranged {
+    pub(crate) response: RangeResponse,
+    pub(crate) permit: Option<ResponsePermit>,
+}
+
+/// A range that is read in chunks, all at one revision.
+pub(crate) struct Cursor {
+    context: Context,
+    verdict: Verdict,
+    stream: RangeStream,
+    /// The view for the first chunk. Later chunks reopen it, and read history.
+    first: Option<ReadView>,
+    bookmark: Bookmark,
+}
+
+/// Serves reads.
+pub(crate) struct Reader {
+    views: Arc<Views>,
+    authorizer: Arc<Authorizer>,
+    blocking: Arc<BlockingReads>,
+    heat: Arc<ThreadHeat>,
+    stores: Arc<Stores>,
+    metrics: Arc<Metrics>,
+    max_request_bytes: usize,
+}
+
+impl Reader {
+    pub(super) fn new(
+        config: &Config,
+        state: &MemberState,
+        shared: &Shared,
+        views: &Arc<Views>,
+        authorizer: &Arc<Authorizer>,
+        heat: &Arc<ThreadHeat>,
+    ) -> Self {
+        Self {
+            views: Arc::clone(views),
+            authorizer: Arc::clone(authorizer),
+            blocking: Arc::clone(&shared.blocking),
+            heat: Arc::clone(heat),
+            stores: Arc::clone(&state.stores),
+            metrics: Arc::clone(&state.metrics),
+            max_request_bytes: config.max_request_bytes,
+        }
+    }
+
+    /// Reads a range. The read is linearizable unless the request or its context chooses otherwise.
+    pub(crate) async fn range(&self, context: &Context, request: RangeRequest) -> Result<Ranged, Error> {
+        request.validate()?;
+        let view = self.open_range(context, &request).await?;
+        let verdict = self.authorizer.allow(context, || request.needs()).await?;
+        let ranged = self.read_range(view, request).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(ranged)
+    }
+
+    /// Runs a validated read-only transaction.
+    pub(super) async fn txn(&self, context: &Context, txn: Txn) -> Result<(Revision, TxnResult), Error> {
+        accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
+        // etcd serves a transaction without operations from possibly stale state; Sinew reads the latest state.
+        let recency = Recency {
+            level: context.consistency,
+            serializable: txn.is_serializable(),
+            revision: txn.latest_asked_for(),
+        };
+        let view = self.views.open(|routing| routing::of_txn(routing, &txn), recency).await?;
+        let verdict = self.authorizer.allow(context, || txn.needs()).await?;
+        let outcome = self.read_txn(view, txn).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        match outcome.result {
+            OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
+            OutcomeResult::AnswerTooLarge => Err(errors::response_too_large()),
+            OutcomeResult::Rejected(reject) => Err(reject.into()),
+            _ => Err(errors::mismatched_response()),
+        }
+    }
+
+    /// Starts reading a range in chunks.
+    pub(crate) async fn open_cursor(&self, context: Context, mut request: RangeRequest) -> Result<Cursor, Error> {
+        request.validate()?;
+        if request.sort_order == SortOrder::None {
+            // Without a sort order, pairs are sorted by key, whatever the sort target is.
+            request.sort_target = SortTarget::Key;
+        }
+        if !RangeStream::supports(&request) {
+            return Err(Error::unsupported("range stream does not support sorting by a field or filters by revision"));
+        }
+        let view = self.open_range(&context, &request).await?;
+        let verdict = self.authorizer.allow(&context, || request.needs()).await?;
+        let stream = view.read(&self.stores, |view| RangeStream::open(view, request))?;
+        Ok(Cursor { context, verdict, stream, bookmark: view.bookmark(), first: Some(view) })
+    }
+
+    /// Reads the next chunk of at most `keys_max` pairs; `None` at the end of the range.
+    pub(crate) async fn next_chunk(&self, cursor: Cursor, keys_max: usize) -> Result<Option<(Cursor, Chunk)>, Error> {
+        let Cursor { context, verdict, mut stream, first, bookmark } = cursor;
+        let view = first.map_or_else(|| bookmark.reopen(&self.stores), Ok)?;
+        let bytes_max = self.max_request_bytes;
+        let read = move |view: &dyn View| stream.chunk(view, keys_max, bytes_max).map(|chunk| (stream, chunk));
+        let (stream, chunk) = self.blocking.read(view, read).await??;
+        self.authorizer.confirm(&context, &verdict)?;
+        Ok(chunk.map(|chunk| (Cursor { context, verdict, stream, first: None, bookmark }, chunk)))
+    }
+
+    /// Reads a page of the history of one key from the local state.
+    pub(crate) async fn key_history(
+        &self,
+        context: &Context,
+        key: &Bytes,
+        from: Revision,
+        budget: EventBudget,
+    ) -> Result<EventPage, Error> {
+        let query = EventQuery { span: Span::Key(key.clone()), from, prev_kv: false };
+        let verdict = self.authorizer.allow(context, || vec![Need::Keys(Right::Read, query.span.clone())]).await?;
+        let view = self.stores.latest(self.stores.routing().reach(key, b"", from))?;
+        let page = mvcc::events(&*view, &query, budget)?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(page)
+    }
+
+    /// Hashes the whole state at a revision; 0 or less means the latest.
+    pub(crate) async fn hash(&self, revision: Revision) -> Result<StateHash, Error> {
+        let view = self.views.complete().await?;
+        Ok(self.blocking.read(view, move |view| mvcc::hash(view, revision)).await??)
+    }
+
+    fn open_range<'a>(
+        &'a self,
+        context: &Context,
+        request: &'a RangeRequest,
+    ) -> impl Future<Output = Result<ReadView, Error>> + use<'a> {
+        let RangeRequest { key, range_end, serializable, revision, .. } = request;
+        KeyAccess { kind: AccessKind::Read, key, range_end }.count(&self.heat);
+        let recency = Recency { level: context.consistency, serializable: *serializable, revision: *revision };
+        self.views.open(move |routing| routing.reach(key, range_end, *revision), recency)
+    }
+
+    async fn read_range(&self, view: ReadView, request: RangeRequest) -> Result<Ranged, Error> {
+        if request.is_cheap() {
+            let (response, rest) =
+                view.read(&self.stores, |view| mvcc::range_within(view, &request, INLINE_READ_BYTES))?;
+            if rest.is_none() {
+                return Ok(Ranged { response, permit: None });
+            }
+        }
+        let metrics = Arc::clone(&self.metrics);
+        let read = move |view: &dyn View| metrics.time_read(|| mvcc::range_whole(view, &request, ANSWER_BYTES_MAX));
+        let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
+        let bytes: usize = response.result.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let permit = self.blocking.response_permit(bytes).await?;
+        Ok(Ranged { response, permit })
+    }
+
+    async fn read_txn(&self, view: ReadView, txn: Txn) -> Result<mvcc::Outcome, Error> {
+        if txn.reads_are_cheap() {
+            let outcome = view.read(&self.stores, |view| mvcc::read_txn(view, &txn, INLINE_READ_BYTES))?;
+            if outcome.result != OutcomeResult::AnswerTooLarge {
+                return Ok(outcome);
+            }
+        }
+        let metrics = Arc::clone(&self.metrics);
+        let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
+        Ok(self.blocking.read(view, read).await??)
+    }
+}

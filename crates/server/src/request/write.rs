@@ -1,0 +1,137 @@
+//! The path of a write: validate, authorize, admit, route, propose, wait.
+//!
+//! Invariant: a write is proposed again only after an error that proves that it was not applied.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base::{GroupId, Revision};
+use mvcc::{AuthChange, Command, Limits, OutcomeResult, Reject};
+use node::consistency::Ack;
+
+use super::write_authorizer::{Authorized, WriteAuthorizer};
+use super::write_limits::WriteLimits;
+use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, accesses};
+use crate::config::Config;
+use crate::errors::{self, Error};
+use crate::metrics::Metrics;
+use crate::metrics::refusals::Reason;
+use crate::shared::hot_prefixes::ThreadHeat;
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
+use crate::store::{Layout, Stores};
+
+/// How long a write is retried because users or roles changed while it was in flight.
+const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves writes.
+pub(crate) struct Writer {
+    limits: Limits,
+    write_limits: WriteLimits,
+    write_authorizer: WriteAuthorizer,
+    node: Arc<NodeClient>,
+    authorizer: Arc<Authorizer>,
+    acks: Arc<Acks>,
+    partitioned: Arc<Partitioned>,
+    heat: Arc<ThreadHeat>,
+    stores: Arc<Stores>,
+    quota: Arc<StorageQuota>,
+    node_status: Arc<NodeStatus>,
+    metrics: Arc<Metrics>,
+}
+
+impl Writer {
+    pub(super) fn new(
+        config: &Config,
+        state: &MemberState,
+        node: &Arc<NodeClient>,
+        authorizer: &Arc<Authorizer>,
+        acks: &Arc<Acks>,
+        partitioned: &Arc<Partitioned>,
+        heat: &Arc<ThreadHeat>,
+    ) -> Self {
+        Self {
+            limits: Limits { txn_ops_max: config.max_txn_ops },
+            write_limits: WriteLimits::new(config, state),
+            write_authorizer: WriteAuthorizer::new(state, node, authorizer),
+            node: Arc::clone(node),
+            authorizer: Arc::clone(authorizer),
+            acks: Arc::clone(acks),
+            partitioned: Arc::clone(partitioned),
+            heat: Arc::clone(heat),
+            stores: Arc::clone(&state.stores),
+            quota: Arc::clone(&state.quota),
+            node_status: Arc::clone(&state.node_status),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    /// Replicates a command, and waits until it is applied.
+    pub(crate) async fn write(&self, context: &Context, command: &Command) -> Result<(Revision, OutcomeResult), Error> {
+        command.validate(&self.limits).map_err(|reject| self.metrics.refusals.rejected(reject))?;
+        self.write_validated(context, command).await
+    }
+
+    /// Authorizes, proposes and audits a validated command.
+    pub(super) async fn write_validated(
+        &self,
+        context: &Context,
+        command: &Command,
+    ) -> Result<(Revision, OutcomeResult), Error> {
+        let mut deadline = None;
+        let result = loop {
+            let result = match self.write_authorizer.authorize(context, command).await {
+                Ok(authorized) => self.propose(context, &authorized, authorized.command(command)).await,
+                Err(error) => break Err(error),
+            };
+            // With a stale auth revision nothing was applied, and the client may still have the permission.
+            let is_stale = matches!(result, Err(Error::Rejected(Reject::OldAuthRevision)));
+            if !is_stale || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + REAUTHORIZE_TIMEOUT) {
+                break result;
+            }
+            if let Err(error) = self.node.read_point(OnLearner::Reject).await {
+                break Err(error);
+            }
+        };
+        self.authorizer.audit_write(context, command, result.as_ref().err());
+        result
+    }
+
+    /// Admits, routes and proposes an authorized command, and waits for the acknowledgements that the client chose.
+    async fn propose(
+        &self,
+        context: &Context,
+        authorized: &Authorized,
+        command: &Command,
+    ) -> Result<(Revision, OutcomeResult), Error> {
+        if self.quota.is_corrupt() && !is_repair(command) {
+            return Err(self.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
+        }
+        accesses::of_command(command, &mut |access| access.count(&self.heat));
+        // A learner rejects the proposal below.
+        let waits_for_all = context.ack == Ack::All && !self.node_status.is_learner();
+        if waits_for_all {
+            Box::pin(self.acks.require_all_members()).await?;
+        }
+        let (revision, result) = match self.stores.layout() {
+            Layout::Single => {
+                // The state machine checks the permissions of this identity again.
+                let payload = command.encode_by(authorized.identity.as_ref());
+                self.write_limits.check(command, payload.len())?;
+                self.node.propose(GroupId::META, payload).await?
+            }
+            Layout::Partitioned(routing) => self.partitioned.write(context, authorized, command, routing).await?,
+        };
+        if waits_for_all {
+            Box::pin(self.acks.wait_for_all_members(revision)).await?;
+        }
+        Ok((revision, result))
+    }
+}
+
+/// Whether a command is needed to repair a corrupt cluster: to replace members and to clear alarms. For that root must
+/// authenticate, which may need a new token secret.
+const fn is_repair(command: &Command) -> bool {
+    matches!(command, Command::Alarm(_) | Command::Member(_) | Command::Auth(AuthChange::Secret(_)))
+}

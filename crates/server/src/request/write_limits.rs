@@ -1,0 +1,44 @@
+//! The checks that a write passes before each attempt to propose it: the size of its log entry, and the storage quota.
+
+use std::sync::Arc;
+
+use base::ClusterVersion;
+use base::limits::ENTRY_BYTES_FIRST;
+use mvcc::Command;
+
+use crate::config::Config;
+use crate::errors::{self, Error};
+use crate::metrics::Metrics;
+use crate::metrics::refusals::Reason;
+use crate::shared::member_list::MemberList;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
+
+/// The limits on one proposal.
+pub(super) struct WriteLimits {
+    member_list: Arc<MemberList>,
+    quota: Arc<StorageQuota>,
+    metrics: Arc<Metrics>,
+    max_request_bytes: usize,
+}
+
+impl WriteLimits {
+    pub(super) fn new(config: &Config, state: &MemberState) -> Self {
+        Self {
+            member_list: Arc::clone(&state.member_list),
+            quota: Arc::clone(&state.quota),
+            metrics: Arc::clone(&state.metrics),
+            max_request_bytes: config.max_request_bytes,
+        }
+    }
+
+    /// Checks a command whose log entry has `payload_bytes`, and counts a refusal.
+    pub(super) fn check(&self, command: &Command, payload_bytes: usize) -> Result<(), Error> {
+        let is_supported =
+            payload_bytes <= ENTRY_BYTES_FIRST || self.member_list.level() >= ClusterVersion::LARGE_ENTRIES;
+        if payload_bytes > self.max_request_bytes || !is_supported {
+            return Err(self.metrics.refusals.counted(Reason::TooLarge, errors::too_large()));
+        }
+        self.quota.admit(command).map_err(|reject| self.metrics.refusals.rejected(reject))
+    }
+}

@@ -1,0 +1,55 @@
+//! The state that a read sees.
+//!
+//! Invariant: a view of several partitions shows all of them at the same revision.
+
+use std::sync::Arc;
+
+use base::Revision;
+use mvcc::{ReadError, View};
+use placement::Reach;
+
+use super::Stores;
+
+/// The state that a read sees.
+#[derive(Clone)]
+pub(crate) enum ReadView {
+    /// The store of group 0 at the time of the read. With one partition, that is all data.
+    Meta,
+    /// One or all of several partitions, at a revision.
+    At(Arc<dyn View>, Reach, Revision),
+}
+
+impl ReadView {
+    /// Opens these partitions at a revision.
+    ///
+    /// # Errors
+    /// [`mvcc::Reject::Compacted`] if the revision is below a compaction floor.
+    pub(crate) fn at(stores: &Stores, reach: Reach, revision: Revision) -> Result<Self, ReadError> {
+        Ok(Self::At(stores.at(reach, revision)?.into(), reach, revision))
+    }
+
+    /// Runs `read` on this view.
+    pub(crate) fn read<T>(&self, stores: &Stores, read: impl FnOnce(&dyn View) -> T) -> T {
+        match self {
+            Self::Meta => read(&*stores.cluster()),
+            Self::At(view, ..) => read(&**view),
+        }
+    }
+
+    pub(crate) const fn bookmark(&self) -> Bookmark {
+        match self {
+            Self::Meta => Bookmark(None),
+            Self::At(_, reach, revision) => Bookmark(Some((*reach, *revision))),
+        }
+    }
+}
+
+/// Identifies a [`ReadView`] for a read that continues later, without keeping files open.
+#[derive(Clone, Copy)]
+pub(crate) struct Bookmark(Option<(Reach, Revision)>);
+
+impl Bookmark {
+    pub(crate) fn reopen(self, stores: &Stores) -> Result<ReadView, ReadError> {
+        self.0.map_or(Ok(ReadView::Meta), |(reach, revision)| ReadView::at(stores, reach, revision))
+    }
+}
