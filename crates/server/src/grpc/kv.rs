@@ -99,7 +99,8 @@ impl pb::kv_server::Kv for KvService {
                 _ => return Err(errors::mismatched_response().into()),
             }
         } else {
-            match self.kv.fenced(&context, Op::Put(put), &fences).await? {
+            // Boxed, so that the rare fenced request does not enlarge the future of every request.
+            match Box::pin(self.kv.fenced(&context, Op::Put(put), &fences)).await? {
                 (revision, OpResult::Put(result)) => (revision, result),
                 _ => return Err(errors::mismatched_response().into()),
             }
@@ -121,7 +122,8 @@ impl pb::kv_server::Kv for KvService {
                 _ => return Err(errors::mismatched_response().into()),
             }
         } else {
-            match self.kv.fenced(&context, Op::DeleteRange(delete), &fences).await? {
+            // Boxed, so that the rare fenced request does not enlarge the future of every request.
+            match Box::pin(self.kv.fenced(&context, Op::DeleteRange(delete), &fences)).await? {
                 (revision, OpResult::DeleteRange(result)) => (revision, result),
                 _ => return Err(errors::mismatched_response().into()),
             }
