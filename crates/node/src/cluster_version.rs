@@ -11,10 +11,10 @@ use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, Instant, NodeId};
 use mvcc::Command;
 
-use crate::effect::Effect;
 use crate::group::Group;
 use crate::node::Node;
-use crate::wire::PeerMessage;
+use crate::protocol::effect::Effect;
+use crate::protocol::wire::PeerMessage;
 
 /// For how long a statement counts. Members repeat theirs about once a second while the cluster is below their level.
 const STATEMENT_COUNTS_FOR: Duration = Duration::from_secs(3);

@@ -23,38 +23,26 @@
 //! the partitions of a request, [`consistency`], which decides whether a read may use the local state, and [`backup`],
 //! which carries partitions and revisions over to a restored cluster.
 
-mod awake;
 pub mod backup;
-mod budget;
 mod cluster_version;
-mod colocation;
 pub mod consistency;
-pub mod effect;
-pub mod event;
-mod forward;
 mod group;
 mod lease;
-mod log_retention;
 mod node;
-mod pace;
-mod proposals;
-mod quiescence;
-mod reads;
+mod partitioned;
+pub mod protocol;
 pub mod recipe;
-mod reconfigure;
+mod requests;
 pub mod revision_oracle;
 pub mod routing;
 mod snapshot;
-mod transactions;
-pub mod wire;
-mod writes;
 
-pub use effect::{CommittedCommand, Effect, Response, Uncertainty};
-pub use event::{Event, LeaseAsk, Request, SnapshotId, Ticket};
+pub use group::membership::Reconfiguration;
 pub use lease::{LeaseTimes, lease_ttl_min_s};
 pub use node::{GroupStart, Node, NodeConfig};
-pub use reconfigure::Reconfiguration;
-pub use transactions::{
+pub use partitioned::transactions::{
     Transact, TxnAtLeader, TxnCounts, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,
 };
-pub use wire::{ForwardAnswer, LeaseReply, PeerMessage};
+pub use protocol::effect::{CommittedCommand, Effect, Response, Uncertainty};
+pub use protocol::event::{Event, LeaseAsk, Request, SnapshotId, Ticket};
+pub use protocol::wire::{ForwardAnswer, LeaseReply, PeerMessage};

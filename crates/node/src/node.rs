@@ -6,20 +6,21 @@ use std::time::Duration;
 use base::{ClusterVersion, Fault, GroupId, Index, Instant, Lsn, NodeId, Synced};
 use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
 
-use crate::awake::Awake;
-use crate::budget::Load;
 use crate::cluster_version::Statements;
-use crate::effect::{Effect, ReplyTo, Response, Uncertainty};
-use crate::event::{Event, Request, SnapshotId, Ticket};
-use crate::forward::Forwards;
+use crate::group::budget::Load;
+use crate::group::reads::Reader;
+use crate::group::set::Awake;
+use crate::group::snapshot_transfer::{Incoming, Outgoing};
 use crate::group::{Group, LocalWrite, Transfer};
-use crate::lease::{Ask, Spread};
-use crate::quiescence::Quiescence;
-use crate::reads::Reader;
-use crate::revision_oracle::handlers::ClockDriver;
-use crate::snapshot::{Incoming, Outgoing};
-use crate::transactions::Transactions;
-use crate::wire::PeerMessage;
+use crate::lease::Ask;
+use crate::partitioned::lease_copies::Spread;
+use crate::partitioned::oracle_driver::ClockDriver;
+use crate::partitioned::quiescence::Quiescence;
+use crate::partitioned::transactions::Transactions;
+use crate::protocol::effect::{Effect, ReplyTo, Response, Uncertainty};
+use crate::protocol::event::{Event, Request, SnapshotId, Ticket};
+use crate::protocol::wire::PeerMessage;
+use crate::requests::forward::Forwards;
 
 /// How often waiting requests are looked through for deadlines and for a leader that appeared.
 const WAITERS_TICK: Duration = Duration::from_millis(50);

@@ -7,11 +7,8 @@
 //!
 //! All leases are those of group 0, and its leader has the clock.
 
-mod clock;
-mod handlers;
-mod lease_copies;
-mod rounds;
+pub(crate) mod rounds;
+mod timers;
 
-pub use clock::{LeaseTimes, lease_ttl_min_s};
-pub(crate) use lease_copies::Spread;
 pub(crate) use rounds::{Ask, Leases};
+pub use timers::{LeaseTimes, lease_ttl_min_s};

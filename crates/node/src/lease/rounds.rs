@@ -15,10 +15,10 @@ use bytes::Bytes;
 use kernel::ReadId;
 use mvcc::{Command, LeaseCheckpoint, LeaseExpire, LeaseInstance};
 
-use super::clock::{LeaseClock, Renewal};
-use crate::effect::ReplyTo;
-use crate::event::LeaseAsk;
-use crate::wire::LeaseReply;
+use super::timers::{LeaseClock, Renewal};
+use crate::protocol::effect::ReplyTo;
+use crate::protocol::event::LeaseAsk;
+use crate::protocol::wire::LeaseReply;
 
 /// A renewal or a question under way.
 #[derive(Clone, Copy, Debug)]

@@ -24,11 +24,9 @@
 //! A cluster with one partition has no clock but its store.
 
 mod allocator;
-mod auth;
+pub(crate) mod auth;
 mod confirmation;
 mod frontier;
-pub(crate) mod handlers;
-mod message;
 mod partition;
 mod reads;
 
@@ -38,11 +36,11 @@ use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
+pub use crate::protocol::oracle_message::Message;
 pub(crate) use allocator::end_of_window;
 pub use allocator::{ASK_MAX, Allocator, Extension, WINDOW};
 pub use auth::{authorized_at, split_authorized};
 pub use frontier::Frontier;
-pub use message::Message;
 pub use partition::End;
 use partition::Partition;
 use reads::{Read, Round};

@@ -1,0 +1,152 @@
+//! Brings the end of leases to the partitions that have keys of them. Runs where group 0 is led.
+//!
+//! Invariant: a lease is complete, and may be removed in group 0, only when every partition that was noted has applied
+//! its end. Nothing more is noted for a lease that is closing, so the list is whole. A new leader starts over from the
+//! rows. Each partition has a queue of its own: one that stands still holds up no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base::limits::LEASE_BATCH_MAX;
+use base::planted::{Defect, planted};
+use base::{GroupId, Index, Instant, LeaseId};
+use mvcc::{Lease, LeaseInstance};
+
+use super::Repeat;
+use super::copies::Copies;
+use super::joint_end::{JointEnd, Together};
+
+/// The ends on their way to one partition, by the numbers of the copies there.
+#[derive(Debug, Default)]
+struct Way {
+    waiting: BTreeSet<LeaseInstance>,
+    /// Under way together.
+    sent: Vec<LeaseInstance>,
+    repeat: Repeat,
+}
+
+/// A closing lease.
+#[derive(Debug)]
+struct Closing {
+    instance: u64,
+    /// Partitions that have not seen its end.
+    missing: usize,
+}
+
+/// See the head of this file.
+#[derive(Debug, Default)]
+pub(super) struct Carrier {
+    together: Together,
+    ways: BTreeMap<GroupId, Way>,
+    closing: BTreeMap<LeaseId, Closing>,
+    complete: BTreeSet<LeaseInstance>,
+    /// The last entry that removes leases, if it is not applied.
+    removing: Option<Index>,
+}
+
+impl Carrier {
+    pub(super) fn is_idle(&self) -> bool {
+        self.ways.is_empty() && self.complete.is_empty() && self.together.is_empty()
+    }
+
+    /// The partitions to which ends are on their way.
+    pub(super) fn partitions(&self) -> Vec<GroupId> {
+        self.ways.keys().copied().collect()
+    }
+
+    /// Takes a lease that group 0 has decided to be over.
+    pub(super) fn begin(&mut self, lease: &Lease) {
+        let closing = Closing { instance: lease.instance, missing: lease.noted.len() };
+        self.closing.insert(lease.id, closing);
+        match lease.noted.len() {
+            0 | 1 => self.send_apart(lease),
+            _ => self.together.push(lease.clone()),
+        }
+    }
+
+    /// The transaction that is to end leases now, if one is due. `leaderless` are the partitions without a leader; one
+    /// that stays so for `patience` is taken for lost.
+    pub(super) fn due_together(
+        &mut self,
+        now: Instant,
+        partitions: &BTreeMap<GroupId, Copies>,
+        leaderless: impl Iterator<Item = GroupId>,
+        patience: Duration,
+    ) -> Option<JointEnd> {
+        for lease in self.together.take_ended(partitions) {
+            self.closing.remove(&lease.id);
+            self.complete.insert(LeaseInstance { id: lease.id, instance: lease.instance });
+        }
+        for lease in self.together.take_stranded(now, leaderless, patience) {
+            self.send_apart(&lease);
+        }
+        self.together.due(now)
+    }
+
+    /// Each partition ends it by itself.
+    fn send_apart(&mut self, lease: &Lease) {
+        for (partition, number) in &lease.noted {
+            let end = LeaseInstance { id: lease.id, instance: *number };
+            self.ways.entry(*partition).or_default().waiting.insert(end);
+        }
+    }
+
+    /// The ends to bring to a partition now, `copies` being what it has.
+    pub(super) fn due(&mut self, now: Instant, partition: GroupId, copies: &Copies) -> Vec<LeaseInstance> {
+        let Some(way) = self.ways.get_mut(&partition) else { return Vec::new() };
+        let mut seen = Vec::new();
+        if copies.has_ended() {
+            // What is left of the last entry, which may have been too much at once, goes with the next one.
+            seen.extend(way.sent.extract_if(.., |end| copies.has_seen_end(end)));
+            way.repeat = Repeat::default();
+        }
+        let is_due = way.sent.is_empty() || way.repeat.is_due(now);
+        while is_due
+            && way.sent.len() < LEASE_BATCH_MAX
+            && let Some(next) = way.waiting.pop_first()
+        {
+            if copies.has_seen_end(&next) { seen.push(next) } else { way.sent.push(next) }
+        }
+        let due = if is_due { way.sent.clone() } else { Vec::new() };
+        if way.sent.is_empty() {
+            self.ways.remove(&partition);
+        } else if is_due {
+            way.repeat.sent(now);
+        }
+        seen.into_iter().for_each(|end| self.seen(end.id));
+        due
+    }
+
+    /// One more partition has applied the end of a lease.
+    fn seen(&mut self, id: LeaseId) {
+        let Some(closing) = self.closing.get_mut(&id) else { return };
+        closing.missing -= 1;
+        if closing.missing == 0 || planted(Defect::RemovedTooSoon) {
+            self.complete.insert(LeaseInstance { id, instance: closing.instance });
+            self.closing.remove(&id);
+        }
+    }
+
+    /// The leases to be removed in group 0 now, if nothing else is on its way there.
+    pub(super) fn take_complete(&mut self, applied: Index) -> Vec<LeaseInstance> {
+        self.removing = self.removing.filter(|index| *index > applied);
+        if self.removing.is_some() {
+            return Vec::new();
+        }
+        let rest = self.complete.iter().nth(LEASE_BATCH_MAX).copied();
+        let rest = rest.map_or_else(BTreeSet::new, |first| self.complete.split_off(&first));
+        std::mem::replace(&mut self.complete, rest).into_iter().collect()
+    }
+
+    /// The entry that removes these leases is in the log, or could not be proposed.
+    pub(super) fn removing(&mut self, leases: Vec<LeaseInstance>, index: Option<Index>) {
+        self.removing = index;
+        if index.is_none() {
+            self.complete.extend(leases);
+        }
+    }
+
+    pub(super) fn repeat(&mut self) {
+        self.ways.values_mut().for_each(|way| way.repeat = Repeat::default());
+    }
+}

@@ -1,0 +1,139 @@
+//! Group 0's side of leases with keys in partitions: which partitions are noted with which lease, and the questions
+//! that its leader has not answered yet.
+//!
+//! Invariant: a number is told only when the entry that notes it is applied here. Every node keeps the table; questions
+//! wait only at the leader, which was confirmed after they came.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::limits::LEASE_BATCH_MAX;
+use base::{GroupId, Index, Instant, LeaseId};
+use mvcc::{Lease, LeaseChange, LeaseInstance};
+
+use crate::lease::Ask;
+use crate::protocol::event::LeaseAsk;
+
+/// See the head of this file.
+#[derive(Debug, Default)]
+pub(super) struct Home {
+    /// Leases for which partitions are noted.
+    noted: BTreeMap<LeaseId, Lease>,
+    /// Questions to look at.
+    arrived: Vec<Ask>,
+    /// The entry that notes partitions, with the questions that wait for it.
+    noting: Option<(Index, Vec<Ask>)>,
+    /// Questions for the end of leases that are closing.
+    waiting: Vec<Ask>,
+}
+
+impl Home {
+    /// The table as it stands in the state machine.
+    pub(super) fn load(&mut self, leases: &[Lease]) {
+        let noted = leases.iter().filter(|lease| !lease.noted.is_empty());
+        self.noted = noted.map(|lease| (lease.id, lease.clone())).collect();
+    }
+
+    /// Something about leases was applied.
+    pub(super) fn change(&mut self, change: &LeaseChange) {
+        match change {
+            LeaseChange::Noted(lease) | LeaseChange::Closing(lease) => {
+                self.noted.insert(lease.id, lease.clone());
+            }
+            LeaseChange::Gone(id) => {
+                self.noted.remove(id);
+                // Those who wait for its end are looked at again.
+                self.arrived.extend(self.waiting.extract_if(.., |ask| ask.lease == *id));
+            }
+            LeaseChange::Granted(_) | LeaseChange::Checkpointed { .. } | LeaseChange::Ended(_) => {}
+        }
+    }
+
+    /// All leases that are closing.
+    pub(super) fn closing(&self) -> impl Iterator<Item = &Lease> {
+        self.noted.values().filter(|lease| lease.is_closing)
+    }
+
+    pub(super) fn is_closing(&self, id: LeaseId) -> bool {
+        self.noted.get(&id).is_some_and(|lease| lease.is_closing)
+    }
+
+    /// The number of a lease's copy in a partition, if that is noted.
+    pub(super) fn number(&self, id: LeaseId, partition: GroupId) -> Option<u64> {
+        let lease = self.noted.get(&id).filter(|lease| !lease.is_closing)?;
+        let at = lease.noted.binary_search_by_key(&partition, |(noted, _)| *noted).ok()?;
+        Some(lease.noted[at].1)
+    }
+
+    /// Whether nobody waits.
+    pub(super) fn is_idle(&self) -> bool {
+        self.arrived.is_empty() && self.noting.is_none() && self.waiting.is_empty()
+    }
+
+    pub(super) fn arrive(&mut self, ask: Ask) {
+        self.arrived.push(ask);
+    }
+
+    /// Keeps a question until the lease is removed.
+    pub(super) fn wait_for_end(&mut self, ask: Ask) {
+        self.waiting.push(ask);
+    }
+
+    /// The questions to look at now, `applied` being how far the state machine is. None while an entry is on its way.
+    pub(super) fn take_arrived(&mut self, applied: Index) -> Vec<Ask> {
+        if let Some((_, asks)) = self.noting.take_if(|(index, _)| *index <= applied) {
+            // The number is new, so it is above every one that they can have meant.
+            self.arrived.extend(asks.into_iter().map(|ask| match ask.ask {
+                LeaseAsk::EnsureCopy { partition, .. } => {
+                    Ask { ask: LeaseAsk::EnsureCopy { partition, newer_than: 0 }, ..ask }
+                }
+                LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => ask,
+            }));
+        }
+        if self.noting.is_some() { Vec::new() } else { std::mem::take(&mut self.arrived) }
+    }
+
+    /// The entry that notes partitions for these questions is in the log.
+    pub(super) fn noting(&mut self, index: Index, asks: Vec<Ask>) {
+        assert!(self.noting.is_none(), "two entries with notes under way");
+        self.noting = Some((index, asks));
+    }
+
+    /// This node leads no more: all questions, for the next leader.
+    pub(super) fn take_all(&mut self) -> Vec<Ask> {
+        let noting = self.noting.take().into_iter().flat_map(|(_, asks)| asks);
+        let mut asks: Vec<Ask> = noting.chain(std::mem::take(&mut self.arrived)).collect();
+        asks.append(&mut self.waiting);
+        asks
+    }
+
+    /// Removes and returns the questions whose time is up.
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<Ask> {
+        let noting = self.noting.as_mut().map(|(_, asks)| asks);
+        let all = [&mut self.arrived, &mut self.waiting].into_iter().chain(noting);
+        all.flat_map(|asks| asks.extract_if(.., |ask| ask.deadline <= now).collect::<Vec<_>>()).collect()
+    }
+}
+
+/// Questions that need notes, and those notes, each once.
+#[derive(Debug, Default)]
+pub(super) struct Notes {
+    notes: BTreeSet<(LeaseInstance, GroupId)>,
+    pub(super) asks: Vec<Ask>,
+}
+
+impl Notes {
+    /// Takes a question in; gives it back if the entry is full.
+    pub(super) fn add(&mut self, lease: LeaseInstance, partition: GroupId, ask: Ask) -> Option<Ask> {
+        let note = (lease, partition);
+        if self.notes.len() >= LEASE_BATCH_MAX && !self.notes.contains(&note) {
+            return Some(ask);
+        }
+        self.notes.insert(note);
+        self.asks.push(ask);
+        None
+    }
+
+    pub(super) fn to_vec(&self) -> Vec<(LeaseInstance, GroupId)> {
+        self.notes.iter().copied().collect()
+    }
+}

@@ -1,0 +1,135 @@
+//! Everything a node can ask of its host.
+//!
+//! The host carries out the effects of a turn in order, with two exceptions. `Persist` may still be under way while
+//! later effects run: no effect that depends on it is handed out before [`crate::Event::Persisted`]. The `Apply`s of a
+//! group run in order, but concurrently with everything else. If an effect fails with a [`Fault`](base::Fault), the
+//! host stops the node.
+
+use base::{GroupId, Lsn, NodeId, Revision};
+use bytes::Bytes;
+use kernel::{LoadRequest, Mark, Record, Refusal};
+
+use crate::lease::LeaseTimes;
+use crate::partitioned::transactions::TxnView;
+use crate::protocol::event::{SnapshotId, Ticket};
+use crate::protocol::wire::PeerMessage;
+
+/// Where the answer to a request goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ReplyTo {
+    /// A client of this node.
+    Local(Ticket),
+    /// Another node, which forwarded the request of one of its clients under this id.
+    Remote(NodeId, u64),
+}
+
+/// One committed command.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CommittedCommand {
+    /// The encoded command.
+    pub payload: Bytes,
+    /// The client of this node that waits for the outcome, if there is one.
+    pub reply: Option<Ticket>,
+}
+
+/// Why the outcome of a write is not known.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Uncertainty {
+    /// The write was proposed, but not committed in time.
+    Timeout,
+    /// The write was forwarded to the leader, and the connection broke.
+    ConnectionLost,
+    /// The write was proposed, but this node missed the decision: a snapshot replaced the log there, or the leader's
+    /// answer came too late.
+    LeaderFailed,
+}
+
+/// An answer to a [`crate::Request`]. The outcome of a successful write is not among them: the host gets it when it
+/// applies the command on the node that holds the client, see [`CommittedCommand::reply`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Response {
+    /// The local state is recent enough for the read: read it now.
+    ReadReady,
+    /// The local state of all groups asked for is recent enough: read them now, at this revision.
+    ReadReadyAt(Revision),
+    /// The transaction over several partitions is done, at this revision.
+    Committed {
+        /// The revision of all its writes.
+        revision: Revision,
+        /// What each partition read and compared, see [`mvcc::cross_partition`].
+        evaluations: Vec<Bytes>,
+    },
+    /// The transaction over several partitions is surely not done: what the partitions read and compared does not allow
+    /// it.
+    Aborted {
+        /// See [`Response::Committed`].
+        evaluations: Vec<Bytes>,
+    },
+    /// What this node knows of transactions over several partitions.
+    Transactions(Vec<TxnView>),
+    /// Done; there is no result.
+    Done,
+    /// The lease's times as the leader has them; `None` if there is no such lease.
+    Lease(Option<LeaseTimes>),
+    /// Surely not done.
+    Refused(Refusal),
+    /// Surely not done: no leader was found in time.
+    TimedOut,
+    /// Surely not done: the entry was replaced by another leader's.
+    Superseded,
+    /// Surely not done: users or roles may have changed since the write was [authorized](crate::revision_oracle::authorized_at).
+    UsersChanged,
+    /// May or may not have been done; never to be retried silently.
+    Unknown(Uncertainty),
+}
+
+/// Everything a node can ask of its host.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Make these records durable as one batch, then report [`crate::Event::Persisted`].
+    Persist(Lsn, Vec<(GroupId, Vec<Record>)>),
+    /// Send this message if the node is connected; it may be lost.
+    Send(NodeId, PeerMessage),
+    /// Execute the commands in order and store their effects and the mark in one atomic batch, then report
+    /// [`crate::Event::Applied`].
+    Apply {
+        /// The group.
+        group: GroupId,
+        /// The commands.
+        commands: Vec<CommittedCommand>,
+        /// The log position after the last of them.
+        mark: Mark,
+    },
+    /// Read entries from the log for a follower that lags, and answer with [`crate::Event::Loaded`].
+    Load(GroupId, LoadRequest),
+    /// Answer a client.
+    Reply(Ticket, Response),
+    /// Pin a consistent view of the group's state, to be sent as a snapshot.
+    SnapshotOpen(GroupId, SnapshotId),
+    /// Read the next chunk of a pinned view.
+    SnapshotRead(SnapshotId),
+    /// Release a pinned view.
+    SnapshotClose(SnapshotId),
+    /// Store a chunk of an incoming snapshot; chunk 0 starts over.
+    SnapshotWrite {
+        /// The group.
+        group: GroupId,
+        /// The snapshot transfer.
+        id: SnapshotId,
+        /// Number of the chunk, from 0.
+        sequence: u64,
+        /// Encoded rows.
+        chunk: Bytes,
+    },
+    /// All chunks are stored: make the snapshot the group's state, atomically and durably.
+    SnapshotInstall {
+        /// The group.
+        group: GroupId,
+        /// The snapshot transfer.
+        id: SnapshotId,
+        /// What the snapshot contains.
+        mark: Mark,
+    },
+    /// Delete a partly received snapshot.
+    SnapshotDiscard(SnapshotId),
+}

@@ -1,0 +1,6 @@
+//! Events, effects and peer messages.
+
+pub mod effect;
+pub mod event;
+pub(crate) mod oracle_message;
+pub mod wire;

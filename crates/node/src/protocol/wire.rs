@@ -1,0 +1,523 @@
+//! Messages between nodes, and their encoding (`docs/formats/peer.md`).
+//!
+//! Decoding accepts any input and never panics; a message that does not decode ends the connection it came on.
+//! So a new kind of message needs a cluster [`ClusterVersion`]: older members would end the connection.
+
+use base::codec::{put_bytes, put_varint, put_varint_signed};
+use base::{Ballot, ClusterVersion, DecodeError, GroupId, Index, LeaseId, NodeId, Reader};
+use bytes::Bytes;
+use kernel::{Mark, Message, Refusal};
+
+use crate::lease::LeaseTimes;
+use crate::partitioned::quiescence::Idle;
+use crate::protocol::event::{LeaseAsk, SnapshotId};
+use crate::revision_oracle;
+
+/// A message between nodes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PeerMessage {
+    /// Between two replicas of a group.
+    Group(Message),
+    /// A client's command, handed to the leader's node.
+    Forward {
+        /// Unique for the sender's lifetime (and, being seeded at random, in practice over its restarts).
+        id: u64,
+        /// The group.
+        group: GroupId,
+        /// The encoded command.
+        payload: Bytes,
+    },
+    /// Answer to [`PeerMessage::Forward`].
+    ForwardReply {
+        /// Echo.
+        id: u64,
+        /// What became of the command.
+        answer: ForwardAnswer,
+    },
+    /// A piece of a snapshot for a follower that is too far behind for the log.
+    SnapshotChunk {
+        /// The group.
+        group: GroupId,
+        /// The sending leader's ballot.
+        ballot: Ballot,
+        /// Which.
+        id: SnapshotId,
+        /// Number of the chunk, from 0.
+        sequence: u64,
+        /// What the snapshot contains.
+        mark: Mark,
+        /// Encoded rows.
+        chunk: Bytes,
+        /// Nothing comes after this chunk.
+        last: bool,
+    },
+    /// The receiver of a snapshot stored everything below `next`.
+    SnapshotAck {
+        /// Which.
+        id: SnapshotId,
+        /// The chunk it wants now.
+        next: u64,
+    },
+    /// The receiver does not want the snapshot (any more).
+    SnapshotRefused {
+        /// Which.
+        id: SnapshotId,
+    },
+    /// A client's renewal of a lease or question about one, handed to the leader's node.
+    LeaseAsk {
+        /// Like that of [`PeerMessage::Forward`].
+        id: u64,
+        /// The group.
+        group: GroupId,
+        /// The lease.
+        lease: LeaseId,
+        /// What is wanted.
+        ask: LeaseAsk,
+    },
+    /// Answer to [`PeerMessage::LeaseAsk`].
+    LeaseReply {
+        /// Echo.
+        id: u64,
+        /// The answer.
+        answer: LeaseReply,
+    },
+    /// The sender understands cluster levels up to this one. The first message on every connection, see [`LEVELS`].
+    Understands(ClusterVersion),
+    /// A word between the hosts of the two nodes, of 62 bits; the nodes pass over it, and so do hosts of the first
+    /// release.
+    Host(u64),
+    /// About the clock of several partitions. A cluster with one partition sends none.
+    Clock {
+        /// The sender's promise in [`revision_oracle::Message::group`], by which a question can confirm its leader.
+        promised: Ballot,
+        /// A decided index of group 0; with the clock's answer, one at or above the last change of users.
+        auth_index: Index,
+        /// What it says.
+        message: revision_oracle::Message,
+    },
+    /// About a transaction over several partitions. A cluster with one partition sends none.
+    Transaction(txn::Message),
+    /// The sender leads these groups and group 0, and the receiver has their whole logs: it may stop their election
+    /// timers. A cluster with one partition sends none.
+    Quiesce(Vec<Idle>),
+    /// Answer to [`PeerMessage::Quiesce`]; also sent unasked, for followers that woke without their leader.
+    Quiesced {
+        /// The offers that the sender accepts.
+        accepted: Vec<Idle>,
+        /// The groups in which it needs heartbeats.
+        awake: Vec<GroupId>,
+    },
+}
+
+/// The leader's answer to a request about a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaseReply {
+    /// What it has left.
+    Times(LeaseTimes),
+    /// There is no such lease.
+    NotFound,
+    /// It is noted for the partition asked about, with this number for its copy there.
+    Noted(u64),
+    /// This node cannot answer; ask again, or ask another node.
+    Refused(Refusal),
+}
+
+/// What became of a forwarded command.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ForwardAnswer {
+    /// It has this place in the leader's log. The forwarding node learns the outcome when it applies that index itself:
+    /// if the entry there has this origin, it is the command; else the command surely has no effect.
+    Accepted {
+        /// The index.
+        index: Index,
+        /// The leader's ballot.
+        origin: Ballot,
+    },
+    /// Surely not done.
+    Refused(Refusal),
+    /// Surely not done: it has to be authorized again. A cluster with one partition never says so.
+    UsersChanged,
+}
+
+const GROUP: u8 = 1;
+const FORWARD: u8 = 2;
+const FORWARD_REPLY: u8 = 3;
+const SNAPSHOT_CHUNK: u8 = 4;
+const SNAPSHOT_ACK: u8 = 5;
+const SNAPSHOT_REFUSED: u8 = 6;
+/// Refused snapshots from this number on are none: they say which level the sender understands. A member of the first
+/// release ends a connection on which it hears a kind of message that it does not know, and passes over the refusal of
+/// a snapshot that it never sent. No snapshot has such a number.
+const LEVELS: u64 = 1 << 63;
+/// Those from this number on carry a word for the other host.
+const HOSTS: u64 = LEVELS | 1 << 62;
+const LEASE_ASK: u8 = 7;
+const LEASE_REPLY: u8 = 8;
+const CLOCK: u8 = 9;
+const TRANSACTION: u8 = 10;
+const QUIESCE: u8 = 11;
+const QUIESCED: u8 = 12;
+
+impl PeerMessage {
+    /// Appends the encoded message to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Group(message) => {
+                out.push(GROUP);
+                kernel::wire::encode(message, out);
+            }
+            Self::Forward { id, group, payload } => {
+                out.push(FORWARD);
+                put_varint(out, *id);
+                put_varint(out, group.0);
+                put_bytes(out, payload);
+            }
+            Self::ForwardReply { id, answer } => {
+                out.push(FORWARD_REPLY);
+                put_varint(out, *id);
+                answer.encode(out);
+            }
+            Self::SnapshotChunk { group, ballot, id, sequence, mark, chunk, last } => {
+                out.push(SNAPSHOT_CHUNK);
+                put_varint(out, group.0);
+                put_varint(out, ballot.round);
+                put_varint(out, ballot.node.0);
+                put_varint(out, id.0);
+                put_varint(out, *sequence);
+                out.push(u8::from(*last));
+                let mut encoded = Vec::new();
+                kernel::wire::encode_mark(mark, &mut encoded);
+                put_bytes(out, &encoded);
+                put_bytes(out, chunk);
+            }
+            Self::SnapshotAck { id, next } => {
+                out.push(SNAPSHOT_ACK);
+                put_varint(out, id.0);
+                put_varint(out, *next);
+            }
+            Self::SnapshotRefused { id } => {
+                out.push(SNAPSHOT_REFUSED);
+                put_varint(out, id.0);
+            }
+            Self::Understands(level) => {
+                out.push(SNAPSHOT_REFUSED);
+                put_varint(out, LEVELS | u64::from(level.0));
+            }
+            Self::Host(word) => {
+                out.push(SNAPSHOT_REFUSED);
+                put_varint(out, HOSTS | word);
+            }
+            Self::Clock { promised, auth_index, message } => {
+                out.push(CLOCK);
+                put_varint(out, promised.round);
+                put_varint(out, promised.node.0);
+                put_varint(out, auth_index.0);
+                message.encode(out);
+            }
+            Self::Transaction(message) => {
+                out.push(TRANSACTION);
+                out.extend_from_slice(&message.encode());
+            }
+            Self::Quiesce(idle) => {
+                out.push(QUIESCE);
+                encode_idle(idle, out);
+            }
+            Self::Quiesced { accepted, awake } => {
+                out.push(QUIESCED);
+                encode_idle(accepted, out);
+                put_varint(out, awake.len() as u64);
+                awake.iter().for_each(|group| put_varint(out, group.0));
+            }
+            Self::LeaseAsk { id, group, lease, ask } => {
+                out.push(LEASE_ASK);
+                put_varint(out, *id);
+                put_varint(out, group.0);
+                put_varint_signed(out, lease.0);
+                encode_lease_ask(*ask, out);
+            }
+            Self::LeaseReply { id, answer } => {
+                out.push(LEASE_REPLY);
+                put_varint(out, *id);
+                answer.encode(out);
+            }
+        }
+    }
+
+    /// Reads one message; everything in `input` must belong to it.
+    pub fn decode(input: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(input);
+        let message = match reader.u8("peer message kind")? {
+            GROUP => {
+                let rest = reader.remaining();
+                return kernel::wire::decode(reader.take(rest, "group message")?).map(Self::Group);
+            }
+            TRANSACTION => {
+                let rest = reader.remaining();
+                return txn::Message::decode(reader.take(rest, "message about a transaction")?).map(Self::Transaction);
+            }
+            FORWARD => Self::Forward {
+                id: reader.varint("forward id")?,
+                group: GroupId(reader.varint("group")?),
+                payload: reader.bytes("forwarded command")?,
+            },
+            FORWARD_REPLY => {
+                Self::ForwardReply { id: reader.varint("forward id")?, answer: ForwardAnswer::decode(&mut reader)? }
+            }
+            SNAPSHOT_CHUNK => Self::SnapshotChunk {
+                group: GroupId(reader.varint("group")?),
+                ballot: Ballot::new(reader.varint("ballot")?, NodeId(reader.varint("ballot")?)),
+                id: SnapshotId(reader.varint("snapshot id")?),
+                sequence: reader.varint("chunk number")?,
+                last: reader.u8("last chunk flag")? != 0,
+                mark: kernel::wire::decode_mark(reader.bytes("snapshot mark")?)?,
+                chunk: reader.bytes("snapshot chunk")?,
+            },
+            SNAPSHOT_ACK => {
+                Self::SnapshotAck { id: SnapshotId(reader.varint("snapshot id")?), next: reader.varint("next chunk")? }
+            }
+            SNAPSHOT_REFUSED => refused_snapshot(reader.varint("snapshot id")?),
+            LEASE_ASK => Self::LeaseAsk {
+                id: reader.varint("lease ask id")?,
+                group: GroupId(reader.varint("group")?),
+                lease: LeaseId(reader.varint_signed("lease")?),
+                ask: decode_lease_ask(&mut reader)?,
+            },
+            LEASE_REPLY => {
+                Self::LeaseReply { id: reader.varint("lease ask id")?, answer: LeaseReply::decode(&mut reader)? }
+            }
+            CLOCK => Self::Clock {
+                promised: Ballot::new(reader.varint("promise")?, NodeId(reader.varint("promise")?)),
+                auth_index: Index(reader.varint("auth index")?),
+                message: revision_oracle::Message::decode(&mut reader)?,
+            },
+            QUIESCE => Self::Quiesce(decode_idle(&mut reader)?),
+            QUIESCED => Self::Quiesced { accepted: decode_idle(&mut reader)?, awake: decode_groups(&mut reader)? },
+            _ => return Err(DecodeError { what: "peer message kind", at: 0 }),
+        };
+        reader.finish("end of peer message")?;
+        Ok(message)
+    }
+}
+
+impl ForwardAnswer {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Accepted { index, origin } => {
+                out.push(1);
+                put_varint(out, index.0);
+                put_varint(out, origin.round);
+                put_varint(out, origin.node.0);
+            }
+            Self::Refused(refusal) => {
+                out.push(2);
+                out.push(refusal_code(*refusal));
+            }
+            Self::UsersChanged => out.push(3),
+        }
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match reader.u8("forward answer")? {
+            1 => Self::Accepted {
+                index: Index(reader.varint("index")?),
+                origin: Ballot::new(reader.varint("origin")?, NodeId(reader.varint("origin")?)),
+            },
+            2 => Self::Refused(refusal(reader)?),
+            3 => Self::UsersChanged,
+            _ => return Err(reader.error("forward answer")),
+        })
+    }
+}
+
+impl LeaseReply {
+    fn encode(self, out: &mut Vec<u8>) {
+        match self {
+            Self::Times(LeaseTimes { ttl_s, remaining_s }) => {
+                out.push(1);
+                put_varint_signed(out, ttl_s);
+                put_varint_signed(out, remaining_s);
+            }
+            Self::NotFound => out.push(2),
+            Self::Noted(number) => {
+                out.push(4);
+                put_varint(out, number);
+            }
+            Self::Refused(why) => {
+                out.push(3);
+                out.push(refusal_code(why));
+            }
+        }
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match reader.u8("lease answer")? {
+            1 => Self::Times(LeaseTimes {
+                ttl_s: reader.varint_signed("lease ttl")?,
+                remaining_s: reader.varint_signed("lease remaining")?,
+            }),
+            2 => Self::NotFound,
+            3 => Self::Refused(refusal(reader)?),
+            4 => Self::Noted(reader.varint("number of a copy")?),
+            _ => return Err(reader.error("lease answer")),
+        })
+    }
+}
+
+fn encode_idle(idle: &[Idle], out: &mut Vec<u8>) {
+    put_varint(out, idle.len() as u64);
+    for Idle { group, round, commit } in idle {
+        put_varint(out, group.0);
+        put_varint(out, *round);
+        put_varint(out, commit.0);
+    }
+}
+
+fn decode_groups(reader: &mut Reader) -> Result<Vec<GroupId>, DecodeError> {
+    (0..reader.varint("number of groups")?).map(|_| reader.varint("group").map(GroupId)).collect()
+}
+
+fn decode_idle(reader: &mut Reader) -> Result<Vec<Idle>, DecodeError> {
+    let groups = reader.varint("number of groups")?;
+    // Each takes bytes, so a wrong number ends with them.
+    let idle = |_| {
+        let (group, round) = (GroupId(reader.varint("group")?), reader.varint("round of a ballot")?);
+        Ok(Idle { group, round, commit: Index(reader.varint("commit index")?) })
+    };
+    (0..groups).map(idle).collect()
+}
+
+fn encode_lease_ask(ask: LeaseAsk, out: &mut Vec<u8>) {
+    match ask {
+        LeaseAsk::KeepAlive => out.push(1),
+        LeaseAsk::TimeToLive => out.push(2),
+        LeaseAsk::EnsureCopy { partition, newer_than } => {
+            out.push(3);
+            put_varint(out, partition.0);
+            put_varint(out, newer_than);
+        }
+        LeaseAsk::WaitUntilEnded => out.push(4),
+    }
+}
+
+fn decode_lease_ask(reader: &mut Reader) -> Result<LeaseAsk, DecodeError> {
+    Ok(match reader.u8("lease ask")? {
+        1 => LeaseAsk::KeepAlive,
+        2 => LeaseAsk::TimeToLive,
+        3 => LeaseAsk::EnsureCopy {
+            partition: GroupId(reader.varint("partition")?),
+            newer_than: reader.varint("number of a copy")?,
+        },
+        4 => LeaseAsk::WaitUntilEnded,
+        _ => return Err(reader.error("lease ask")),
+    })
+}
+
+fn refused_snapshot(number: u64) -> PeerMessage {
+    if number >= HOSTS {
+        return PeerMessage::Host(number & !HOSTS);
+    }
+    match number.checked_sub(LEVELS) {
+        // A number beyond all levels is above whatever this program knows.
+        Some(level) => PeerMessage::Understands(ClusterVersion(u32::try_from(level).unwrap_or(u32::MAX))),
+        None => PeerMessage::SnapshotRefused { id: SnapshotId(number) },
+    }
+}
+
+/// The leader's idea of who leads instead does not travel: the asking node has its own.
+fn refusal_code(refusal: Refusal) -> u8 {
+    match refusal {
+        Refusal::NotLeader(_) => 1,
+        Refusal::NotReady => 2,
+        Refusal::Overloaded => 3,
+        Refusal::TooLarge => 4,
+        Refusal::MembershipBusy => 5,
+        Refusal::BadMembership => 6,
+    }
+}
+
+fn refusal(reader: &mut Reader) -> Result<Refusal, DecodeError> {
+    Ok(match reader.u8("refusal")? {
+        1 => Refusal::NotLeader(None),
+        2 => Refusal::NotReady,
+        3 => Refusal::Overloaded,
+        4 => Refusal::TooLarge,
+        5 => Refusal::MembershipBusy,
+        6 => Refusal::BadMembership,
+        _ => return Err(reader.error("refusal")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Revision;
+
+    use super::*;
+
+    fn check(message: PeerMessage, golden: &[u8]) {
+        let mut out = Vec::new();
+        message.encode(&mut out);
+        assert_eq!(out, golden, "{message:?}");
+        assert_eq!(PeerMessage::decode(out.clone().into()), Ok(message));
+        for cut in 0..out.len() {
+            assert!(PeerMessage::decode(Bytes::copy_from_slice(&out[..cut])).is_err(), "cut at {cut} was accepted");
+        }
+        out.push(0);
+        assert!(PeerMessage::decode(out.into()).is_err(), "trailing byte was accepted");
+    }
+
+    #[test]
+    fn golden_bytes() {
+        check(
+            PeerMessage::Forward { id: 300, group: GroupId(0), payload: Bytes::from_static(b"ab") },
+            &[FORWARD, 0xac, 0x02, 0, 2, b'a', b'b'],
+        );
+        let answers = [
+            (
+                ForwardAnswer::Accepted { index: Index(300), origin: Ballot::new(2, NodeId(3)) },
+                &[FORWARD_REPLY, 7, 1, 0xac, 0x02, 2, 3][..],
+            ),
+            (ForwardAnswer::Refused(Refusal::Overloaded), &[FORWARD_REPLY, 7, 2, 3]),
+            (ForwardAnswer::UsersChanged, &[FORWARD_REPLY, 7, 3]),
+        ];
+        for (answer, golden) in answers {
+            check(PeerMessage::ForwardReply { id: 7, answer }, golden);
+        }
+        check(PeerMessage::SnapshotAck { id: SnapshotId(1), next: 2 }, &[SNAPSHOT_ACK, 1, 2]);
+        check(PeerMessage::SnapshotRefused { id: SnapshotId(1) }, &[SNAPSHOT_REFUSED, 1]);
+        let level = [SNAPSHOT_REFUSED, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1];
+        check(PeerMessage::Understands(ClusterVersion(2)), &level);
+        let word = [SNAPSHOT_REFUSED, 0xac, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0xc0, 1];
+        check(PeerMessage::Host(300), &word);
+        for (ask, code) in [(LeaseAsk::KeepAlive, 1), (LeaseAsk::TimeToLive, 2)] {
+            let message = PeerMessage::LeaseAsk { id: 300, group: GroupId(0), lease: LeaseId(-2), ask };
+            check(message, &[LEASE_ASK, 0xac, 0x02, 0, 3, code]);
+        }
+        let answers = [
+            (LeaseReply::Times(LeaseTimes { ttl_s: 60, remaining_s: 5 }), &[LEASE_REPLY, 7, 1, 120, 10][..]),
+            (LeaseReply::NotFound, &[LEASE_REPLY, 7, 2]),
+            (LeaseReply::Refused(Refusal::NotLeader(None)), &[LEASE_REPLY, 7, 3, 1]),
+        ];
+        for (answer, golden) in answers {
+            check(PeerMessage::LeaseReply { id: 7, answer }, golden);
+        }
+        let end = revision_oracle::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
+        let words = [
+            (revision_oracle::Message::Ask { number: 7, count: 300 }, &[CLOCK, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
+            (revision_oracle::Message::Time { number: 7, before: Revision(5) }, &[CLOCK, 4, 1, 9, 2, 7, 10]),
+            (revision_oracle::Message::Settle { number: 7, group: GroupId(5) }, &[CLOCK, 4, 1, 9, 3, 7, 5]),
+            (
+                revision_oracle::Message::Settled { number: 7, group: GroupId(5), end },
+                &[CLOCK, 4, 1, 9, 4, 7, 5, 2, 3, 0xac, 0x02],
+            ),
+        ];
+        let idle = |group, round, commit| Idle { group: GroupId(group), round, commit: Index(commit) };
+        check(PeerMessage::Quiesce(vec![idle(1, 2, 7), idle(300, 4, 8)]), &[QUIESCE, 2, 1, 2, 7, 0xac, 0x02, 4, 8]);
+        check(
+            PeerMessage::Quiesced { accepted: vec![idle(1, 2, 7)], awake: vec![GroupId(5)] },
+            &[QUIESCED, 1, 1, 2, 7, 1, 5],
+        );
+        for (message, golden) in words {
+            check(PeerMessage::Clock { promised: Ballot::new(4, NodeId(1)), auth_index: Index(9), message }, golden);
+        }
+    }
+}
