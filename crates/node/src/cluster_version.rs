@@ -1,7 +1,7 @@
-//! The node's part in the cluster level: members announce the level they understand, and the leader raises the cluster.
+//! Raises the cluster version: members announce the highest version that they support, and the leader proposes it.
 //!
-//! Invariant: a level is proposed only when every member of the group, learners included, announced in the last few
-//! seconds that it understands it. So a member that is down keeps the level where it is: it may come back as the old
+//! Invariant: a version is proposed only if every member of the group, including learners, announced support for it in
+//! the last few seconds. A member that is down therefore blocks the upgrade, because it may restart with the old
 //! release. See [`ClusterVersion`].
 
 use std::collections::BTreeMap;
@@ -11,103 +11,88 @@ use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, Instant, NodeId};
 use mvcc::Command;
 
-use crate::group::Group;
-use crate::node::Node;
-use crate::protocol::effect::Effect;
-use crate::protocol::wire::PeerMessage;
+use crate::protocol::PeerMessage;
+use crate::turn::Turn;
 
-/// For how long a statement counts. Members repeat theirs about once a second while the cluster is below their level.
-const STATEMENT_COUNTS_FOR: Duration = Duration::from_secs(3);
-/// A member must have said it again after this time, on a connection that stood all the while. What a process said
-/// that has ended since may still arrive, and the next one may be an older release.
+/// How long an announcement is valid. Members repeat theirs about once a second while the cluster version is lower.
+const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(3);
+/// An announcement counts only if it was repeated at least this much later on the same connection. A message can still
+/// arrive after its sender has exited, and the next process may be an older release.
 const REPEATED_AFTER: Duration = Duration::from_millis(500);
 
-/// What the other members say that they understand.
+/// The versions that other members have announced.
 #[derive(Debug, Default)]
-pub(crate) struct Statements(BTreeMap<NodeId, Statement>);
+pub(crate) struct PeerVersions(BTreeMap<NodeId, Announcement>);
 
 #[derive(Clone, Copy, Debug)]
-struct Statement {
-    level: ClusterVersion,
+struct Announcement {
+    version: ClusterVersion,
     first: Instant,
     last: Instant,
 }
 
-impl Statements {
-    fn said(&mut self, now: Instant, from: NodeId, level: ClusterVersion) {
-        let statement = self.0.entry(from).or_insert(Statement { level, first: now, last: now });
-        *statement = Statement { level: level.min(statement.level), last: now, ..*statement };
+impl PeerVersions {
+    pub(crate) fn on_announced(&mut self, now: Instant, from: NodeId, version: ClusterVersion) {
+        let known = self.0.entry(from).or_insert(Announcement { version, first: now, last: now });
+        *known = Announcement { version: version.min(known.version), last: now, ..*known };
     }
 
-    /// The connection to the member is lost: it announces its level again when it reconnects.
-    pub(crate) fn forget(&mut self, node: NodeId) {
+    /// The member announces its version again when it reconnects.
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId) {
         self.0.remove(&node);
     }
 
-    /// What the member understands, if it counts.
-    fn of(&self, now: Instant, node: NodeId) -> Option<ClusterVersion> {
-        let Statement { level, first, last } = *self.0.get(&node)?;
-        (now.since(last) < STATEMENT_COUNTS_FOR && last.since(first) >= REPEATED_AFTER).then_some(level)
-    }
-}
-
-impl Node {
-    /// A connection stands. The first message on it says what this node understands.
-    pub(crate) fn introduce(&mut self, to: NodeId) {
-        // The first release says nothing.
-        if self.config.level > ClusterVersion::FIRST {
-            self.effects.push(Effect::Send(to, PeerMessage::Understands(self.config.level)));
-        }
-    }
-
-    pub(crate) fn on_understands(&mut self, now: Instant, from: NodeId, level: ClusterVersion) {
-        self.statements.said(now, from, level);
-    }
-
-    pub(crate) fn on_level_reached(&mut self, group: GroupId, level: ClusterVersion) {
-        if let Some(group) = self.groups.get_mut(&group) {
-            group.level = level;
-        }
-    }
-
-    /// Repeats to the leaders what this node understands, where the cluster is below that.
-    pub(crate) fn repeat_statement(&mut self) {
-        let below = self.groups.values().filter(|group| group.level < self.config.level);
-        let leaders = below.filter_map(|group| group.remote_leader(self.config.id));
-        for leader in leaders.filter(|leader| self.connected.contains_key(leader)).collect::<Vec<_>>() {
-            self.introduce(leader);
-        }
-    }
-
-    /// Raises the groups that this node leads as far as all their members understand.
-    pub(crate) fn raise_levels(&mut self, now: Instant) {
-        let (me, statements) = (self.config.id, &self.statements);
-        for id in &self.awake.groups {
-            let group = self.groups.get_mut(id).expect("a group of this node");
-            if group.level >= self.config.level || group.leading().is_none() || group.is_raising() {
-                continue;
+    /// Raises each group that this node leads to the highest version that all its members support.
+    pub(crate) fn raise(&self, turn: &mut Turn) {
+        let (now, me, version_max) = (turn.now, turn.config.id, turn.config.version_max);
+        turn.groups.update_awake(|group| {
+            let is_raising = group.version_proposed_at.is_some_and(|index| index > group.applied);
+            if group.version >= version_max || group.leading().is_none() || is_raising {
+                return false;
             }
             let membership = group.replica.membership();
-            // Whoever is being removed still gets what is appended.
+            // A member that is being removed still receives new entries.
             if membership.index > group.applied {
-                continue;
+                return false;
             }
             let others = membership.nodes.values().filter(|node| **node != me);
-            let silent = if planted(Defect::SilentMembersAgree) { self.config.level } else { ClusterVersion::FIRST };
-            let understood = others
-                .map(|node| statements.of(now, *node).unwrap_or(silent))
-                .fold(self.config.level, ClusterVersion::min);
-            if understood > group.level {
-                group.raising = group.propose(now, Command::ClusterVersion(understood).encode());
-                self.dirty.insert(*id);
+            let silent = if planted(Defect::SilentMembersAgree) { version_max } else { ClusterVersion::FIRST };
+            let supported = others.map(|node| self.of(now, *node).unwrap_or(silent)).fold(version_max, Ord::min);
+            if supported <= group.version {
+                return false;
             }
-        }
+            group.version_proposed_at = group.propose(now, Command::ClusterVersion(supported).encode());
+            true
+        });
+    }
+
+    /// The version that a member supports, if its announcement is valid.
+    fn of(&self, now: Instant, node: NodeId) -> Option<ClusterVersion> {
+        let Announcement { version, first, last } = *self.0.get(&node)?;
+        (now.since(last) < ANNOUNCEMENT_TTL && last.since(first) >= REPEATED_AFTER).then_some(version)
     }
 }
 
-impl Group {
-    /// Whether a level is on its way through the log.
-    fn is_raising(&self) -> bool {
-        self.raising.is_some_and(|index| index > self.applied)
+/// Announces the version that this node supports. It is the first message on every connection.
+pub(crate) fn announce(turn: &mut Turn, to: NodeId) {
+    // The first release announces nothing.
+    if turn.config.version_max > ClusterVersion::FIRST {
+        turn.send(to, PeerMessage::Understands(turn.config.version_max));
+    }
+}
+
+/// Repeats the announcement to the leader of each group whose version is lower.
+pub(crate) fn announce_to_leaders(turn: &mut Turn) {
+    let lower = turn.groups.iter().filter(|group| group.version < turn.config.version_max);
+    let leaders = lower.filter_map(|group| group.remote_leader(turn.config.id));
+    for leader in leaders.filter(|leader| turn.peers.is_connected(*leader)).collect::<Vec<_>>() {
+        announce(turn, leader);
+    }
+}
+
+/// The state machine of a group has reached a version.
+pub(crate) fn on_reached(turn: &mut Turn, id: GroupId, version: ClusterVersion) {
+    if let Some(group) = turn.groups.get_mut(id) {
+        group.version = version;
     }
 }

@@ -1,30 +1,30 @@
-//! A whole node without IO: a function from [`Event`]s to [`Effect`]s.
+//! A complete node without IO: a function from [`Event`]s to [`Effect`]s.
 //!
-//! [`Node::handle`] takes one event. [`Node::finish_turn`] returns the effects of everything handled since the last
-//! turn, so that one write and one fsync serve all groups of the turn. The host owns the clock, the sockets, the disk
-//! and the threads. There are two hosts: the server and the simulator.
+//! [`Node::handle`] takes one event. [`Node::finish_turn`] returns the effects of all events since the last turn, so
+//! that one write and one fsync serve all groups. The host owns the clock, the sockets, the disk and the threads. There
+//! are two hosts: the server and the simulator.
 //!
-//! | module | what it does |
+//! Each module imports only from those below it in this table.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `event`, `effect`, `wire` | all inputs, all outputs, and the messages between nodes |
-//! | `node`, `group` | the turn: from events to groups, and from what they want to effects |
-//! | `writes`, `proposals`, `forward` | the way of a write into the log, here or at the leader |
-//! | `reads`, `pace` | linearizable reads; when the next batch of writes or reads may start |
-//! | `lease` | the timers of leases, and leases with keys in several partitions |
-//! | [`revision_oracle`], `transactions` | with several partitions: the revisions that they share; transactions over them |
-//! | `awake`, `quiescence` | hundreds of groups: which ones a turn looks at; idle ones stop their heartbeats |
-//! | `budget` | the memory and the retained log that all groups share |
-//! | `following` | partitions copy the membership of group 0, and move their leadership to its leader |
-//! | `reconfigure`, `level` | changes of members; the level that all of them understand |
-//! | `snapshot`, `log_retention` | replicas that are far behind |
+//! | `node` | dispatches events to the parts below, and fixes the order of a turn |
+//! | `requests` | client requests: writes, reads, leases, membership changes, and forwarding to the leader |
+//! | `partitioned` | what only several partitions need: revisions, transactions, lease copies, quiescence, colocation |
+//! | `snapshot`, `cluster_version` | snapshot transfers to replicas that lag; raising the cluster version |
+//! | `lease` | the lease timers on the leader of group 0 |
+//! | [`revision_oracle`] | the protocol that gives all partitions one sequence of revisions |
+//! | `turn` | what every handler receives: the time, the groups, the connections and the effects |
+//! | `group` | one replica and the requests that wait for it; the set of all groups and their shared limits |
+//! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //!
-//! Four parts stand beside [`Node`], because they need only what was applied and not how it was agreed:
-//! [`recipe`], the queue behind locks and elections, [`routing`], which finds
-//! the partitions of a request, [`consistency`], which decides whether a read may use the local state, and [`backup`],
-//! which carries partitions and revisions over to a restored cluster.
+//! Four modules are independent of [`Node`], because they need only the applied state: [`recipe`] is the queue behind
+//! locks and elections, [`routing`] finds the partitions of a request, [`consistency`] decides whether a read may use
+//! the local state, and [`backup`] carries the partition layout and the revisions over to a restored cluster.
 
 pub mod backup;
 mod cluster_version;
+mod config;
 pub mod consistency;
 mod group;
 mod lease;
@@ -36,13 +36,14 @@ mod requests;
 pub mod revision_oracle;
 pub mod routing;
 mod snapshot;
+mod turn;
 
-pub use group::membership::Reconfiguration;
-pub use lease::{LeaseTimes, lease_ttl_min_s};
-pub use node::{GroupStart, Node, NodeConfig};
-pub use partitioned::transactions::{
-    Transact, TxnAtLeader, TxnCounts, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,
+pub use config::{GroupStart, NodeConfig, PartitionConfig};
+pub use lease::lease_ttl_min_s;
+pub use node::Node;
+pub use partitioned::TxnCounts;
+pub use protocol::{
+    CommittedCommand, Effect, Event, ForwardAnswer, LeaseAsk, LeaseReply, LeaseTimes, PeerMessage, Reconfiguration,
+    Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress,
+    TxnQuery, TxnSteps, TxnView, Uncertainty,
 };
-pub use protocol::effect::{CommittedCommand, Effect, Response, Uncertainty};
-pub use protocol::event::{Event, LeaseAsk, Request, SnapshotId, Ticket};
-pub use protocol::wire::{ForwardAnswer, LeaseReply, PeerMessage};

@@ -1,620 +1,509 @@
-//! The node: dispatches events to groups, and turns what the groups want into effects.
+//! The node: dispatches each event to the part that handles it, and fixes the order of the steps of a turn.
+//!
+//! Each part owns its state and receives the shared [`Turn`].
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{ClusterVersion, Fault, GroupId, Index, Instant, Lsn, NodeId, Synced};
+use base::{Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, Synced};
 use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
 
-use crate::cluster_version::Statements;
-use crate::group::budget::Load;
-use crate::group::reads::Reader;
-use crate::group::set::Awake;
-use crate::group::snapshot_transfer::{Incoming, Outgoing};
-use crate::group::{Group, LocalWrite, Transfer};
-use crate::lease::Ask;
-use crate::partitioned::lease_copies::Spread;
-use crate::partitioned::oracle_driver::ClockDriver;
-use crate::partitioned::quiescence::Quiescence;
-use crate::partitioned::transactions::Transactions;
-use crate::protocol::effect::{Effect, ReplyTo, Response, Uncertainty};
-use crate::protocol::event::{Event, Request, SnapshotId, Ticket};
-use crate::protocol::wire::PeerMessage;
-use crate::requests::forward::Forwards;
+use crate::cluster_version::{self, PeerVersions};
+use crate::config::{GroupStart, NodeConfig};
+use crate::group::{Group, Groups, Incoming, Load, Queued, Reader, compact_logs};
+use crate::lease::LeaseRequest;
+use crate::partitioned::{Partitioned, TxnCounts};
+use crate::protocol::{Effect, Event, PeerMessage, ReplyTo, Request, Response, Ticket};
+use crate::requests::{self, LeaseRequests, Writes, membership, reads};
+use crate::snapshot;
+use crate::turn::{Peers, Turn};
 
-/// How often waiting requests are looked through for deadlines and for a leader that appeared.
-const WAITERS_TICK: Duration = Duration::from_millis(50);
-/// Batches that one turn makes at most. It takes a few.
+/// How often waiting requests are checked for timeouts and retried.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Added to that interval while no request waits.
+const IDLE_POLL_DELAY: Duration = Duration::from_secs(1);
+/// The most batches in one turn. A turn normally needs a few.
 const BATCHES_MAX: usize = 1000;
 
-/// Identity and bounds of a node.
-#[derive(Clone, Debug)]
-pub struct NodeConfig {
-    /// This node.
-    pub id: NodeId,
-    /// Random; ids that travel to other nodes start here, so that two lives of a node never share them.
-    pub seed: u64,
-    /// How long a request may wait before its client is told the truth (etcd: 5 s + 2 election timeouts).
-    pub request_timeout: Duration,
-    /// Decided and unapplied entries per group above which proposals are refused.
-    pub apply_backlog_max: u64,
-    /// Log bytes kept behind the applied index, by all groups together.
-    pub log_retained_bytes: u64,
-    /// The highest cluster level that this node understands: [`ClusterVersion::LATEST`], unless an older release is played.
-    pub level: ClusterVersion,
-}
-
-/// A group as found on disk at start.
-#[derive(Debug)]
-pub struct GroupStart {
-    /// The replica's configuration.
-    pub config: kernel::Config,
-    /// Its durable state.
-    pub recovered: kernel::Recovered,
-}
-
-/// A connection to another node.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Connection {
-    pub(crate) since: Instant,
-    /// When the last message came.
-    pub(crate) heard: Instant,
-}
-
-/// A whole node without IO.
+/// A complete node without IO.
 #[derive(Debug)]
 pub struct Node {
-    pub(crate) config: NodeConfig,
-    pub(crate) groups: BTreeMap<GroupId, Group>,
-    /// Groups that received an input since the last turn.
-    pub(crate) dirty: BTreeSet<GroupId>,
-    pub(crate) awake: Awake,
-    pub(crate) quiescence: Quiescence,
-    pub(crate) load: Load,
-    /// Partitions whose members are not those of group 0.
-    pub(crate) strays: Vec<GroupId>,
-    /// How often the leader of a group, or its ballot, was another one.
+    turn: Turn,
+    writes: Writes,
+    leases: LeaseRequests,
+    versions: PeerVersions,
+    snapshots: snapshot::Sender,
+    /// Present if the cluster has several partitions.
+    partitioned: Option<Box<Partitioned>>,
+    /// How often the leader or the ballot of any group has changed.
     leader_changes: u64,
     /// The number of the next batch for the log.
     next_lsn: Lsn,
-    pub(crate) connected: BTreeMap<NodeId, Connection>,
-    /// A node that says nothing for so long is taken for dead.
-    pub(crate) silence_max: Duration,
-    pub(crate) statements: Statements,
-    /// Writes of local clients that are with the leader.
-    pub(crate) forwards: Forwards<LocalWrite>,
-    /// Lease requests of local clients that are with the leader.
-    pub(crate) lease_forwards: Forwards<Ask>,
-    /// Leases with keys in several partitions.
-    pub(crate) spread: Spread,
-    pub(crate) next_read: u64,
-    next_snapshot: u64,
-    waiters_due: Instant,
+    next_poll: Instant,
     /// A state machine became durable in this turn, so logs may be compacted.
     has_checkpointed: bool,
-    pub(crate) effects: Vec<Effect>,
-    /// Where the cluster has several partitions.
-    pub(crate) clock: Option<Box<ClockDriver>>,
-    /// The same.
-    pub(crate) transactions: Option<Box<Transactions>>,
-    /// What a replica wants, taken apart at once: empty between turns, its vectors are used again.
+    /// A buffer for the output of one replica. It is empty between turns, and kept to reuse its allocations.
     ready: Ready,
 }
 
+/// The output of one pass over the dirty groups, in the order in which the host receives it.
+#[derive(Default)]
+struct Batch {
+    records: Vec<(GroupId, Vec<Record>)>,
+    sends: Vec<Effect>,
+    rest: Vec<Effect>,
+}
+
 impl Node {
-    /// A node with the groups it had. `first_lsn` is above every number the host's log acknowledged before.
+    /// Starts a node from the groups on its disk. `first_lsn` is above every number that the host's log has
+    /// acknowledged.
     ///
     /// # Errors
-    /// A replica's durable state contradicts itself.
+    /// The durable state of a replica is inconsistent.
     pub fn new(config: NodeConfig, groups: Vec<GroupStart>, first_lsn: Lsn, now: Instant) -> Result<Self, Fault> {
         let silence_max = groups.iter().map(|start| start.config.election_timeout).max().unwrap_or_default();
-        let mut all = BTreeMap::new();
-        let retained_bytes = config.log_retained_bytes / groups.len().max(1) as u64;
-        for GroupStart { config: replica, recovered } in groups {
-            let applied = recovered.mark.position.index;
-            let id = replica.group;
-            all.insert(id, Group::new(id, Replica::new(replica, recovered, now)?, applied, retained_bytes));
-        }
-        Ok(Self {
-            dirty: all.keys().copied().collect(),
-            awake: Awake::new(all.keys().copied().collect(), now),
-            quiescence: Quiescence::default(),
-            load: Load::default(),
-            strays: Vec::new(),
-            leader_changes: 0,
-            groups: all,
-            next_lsn: first_lsn,
-            connected: BTreeMap::new(),
-            silence_max,
-            statements: Statements::default(),
-            forwards: Forwards::new(config.seed),
-            lease_forwards: Forwards::new(config.seed),
-            spread: Spread::default(),
-            next_read: config.seed >> 1,
-            next_snapshot: config.seed >> 1,
-            waiters_due: now,
-            has_checkpointed: false,
-            effects: Vec::new(),
-            clock: None,
-            transactions: None,
-            ready: Ready::default(),
+        let (seed, partitions) = (config.seed, config.partitions);
+        let turn = Turn {
+            now,
+            groups: Groups::start(groups, config.log_retained_bytes, now)?,
             config,
+            peers: Peers::new(silence_max),
+            load: Load::default(),
+            next_read: ReadId(seed >> 1),
+            effects: Vec::new(),
+        };
+        Ok(Self {
+            writes: Writes::new(seed),
+            leases: LeaseRequests::new(seed),
+            versions: PeerVersions::default(),
+            snapshots: snapshot::Sender::new(seed),
+            partitioned: partitions.map(|config| Box::new(Partitioned::new(&turn, config))),
+            leader_changes: 0,
+            next_lsn: first_lsn,
+            next_poll: now,
+            has_checkpointed: false,
+            ready: Ready::default(),
+            turn,
         })
     }
 
-    /// Takes one event. Its effects come with the next [`Node::finish_turn`].
+    /// Handles one event. The next [`Node::finish_turn`] returns its effects.
     pub fn handle(&mut self, now: Instant, event: Event) {
+        let (turn, partitioned) = (&mut self.turn, self.partitioned.as_deref_mut());
+        turn.now = now;
         match event {
-            Event::Tick => self.on_tick(now),
-            Event::PeerConnected(node) => {
-                self.lose_contact(now, node);
-                self.connected.insert(node, Connection { since: now, heard: now });
-                self.introduce(node);
-                self.spread.repeat();
-                self.retry_waiting(now);
-            }
-            Event::PeerLost(node) => self.on_peer_lost(now, node),
-            Event::Peer(from, message) => {
-                if let Some(connection) = self.connected.get_mut(&from) {
-                    connection.heard = now;
-                }
-                self.on_peer(now, from, message);
-            }
-            Event::Request(ticket, request) => self.on_request(now, ticket, request),
-            Event::Persisted(lsn) => self.on_persisted(now, lsn),
+            Event::Tick => self.on_tick(),
+            Event::PeerConnected(node) => self.on_peer_connected(node),
+            Event::PeerLost(node) => self.on_peer_lost(node),
+            Event::Peer(from, message) => self.on_peer_message(from, message),
+            Event::Request(ticket, request) => self.on_request(ticket, request),
+            Event::Persisted(lsn) => self.on_persisted(lsn),
             Event::Applied { group, index } => self.on_applied(group, index),
-            Event::LeasesLoaded { group, leases } => self.on_leases_loaded(now, group, leases),
-            Event::LeasesChanged { group, changes } => self.on_leases_changed(now, group, changes),
-            Event::TransactionsLoaded { group, kept } => self.on_transactions_loaded(now, group, kept),
-            Event::TransactionsChanged { group, steps } => self.on_transactions_changed(now, group, &steps),
-            Event::ClockLoaded { group, reserved } => self.on_clock_loaded(group, reserved),
-            Event::LevelReached { group, level } => self.on_level_reached(group, level),
+            Event::LeasesLoaded { group, leases } => self.leases.on_loaded(turn, partitioned, group, leases),
+            Event::LeasesChanged { group, changes } => self.leases.on_changed(turn, partitioned, group, changes),
+            Event::TransactionsLoaded { group, kept } => {
+                if let Some(Partitioned { transactions, oracle, .. }) = partitioned {
+                    transactions.on_loaded(now, oracle, group, kept);
+                }
+            }
+            Event::TransactionsChanged { group, steps } => {
+                if let Some(Partitioned { transactions, oracle, .. }) = partitioned {
+                    transactions.on_changed(now, oracle, group, &steps);
+                }
+            }
+            Event::ReservationLoaded { group, reserved } => {
+                if let Some(partitioned) = partitioned {
+                    partitioned.oracle.on_reservation_loaded(group, reserved);
+                }
+            }
+            Event::ClusterVersionReached { group, version } => cluster_version::on_reached(turn, group, version),
             Event::Loaded { group, to, entries } => {
-                if let Some(group) = self.touch(group) {
+                if let Some(group) = turn.groups.touch(group) {
                     group.replica.loaded(now, to, entries);
                 }
             }
-            Event::Checkpointed { group, index } => self.on_checkpointed(group, index),
-            Event::SnapshotOpened { id, mark } => self.on_snapshot_opened(now, id, mark),
-            Event::SnapshotChunk { id, chunk, last } => self.on_snapshot_chunk_read(now, id, chunk, last),
-            Event::SnapshotWritten { id, sequence } => self.on_snapshot_written(id, sequence),
-            Event::SnapshotInstalled { id } => self.on_snapshot_installed(now, id),
-            Event::SnapshotFailed { id } => self.on_snapshot_failed(id),
+            Event::Checkpointed { group, index } => {
+                if let Some(group) = turn.groups.touch(group) {
+                    group.checkpointed = index;
+                    self.has_checkpointed = true;
+                }
+            }
+            Event::SnapshotOpened { id, mark } => snapshot::on_opened(turn, id, mark),
+            Event::SnapshotChunk { id, chunk, last } => snapshot::on_chunk_read(turn, id, chunk, last),
+            Event::SnapshotWritten { id, sequence } => snapshot::on_written(turn, id, sequence),
+            Event::SnapshotInstalled { id } => {
+                if let Some((group, mark)) = snapshot::on_installed(turn, id)
+                    && let Some(partitioned) = partitioned
+                {
+                    partitioned.oracle.on_installed(group, &mark);
+                }
+            }
+            Event::SnapshotFailed { id } => snapshot::on_failed(turn, id),
         }
     }
 
-    /// Ends the turn: everything the host must do now, all groups' records as one batch.
-    pub fn finish_turn(&mut self, now: Instant) -> Vec<Effect> {
-        if std::mem::take(&mut self.has_checkpointed) {
-            self.compact_logs(now);
+    fn on_request(&mut self, ticket: Ticket, request: Request) {
+        let turn = &mut self.turn;
+        let (reply, deadline) = (ReplyTo::Local(ticket), turn.request_deadline());
+        match (request, self.partitioned.as_deref_mut()) {
+            (Request::Propose { group, payload }, partitioned) => {
+                self.writes.route(turn, partitioned, group, Queued { reply, payload, deadline });
+            }
+            (Request::Read { group }, _) => reads::on_request(turn, group, Reader { ticket, deadline }),
+            (Request::Lease { group, lease, ask }, partitioned) => {
+                let request = LeaseRequest { reply, lease, kind: ask, deadline };
+                self.leases.on_request(turn, partitioned.as_deref(), group, request);
+            }
+            (Request::TransferLeadership { group, to }, _) => membership::transfer_leadership(turn, ticket, group, to),
+            (Request::Reconfigure { group, change }, partitioned) => {
+                membership::reconfigure(turn, partitioned.as_deref(), ticket, group, change);
+            }
+            (Request::ReadPartitions { groups }, Some(partitioned)) => {
+                partitioned.oracle.on_read(turn, Reader { ticket, deadline }, groups);
+            }
+            (Request::Transact(transact), Some(partitioned)) => {
+                partitioned.transactions.on_request(turn, ticket, *transact);
+            }
+            (Request::Transactions(query), Some(partitioned)) => partitioned.transactions.report(turn, ticket, query),
+            (Request::EndTransaction(id), Some(partitioned)) => partitioned.transactions.end(turn, ticket, id),
+            (Request::ReadPartitions { .. } | Request::Transact(_), None) => {
+                turn.reply(ticket, Response::Refused(Refusal::NotLeader(None)));
+            }
+            (Request::Transactions(_) | Request::EndTransaction(_), None) => {
+                turn.reply(ticket, Response::Transactions(Vec::new()));
+            }
         }
-        self.wake_touched();
-        self.raise_levels(now);
-        self.begin_what_is_due(now);
+    }
+
+    fn on_peer_message(&mut self, from: NodeId, message: PeerMessage) {
+        let turn = &mut self.turn;
+        turn.peers.on_message(turn.now, from);
+        match (message, self.partitioned.as_deref_mut()) {
+            (PeerMessage::Group(message), _) => self.on_group_message(from, message),
+            (PeerMessage::Forward { id, group, payload }, partitioned) => {
+                let write = Queued { reply: ReplyTo::Remote(from, id), payload, deadline: turn.request_deadline() };
+                self.writes.route(turn, partitioned, group, write);
+            }
+            (PeerMessage::ForwardReply { id, answer }, _) => self.writes.on_reply(turn, from, id, answer),
+            (PeerMessage::LeaseAsk { id, group, lease, ask }, partitioned) => {
+                let (reply, deadline) = (ReplyTo::Remote(from, id), turn.request_deadline());
+                let request = LeaseRequest { reply, lease, kind: ask, deadline };
+                self.leases.on_request(turn, partitioned.as_deref(), group, request);
+            }
+            (PeerMessage::LeaseReply { id, answer }, partitioned) => {
+                self.leases.on_reply(turn, partitioned, from, id, answer);
+            }
+            (PeerMessage::Understands(version), _) => self.versions.on_announced(turn.now, from, version),
+            (PeerMessage::SnapshotChunk { group, ballot, id, sequence, mark, chunk, last }, _) => {
+                let offered = Incoming::new(id, from, ballot, mark, turn.now);
+                snapshot::on_chunk(turn, group, offered, sequence, chunk, last);
+            }
+            (PeerMessage::SnapshotAck { id, next }, _) => snapshot::on_ack(turn, from, id, next),
+            (PeerMessage::SnapshotRefused { id }, _) => snapshot::on_refused(turn, from, id),
+            // The host has already handled it.
+            (PeerMessage::Host(_), _) => {}
+            (PeerMessage::Oracle { promised, auth_index, message }, Some(partitioned)) => {
+                partitioned.oracle.on_message(turn, from, promised, auth_index, message);
+            }
+            (PeerMessage::Transaction(message), Some(partitioned)) => {
+                partitioned.transactions.on_message(turn, from, message);
+            }
+            (PeerMessage::Quiesce(offers), Some(Partitioned { quiescence, colocation, .. })) => {
+                quiescence.on_quiesce(turn, colocation, from, offers);
+            }
+            (PeerMessage::Quiesced { accepted, awake }, Some(Partitioned { quiescence, colocation, .. })) => {
+                quiescence.on_quiesced(turn, colocation, from, &accepted, &awake);
+            }
+            // A cluster with one partition sends none of these.
+            (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_), None) => {}
+            (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. }, None) => {}
+        }
+    }
+
+    fn on_group_message(&mut self, from: NodeId, message: Message) {
+        let turn = &mut self.turn;
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.quiescence.wake_for_message(turn, from, message.group);
+        }
+        let Some(group) = turn.groups.touch(message.group) else { return };
+        // A follower whose state machine cannot keep up drops new entries; the leader resends them.
+        let has_entries = matches!(&message.body, kernel::Body::Append { entries, .. } if !entries.is_empty());
+        if has_entries && (turn.load.refuses_entries(group.id) || group.is_behind(2 * turn.config.apply_backlog_max)) {
+            return;
+        }
+        // A known replica may send only through its own node. An unknown one may be a member that we have yet to learn.
+        if group.replica.node_of(message.from).is_none_or(|node| node == from) {
+            group.replica.step(turn.now, message);
+        }
+    }
+
+    fn on_peer_connected(&mut self, node: NodeId) {
+        let turn = &mut self.turn;
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.quiescence.lose_contact(turn, node);
+            partitioned.lease_copies.resend();
+        }
+        turn.peers.on_connected(turn.now, node);
+        cluster_version::announce(turn, node);
+        self.retry_waiting();
+    }
+
+    fn on_peer_lost(&mut self, node: NodeId) {
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.quiescence.lose_contact(&mut self.turn, node);
+            partitioned.resend();
+        }
+        self.turn.peers.on_lost(node);
+        self.versions.on_peer_lost(node);
+        self.leases.on_peer_lost(node);
+        self.writes.on_peer_lost(&mut self.turn, node);
+    }
+
+    fn on_persisted(&mut self, lsn: Synced<Lsn>) {
+        assert!(*lsn.get() < self.next_lsn, "{} was acknowledged but never issued", lsn.get());
+        self.turn.groups.update_awake(|group| {
+            let is_writing = group.replica.is_writing();
+            if is_writing {
+                group.replica.persisted(self.turn.now, lsn);
+            }
+            is_writing
+        });
+    }
+
+    fn on_applied(&mut self, id: GroupId, index: Index) {
+        let Some(group) = self.turn.groups.get_mut(id).filter(|group| index > group.applied) else { return };
+        group.on_applied(index, &mut self.turn.effects);
+        self.turn.groups.mark_dirty(id);
+        self.leases.on_applied(id, index);
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.oracle.on_applied(id, index);
+        }
+    }
+
+    fn on_tick(&mut self) {
+        let turn = &mut self.turn;
+        match self.partitioned.as_deref_mut() {
+            Some(Partitioned { quiescence, colocation, .. }) => quiescence.tick_groups(turn, colocation),
+            None => turn.groups.tick(turn.now, |_| {}),
+        }
+        if self.next_poll <= turn.now {
+            self.next_poll = turn.now + POLL_INTERVAL;
+            self.poll();
+        }
+    }
+
+    /// Times out or retries waiting requests, and runs the periodic work of each part.
+    fn poll(&mut self) {
+        requests::expire(&mut self.turn);
+        self.writes.expire(&mut self.turn);
+        self.leases.expire(&mut self.turn, self.partitioned.as_deref_mut());
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.expire(&mut self.turn);
+        }
+        self.retry_waiting();
+        cluster_version::announce_to_leaders(&mut self.turn);
+        if let Some(partitioned) = &self.partitioned {
+            partitioned.colocation.reconcile(&mut self.turn);
+        }
+        snapshot::tick(&mut self.turn);
+    }
+
+    /// Retries the writes and reads that found no leader.
+    fn retry_waiting(&mut self) {
+        self.turn.groups.wake_dirty();
+        self.writes.retry_parked(&mut self.turn, self.partitioned.as_deref_mut());
+        reads::retry(&mut self.turn);
+    }
+
+    /// Ends the turn and returns its effects. The records of all groups are persisted together.
+    pub fn finish_turn(&mut self, now: Instant) -> Vec<Effect> {
+        self.turn.now = now;
+        if std::mem::take(&mut self.has_checkpointed) {
+            compact_logs(&mut self.turn.groups, now, self.turn.config.log_retained_bytes);
+        }
+        self.turn.groups.wake_dirty();
+        self.versions.raise(&mut self.turn);
+        self.start_rounds();
         let mut effects = Vec::new();
-        // Serving a group can make it dirty again: a new leader proposes what waited for one. That is a second batch.
+        // Serving a group can make it dirty again, as when a new leader proposes parked writes. That is a second batch.
         for _ in 0..BATCHES_MAX {
-            if self.dirty.is_empty() {
+            if self.turn.groups.dirty().is_empty() {
                 break;
             }
-            let mut batch = Vec::new();
-            let mut sends = Vec::new();
-            let mut rest = Vec::new();
-            self.wake_touched();
-            for id in std::mem::take(&mut self.dirty) {
-                self.serve_group(now, id, &mut batch, &mut sends, &mut rest);
-            }
-            if !batch.is_empty() {
-                effects.push(Effect::Persist(self.next_lsn, batch));
-                self.next_lsn = self.next_lsn.next();
-            }
-            effects.append(&mut sends);
-            effects.append(&mut rest);
-            self.begin_what_is_due(now);
+            self.serve_dirty_groups(&mut effects);
+            self.start_rounds();
         }
-        // Nothing is lost if there is more: the next turn goes on with it.
-        debug_assert!(self.dirty.is_empty(), "a turn does not end: {:?} want more and more", self.dirty);
-        self.compare_members();
-        self.measure_load();
-        self.report_awake();
-        self.fall_asleep();
-        effects.append(&mut self.effects);
+        let turn = &mut self.turn;
+        // Nothing is lost if work remains: the next turn continues with it.
+        let dirty = turn.groups.dirty();
+        debug_assert!(dirty.is_empty(), "{dirty:?} are still dirty after {BATCHES_MAX} batches");
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.colocation.compare_members(&mut turn.groups);
+            partitioned.quiescence.report_awake(turn);
+        }
+        turn.load = Load::measure(&turn.groups);
+        turn.groups.sleep_if_idle(turn.config.version_max);
+        effects.append(&mut turn.effects);
         effects
     }
 
-    /// Starts the rounds that this turn made possible.
-    fn begin_what_is_due(&mut self, now: Instant) {
-        self.turn_leases(now);
-        self.ask_for_reads(now);
-        self.propose_due_writes(now);
-        self.turn_clock(now);
+    /// Starts the rounds of leases, reads, writes and revisions that are due.
+    fn start_rounds(&mut self) {
+        let turn = &mut self.turn;
+        self.leases.advance(turn, self.partitioned.as_deref_mut());
+        reads::start_rounds(turn);
+        self.writes.propose_due(turn, self.partitioned.as_deref_mut());
+        if let Some(partitioned) = &mut self.partitioned {
+            for (group, write) in partitioned.advance(turn) {
+                self.writes.forward(turn, group, write);
+            }
+        }
     }
 
-    /// Takes a group's `Ready` apart.
-    fn serve_group(
-        &mut self,
-        now: Instant,
-        id: GroupId,
-        batch: &mut Vec<(GroupId, Vec<Record>)>,
-        sends: &mut Vec<Effect>,
-        rest: &mut Vec<Effect>,
-    ) {
-        let group = self.groups.get_mut(&id).expect("only known groups get dirty");
-        if !group.replica.has_ready() {
-            return;
+    /// Collects the output of all dirty groups as one batch.
+    fn serve_dirty_groups(&mut self, effects: &mut Vec<Effect>) {
+        let mut batch = Batch::default();
+        for id in self.turn.groups.take_dirty() {
+            self.serve_group(id, &mut batch);
         }
+        if !batch.records.is_empty() {
+            effects.push(Effect::Persist(self.next_lsn, batch.records));
+            self.next_lsn = self.next_lsn.next();
+        }
+        effects.append(&mut batch.sends);
+        effects.append(&mut batch.rest);
+    }
+
+    /// Distributes the [`Ready`] of one replica.
+    fn serve_group(&mut self, id: GroupId, batch: &mut Batch) {
+        let Some(group) = self.turn.groups.get_mut(id).filter(|group| group.replica.has_ready()) else { return };
+        let mut oracle = self.partitioned.as_mut().map(|partitioned| &mut partitioned.oracle);
         let ready = &mut self.ready;
         group.replica.ready_into(self.next_lsn, ready);
         if !ready.records.is_empty() {
-            batch.push((id, std::mem::take(&mut ready.records)));
+            batch.records.push((id, std::mem::take(&mut ready.records)));
         }
-        sends.extend(ready.messages.drain(..).filter_map(|message| {
+        batch.sends.extend(ready.messages.drain(..).filter_map(|message| {
             let node = group.replica.node_of(message.to)?;
             Some(Effect::Send(node, PeerMessage::Group(message)))
         }));
         if !ready.committed.is_empty() {
             let mark = group.replica.mark().clone();
-            if let Some(clock) = &mut self.clock {
-                clock.decided(id, &ready.committed, &mark);
+            if let Some(oracle) = &mut oracle {
+                oracle.on_committed(id, &ready.committed, &mark);
             }
-            group.apply(&mut ready.committed, mark, rest);
+            group.apply(&mut ready.committed, mark, &mut batch.rest);
         }
         for done in ready.reads.drain(..) {
-            if group.leases.confirmed(done.id, done.at.ok()) {
-                continue;
-            }
-            if let Some(clock) = self.clock.as_mut().filter(|_| ClockDriver::asked_for(done.id)) {
-                clock.confirmed(id, done.id, done.at.is_ok());
-                continue;
-            }
-            match done.at {
-                Ok(at) => {
-                    let fresh = group.reads.confirmed(done.id, at, group.applied);
-                    rest.extend(fresh.into_iter().map(|r| Effect::Reply(r.ticket, Response::ReadReady)));
-                }
-                Err(_) => group.reads.failed(done.id), // Asked again when waiting requests are retried.
+            let at = done.at.ok();
+            let is_taken = self.leases.take_confirmation(id, done.id, at)
+                || oracle.as_mut().is_some_and(|oracle| oracle.take_confirmation(id, done.id, at));
+            if !is_taken {
+                reads::on_confirmation(group, done.id, at, &mut batch.rest);
             }
         }
-        rest.extend(ready.loads.drain(..).map(|load| Effect::Load(id, load)));
+        batch.rest.extend(ready.loads.drain(..).map(|load| Effect::Load(id, load)));
         for to in ready.snapshots_to_send.drain(..) {
-            let Some(node) = group.replica.node_of(to) else { continue };
-            // A newer transfer to the same replica takes the place of what is left of an older one.
-            for (old, _) in group.outgoing.extract_if(.., |_, outgoing| outgoing.to == to) {
-                rest.push(Effect::SnapshotClose(old));
-            }
-            let snapshot = SnapshotId(self.next_snapshot);
-            self.next_snapshot += 1;
-            group.outgoing.insert(snapshot, Outgoing::new(snapshot, to, node, now));
-            rest.push(Effect::SnapshotOpen(id, snapshot));
+            self.snapshots.start(self.turn.now, group, to, &mut batch.rest);
         }
         if ready.status_changed {
-            self.on_status_changed(now, id);
+            self.on_status_changed(id);
         }
     }
 
-    /// When [`Event::Tick`] is due at the latest.
+    fn on_status_changed(&mut self, id: GroupId) {
+        self.leader_changes += 1;
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.on_status_changed(&mut self.turn, id);
+        }
+        membership::complete_transfers(&mut self.turn, id);
+        self.leases.on_status_changed(&self.turn, id);
+        self.retry_waiting();
+    }
+
+    /// The latest time at which the host must send [`Event::Tick`].
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        let awake = || self.awake().map(|(_, group)| group);
-        let replicas = awake().map(|group| group.replica.next_deadline()).min();
-        let waiting = !self.forwards.is_empty()
-            || !self.lease_forwards.is_empty()
-            || self.clock.as_ref().is_some_and(|clock| clock.has_waiters())
-            || self.transactions.as_ref().is_some_and(|transactions| transactions.has_waiters())
-            || self.spread.is_busy()
-            || awake().any(Group::has_waiters);
-        let waiters = if waiting { self.waiters_due } else { self.waiters_due + Duration::from_secs(1) };
-        let writes = awake().filter_map(Group::write_deadline).min();
-        let reads = awake().filter_map(Group::read_deadline).min();
-        let leases = self.groups.get(&GroupId::META).and_then(|group| group.leases.next_deadline());
-        let clock = self.clock.as_ref().and_then(|clock| clock.deadline());
-        let sleepers = (self.awake.groups.len() < self.groups.len()).then_some(self.awake.asleep_until);
-        [replicas, sleepers, writes, reads, leases, clock, self.contact_deadline()]
+        let (turn, partitioned) = (&self.turn, self.partitioned.as_deref());
+        let has_waiters = self.writes.has_waiters()
+            || self.leases.has_waiters()
+            || partitioned.is_some_and(Partitioned::has_waiters)
+            || turn.groups.awake().any(Group::has_waiters);
+        let poll = if has_waiters { self.next_poll } else { self.next_poll + IDLE_POLL_DELAY };
+        let partitioned = partitioned.and_then(|partitioned| partitioned.next_deadline(turn));
+        [turn.groups.next_deadline(), self.leases.next_deadline(), partitioned]
             .into_iter()
             .flatten()
-            .fold(waiters, Instant::min)
+            .fold(poll, Instant::min)
     }
 
-    /// Whether an [`Event::Applied`] is due as soon as it can be told. If not, it may wait for the next turn, whatever
-    /// begins that.
+    /// Whether the host must report [`Event::Applied`] at once. If not, it may wait until another event starts a turn.
     #[must_use]
     pub fn waits_for_apply(&self) -> bool {
-        let reads = self.clock.as_ref().is_some_and(|clock| clock.waits_for_apply())
-            || self.transactions.as_ref().is_some_and(|transactions| transactions.waits_for_apply());
-        let leases = || self.spread.is_busy() && self.awake().any(|(_, group)| group.applied < group.handed);
-        reads || leases() || self.awake().any(|(_, group)| group.waits_for_apply())
+        let groups = &self.turn.groups;
+        self.partitioned.as_ref().is_some_and(|partitioned| partitioned.waits_for_apply(groups))
+            || self.leases.waits_for_apply(groups)
+            || groups.awake().any(Group::waits_for_apply)
     }
 
-    /// The state of a group's replica, for operators and routing.
+    /// The replica of a group, for inspection.
+    #[must_use]
+    pub fn replica(&self, group: GroupId) -> Option<&Replica> {
+        self.turn.groups.get(group).map(|group| &group.replica)
+    }
+
+    /// The status of a group's replica, for operators and routing.
     #[must_use]
     pub fn status(&self, group: GroupId) -> Option<Status> {
-        self.groups.get(&group).map(|group| group.replica.status())
+        self.replica(group).map(Replica::status)
     }
 
-    /// Who leads each group, as far as this node knows.
+    /// The status of group 0, for operators. A member that does not yet vote in all partitions is shown as a learner,
+    /// because it cannot replace another member. So is a removed member that some partitions still contain, because
+    /// they may need its vote to remove it.
+    #[must_use]
+    pub fn cluster_status(&self) -> Option<Status> {
+        let mut status = self.status(GroupId::META)?;
+        if let Some(partitioned) = &self.partitioned {
+            partitioned.colocation.merge_memberships(&self.turn, &mut status);
+        }
+        Some(status)
+    }
+
+    /// The leader of each group, as far as this node knows.
     pub fn leaders(&self) -> impl Iterator<Item = (GroupId, Option<NodeId>)> {
-        self.groups.iter().map(|(id, group)| (*id, group.replica.leader()))
+        self.turn.groups.iter().map(|group| (group.id, group.replica.leader()))
     }
 
-    /// Changes whenever [`Node::leaders`] may.
+    /// A counter that changes whenever [`Node::leaders`] may have changed.
     #[must_use]
     pub const fn leader_changes(&self) -> u64 {
         self.leader_changes
     }
 
-    /// A group's replica, to look at.
+    /// The replicas that are unreachable or far behind, in the groups that this node leads.
     #[must_use]
-    pub fn replica(&self, group: GroupId) -> Option<&Replica> {
-        self.groups.get(&group).map(|group| &group.replica)
+    pub fn missing_replicas(&self) -> Vec<(GroupId, NodeId)> {
+        let is_connected = |node| node == self.turn.config.id || self.turn.peers.is_connected(node);
+        let led = self.turn.groups.iter().filter(|group| group.leading().is_some());
+        led.flat_map(|group| group.missing_replicas(is_connected).into_iter().map(|node| (group.id, node))).collect()
     }
 
-    /// Checks every invariant that can be told from one node's state; panics with the broken relation.
+    /// When a lease expires by this node's timer, which is authoritative only while the node leads.
+    #[must_use]
+    pub fn lease_deadline(&self, group: GroupId, lease: LeaseId) -> Option<Instant> {
+        self.leases.deadline(lease).filter(|_| group == GroupId::META)
+    }
+
+    /// The counters of cross-partition transactions; `None` with one partition.
+    #[must_use]
+    pub fn transaction_counts(&self) -> Option<TxnCounts> {
+        self.partitioned.as_ref().map(|partitioned| partitioned.transactions.counts())
+    }
+
+    /// Checks every invariant that the state of one node can show, and panics if one is violated.
     pub fn check(&self) {
-        for group in self.groups.values() {
-            group.replica.check();
-            group.leases.check();
-            assert!(group.applied <= group.handed, "applied {} past handed {}", group.applied, group.handed);
-        }
-        self.check_sleep();
-    }
-
-    pub(crate) fn touch(&mut self, id: GroupId) -> Option<&mut Group> {
-        let group = self.groups.get_mut(&id)?;
-        self.dirty.insert(id);
-        Some(group)
-    }
-
-    fn on_tick(&mut self, now: Instant) {
-        self.tick_groups(now);
-        if self.waiters_due <= now {
-            self.waiters_due = now + WAITERS_TICK;
-            self.expire(now);
-            self.expire_lease_asks(now);
-            self.expire_clock(now);
-            self.expire_transactions(now);
-            self.retry_waiting(now);
-            self.repeat_statement();
-            self.follow_first_group(now);
-            self.tick_snapshots(now);
-        }
-    }
-
-    /// Answers all requests whose deadline has passed with what is known about their outcome.
-    fn expire(&mut self, now: Instant) {
-        self.wake_touched();
-        let effects = &mut self.effects;
-        for id in &self.awake.groups {
-            let group = self.groups.get_mut(id).expect("a group of this node");
-            for ticket in group.proposals.expire(now) {
-                effects.push(Effect::Reply(ticket, Response::Unknown(Uncertainty::Timeout)));
-            }
-            for reader in group.reads.expire(now) {
-                effects.push(Effect::Reply(reader.ticket, Response::TimedOut));
-            }
-            while let Some(parked) = group.expired_parked(now) {
-                effects.push(Effect::Reply(parked.ticket, Response::TimedOut));
-            }
-            // Without a quorum nobody can be elected, and a member that is stopping should not wait for that.
-            let is_reachable = |node| {
-                let is_heard = |connection: &Connection| now < connection.heard + self.silence_max;
-                node == self.config.id || self.connected.get(&node).is_some_and(is_heard)
-            };
-            let is_futile = !group.transfers.is_empty() && !group.replica.is_quorum(is_reachable);
-            for transfer in group.transfers.extract_if(.., |transfer| is_futile || transfer.deadline <= now) {
-                effects.push(Effect::Reply(transfer.ticket, Response::TimedOut));
-            }
-        }
-        for forwarded in self.forwards.expire(now) {
-            effects.push(Effect::Reply(forwarded.request.ticket, Response::Unknown(Uncertainty::Timeout)));
-        }
-    }
-
-    /// Parked writes go to the leader, if there is one now.
-    fn retry_waiting(&mut self, now: Instant) {
-        self.wake_touched();
-        let ids: Vec<GroupId> = self.awake.groups.iter().copied().collect();
-        for id in ids {
-            let parked = self.groups.get_mut(&id).expect("listed above").unpark();
-            for LocalWrite { ticket, payload, deadline } in parked {
-                self.route_write(now, id, ReplyTo::Local(ticket), payload, deadline);
-            }
-            let group = self.groups.get_mut(&id).expect("listed above");
-            if group.reads.has_arrived() {
-                group.read_pace.wait(now);
-                self.dirty.insert(id);
-            }
-        }
-    }
-
-    fn on_status_changed(&mut self, now: Instant, id: GroupId) {
-        self.leader_changes += 1;
-        if id == GroupId::META {
-            self.check_contact(now);
-        }
-        let me = self.config.id;
-        let group = self.groups.get_mut(&id).expect("known group");
-        if group.remote_leader(me).is_some() {
-            for transfer in group.transfers.drain(..) {
-                self.effects.push(Effect::Reply(transfer.ticket, Response::Done));
-            }
-        }
-        self.recall_asks(id);
-        self.repeat_clock();
-        self.spread.repeat();
-        self.retry_waiting(now);
-    }
-
-    fn on_peer_lost(&mut self, now: Instant, node: NodeId) {
-        self.lose_contact(now, node);
-        self.connected.remove(&node);
-        self.statements.forget(node);
-        self.on_leader_lost(node);
-        self.repeat_clock();
-        self.spread.repeat();
-        for forwarded in self.forwards.lost(node) {
-            let unknown = Response::Unknown(Uncertainty::ConnectionLost);
-            self.effects.push(Effect::Reply(forwarded.request.ticket, unknown));
-        }
-    }
-
-    fn on_request(&mut self, now: Instant, ticket: Ticket, request: Request) {
-        let deadline = now + self.config.request_timeout;
-        match request {
-            Request::Propose { group, payload } => {
-                self.route_write(now, group, ReplyTo::Local(ticket), payload, deadline);
-            }
-            Request::Read { group } => match self.touch(group) {
-                Some(group) => {
-                    group.reads.arrive(Reader { ticket, deadline });
-                    group.read_pace.wait(now);
-                }
-                None => self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::NotLeader(None)))),
-            },
-            Request::ReadPartitions { groups } => self.read_across(now, Reader { ticket, deadline }, groups),
-            Request::Transact(transact) => self.transact(now, ticket, *transact),
-            Request::Transactions(query) => self.tell_transactions(now, ticket, query),
-            Request::EndTransaction(id) => self.end_transaction(now, ticket, id),
-            Request::TransferLeadership { group, to } => self.transfer(now, ticket, group, to),
-            Request::Reconfigure { group, change } => self.reconfigure(now, ticket, group, change),
-            Request::Lease { group, lease, ask } => {
-                self.on_lease_ask(group, Ask { reply: ReplyTo::Local(ticket), lease, ask, deadline });
-            }
-        }
-    }
-
-    fn transfer(&mut self, now: Instant, ticket: Ticket, id: GroupId, to: Option<NodeId>) {
-        let deadline = now + self.config.request_timeout;
-        let Some(group) = self.groups.get_mut(&id) else {
-            self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::NotLeader(None))));
-            return;
-        };
-        self.dirty.insert(id);
-        let status = group.replica.status();
-        let is_connected =
-            |replica| status.membership.nodes.get(replica).is_some_and(|at| self.connected.contains_key(at));
-        let target = match to {
-            Some(node) => status.membership.nodes.iter().find(|(_, n)| **n == node).map(|(replica, _)| *replica),
-            // The follower with most of the log among those heard from.
-            None => status
-                .peers
-                .iter()
-                .filter(|(replica, _, alive)| {
-                    *alive && is_connected(replica) && status.membership.voters.contains(replica)
-                })
-                .max_by_key(|(_, matched, _)| *matched)
-                .map(|(replica, ..)| *replica),
-        };
-        let started = match target {
-            Some(target) => group.replica.transfer_leadership(now, target),
-            None => Err(Refusal::BadMembership),
-        };
-        match started {
-            Ok(()) => group.transfers.push(Transfer { ticket, deadline }),
-            Err(refusal) => self.effects.push(Effect::Reply(ticket, Response::Refused(refusal))),
-        }
-    }
-
-    fn ask_for_reads(&mut self, now: Instant) {
-        for id in &self.awake.groups {
-            let group = self.groups.get_mut(id).expect("a group of this node");
-            if !group.reads.has_asked() {
-                group.read_pace.finish(now);
-            }
-            // Without a deadline they wait until waiting requests are retried: the kernel has just refused them.
-            if !group.reads.has_arrived() || group.read_deadline().is_none_or(|due| now < due) {
-                continue;
-            }
-            let read = ReadId(self.next_read);
-            if group.replica.read(now, read).is_ok() {
-                self.next_read += 1;
-                let readers = group.reads.take_arrived();
-                group.read_pace.start(now, readers.len());
-                group.reads.asked(read, readers);
-                self.dirty.insert(*id);
-            } else {
-                // Asked again when there is a leader, or when waiting requests are retried.
-                group.read_pace.start(now, 0);
-            }
-        }
-    }
-
-    fn on_peer(&mut self, now: Instant, from: NodeId, message: PeerMessage) {
-        match message {
-            PeerMessage::Group(message) => self.on_group_message(now, from, message),
-            PeerMessage::Forward { id, group, payload } => {
-                let deadline = now + self.config.request_timeout;
-                self.route_write(now, group, ReplyTo::Remote(from, id), payload, deadline);
-            }
-            PeerMessage::ForwardReply { id, answer } => self.on_forward_reply(from, id, answer),
-            PeerMessage::LeaseAsk { id, group, lease, ask } => {
-                let deadline = now + self.config.request_timeout;
-                self.on_lease_ask(group, Ask { reply: ReplyTo::Remote(from, id), lease, ask, deadline });
-            }
-            PeerMessage::LeaseReply { id, answer } => self.on_lease_reply(from, id, answer),
-            // The host has heard it.
-            PeerMessage::Host(_) => {}
-            PeerMessage::Clock { promised, auth_index, message } => {
-                self.on_clock_message(now, from, promised, auth_index, message);
-            }
-            PeerMessage::Transaction(message) => self.on_transaction_message(now, from, message),
-            PeerMessage::Quiesce(offers) => self.on_quiesce(now, from, offers),
-            PeerMessage::Quiesced { accepted, awake } => self.on_quiesced(now, from, &accepted, &awake),
-            PeerMessage::Understands(level) => self.on_understands(now, from, level),
-            PeerMessage::SnapshotChunk { group, ballot, id, sequence, mark, chunk, last } => {
-                let incoming = Incoming::new(id, from, ballot, mark, now);
-                self.on_snapshot_chunk(now, group, incoming, sequence, chunk, last);
-            }
-            PeerMessage::SnapshotAck { id, next } => self.on_snapshot_ack(now, from, id, next),
-            PeerMessage::SnapshotRefused { id } => self.on_snapshot_refused(now, from, id),
-        }
-    }
-
-    fn on_group_message(&mut self, now: Instant, from: NodeId, message: Message) {
-        self.wake_for_message(now, from, message.group);
-        let backlog_max = self.config.apply_backlog_max;
-        let is_full = self.load.refuses_entries(message.group);
-        let Some(group) = self.touch(message.group) else { return };
-        // A follower whose state machine cannot keep up takes no more entries; the leader repeats them.
-        let brings_entries = matches!(&message.body, kernel::Body::Append { entries, .. } if !entries.is_empty());
-        if brings_entries && (is_full || group.is_behind(2 * backlog_max)) {
-            return;
-        }
-        // A replica speaks only through the node it lives on; one we do not know (yet) may introduce itself.
-        if group.replica.node_of(message.from).is_none_or(|node| node == from) {
-            group.replica.step(now, message);
-        }
-    }
-
-    fn on_persisted(&mut self, now: Instant, lsn: Synced<Lsn>) {
-        assert!(*lsn.get() < self.next_lsn, "{} acknowledged and never handed out", lsn.get());
-        for id in &self.awake.groups {
-            let group = self.groups.get_mut(id).expect("a group of this node");
-            if group.replica.is_writing() {
-                group.replica.persisted(now, lsn);
-                self.dirty.insert(*id);
-            }
-        }
-    }
-
-    fn on_applied(&mut self, id: GroupId, index: Index) {
-        let group = self.groups.get_mut(&id).expect("applied for a known group");
-        if index <= group.applied {
-            return;
-        }
-        group.moved_to(index);
-        group.replica.applied(index);
-        group.leases.applied(index);
-        if let Some(clock) = &mut self.clock {
-            clock.applied(id, index);
-        }
-        let ready = group.reads.applied(index);
-        self.effects.extend(ready.into_iter().map(|reader| Effect::Reply(reader.ticket, Response::ReadReady)));
-        self.dirty.insert(id);
-    }
-
-    fn on_checkpointed(&mut self, id: GroupId, index: Index) {
-        let Some(group) = self.touch(id) else { return };
-        group.checkpointed = index;
-        self.has_checkpointed = true;
+        self.turn.groups.check(self.turn.config.version_max);
+        self.writes.check();
+        self.leases.check();
     }
 }

@@ -20,7 +20,7 @@ use mvcc::{
 
 /// A contender's place in the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct QueueEntry {
     /// The keys of the queue begin so.
     pub prefix: Bytes,
     /// Its own.
@@ -37,7 +37,7 @@ pub struct Place {
 
 /// What a look at the queue says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Look {
+pub enum QueuePosition {
     /// The place was first at this revision.
     First(Revision),
     /// The key is gone: its lease ended, or a client deleted it.
@@ -135,7 +135,7 @@ pub fn is_gone(view: &dyn View, key: &Bytes, created: Revision) -> Result<bool, 
     Ok(!is_there && found.revision >= created)
 }
 
-impl Place {
+impl QueueEntry {
     /// Reads the answer to [`join`].
     #[must_use]
     pub fn joined(name: &[u8], lease: LeaseId, revision: Revision, result: &TxnResult) -> Self {
@@ -151,23 +151,23 @@ impl Place {
 
     /// Reads the contender before this place in the queue.
     #[must_use]
-    pub fn look(&self) -> Txn {
+    pub fn position_query(&self) -> Txn {
         let ops = vec![Op::Range(get(&self.key)), Op::Range(before(&self.prefix, self.created))];
         Txn { success: ops, ..Txn::default() }
     }
 
-    /// Reads the answer to [`Self::look`]. `waited` says that it is not the first look.
+    /// Reads the answer to [`Self::position_query`]. `waited` says that it is not the first look.
     #[must_use]
-    pub fn looked(&self, waited: bool, revision: Revision, result: &TxnResult) -> Look {
+    pub fn position(&self, waited: bool, revision: Revision, result: &TxnResult) -> QueuePosition {
         if waited && planted(Defect::LockWithoutRecheck) {
-            return Look::First(revision);
+            return QueuePosition::First(revision);
         }
         if pair(result, 0).is_none_or(|kv| kv.create_revision != self.created) {
-            return Look::Gone;
+            return QueuePosition::Gone;
         }
         match pair(result, 1) {
-            Some(before) => Look::Behind(before.key.clone(), before.create_revision),
-            None => Look::First(revision),
+            Some(before) => QueuePosition::Behind(before.key.clone(), before.create_revision),
+            None => QueuePosition::First(revision),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use base::{GroupId, Instant, limits};
 
-use crate::node::Node;
+use super::Groups;
 
 /// Payload bytes that all partitions held at the end of the last turn.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,6 +17,14 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    pub(crate) fn measure(groups: &Groups) -> Self {
+        let partitions = groups.awake().filter(|group| group.id != GroupId::META);
+        partitions.fold(Self::default(), |load, group| Self {
+            pending_bytes: load.pending_bytes + group.replica.unapplied_bytes() + group.parked_bytes,
+            backlog_bytes: load.backlog_bytes + group.backlog_bytes,
+        })
+    }
+
     /// Whether a group has to refuse new writes.
     pub(crate) fn refuses_writes(self, group: GroupId) -> bool {
         self.refuses_entries(group) || group != GroupId::META && self.pending_bytes > limits::UNCOMMITTED_BYTES_MAX
@@ -28,34 +36,23 @@ impl Load {
     }
 }
 
-impl Node {
-    pub(crate) fn measure_load(&mut self) {
-        let partitions = self.awake().filter(|(id, _)| *id != GroupId::META).map(|(_, group)| group);
-        self.load = Load {
-            pending_bytes: partitions.clone().map(|group| group.replica.unapplied_bytes() + group.parked_bytes()).sum(),
-            backlog_bytes: partitions.map(|group| group.backlog_bytes()).sum(),
-        };
-    }
-
-    /// Compacts the logs to their shares of what the node retains for followers that lag.
-    pub(crate) fn compact_logs(&mut self, now: Instant) {
-        let sizes = self.groups.values().map(|group| group.retention.kept_bytes()).collect();
-        let share = fair_share(sizes, self.config.log_retained_bytes);
-        for (id, group) in &mut self.groups {
-            // A follower that has installed a snapshot continues with the log behind it. If that part were compacted
-            // already, it would need another snapshot, and under steady writes never catch up.
-            let sent = group.outgoing.values().filter_map(|outgoing| outgoing.mark.as_ref());
-            let most = sent.map(|mark| mark.position.index).fold(group.checkpointed.min(group.applied), Ord::min);
-            if let Some(to) = group.retention.compact_to(most, share) {
-                if group.replica.is_quiesced() {
-                    // Its clock stands, so the new record would look as if the disk had stalled on it.
-                    group.replica.tick(now);
-                }
-                group.replica.compact(to);
-                self.dirty.insert(*id);
-            }
+/// Compacts the logs to their shares of what the node retains for followers that lag.
+pub(crate) fn compact_logs(groups: &mut Groups, now: Instant, budget_bytes: u64) {
+    let sizes = groups.iter().map(|group| group.retention.kept_bytes()).collect();
+    let share = fair_share(sizes, budget_bytes);
+    groups.update_all(|group| {
+        // A follower that has installed a snapshot continues with the log behind it. If that part were compacted
+        // already, it would need another snapshot, and under steady writes never catch up.
+        let sent = group.outgoing.values().filter_map(|outgoing| outgoing.mark.as_ref());
+        let most = sent.map(|mark| mark.position.index).fold(group.checkpointed.min(group.applied), Ord::min);
+        let Some(to) = group.retention.compact_to(most, share) else { return false };
+        if group.replica.is_quiesced() {
+            // Its clock stands, so the new record would look as if the disk had stalled on it.
+            group.replica.tick(now);
         }
-    }
+        group.replica.compact(to);
+        true
+    });
 }
 
 /// The most that each may keep of `budget`: what the small ones do not use goes to the others (max-min fairness).

@@ -5,84 +5,88 @@
 
 use std::collections::BTreeSet;
 
-use base::{GroupId, Instant, NodeId, ReplicaId};
+use base::{Instant, NodeId, ReplicaId};
 use kernel::{Member, Refusal, Status};
 
-use crate::group::Group;
-use crate::node::Node;
-use crate::protocol::effect::{Effect, Response};
-use crate::protocol::event::Ticket;
+use super::Group;
+use crate::protocol::Reconfiguration;
 
-/// A change of the members of a group.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reconfiguration {
-    /// Add a node that receives the log and does not vote. Its replica has the node's number.
-    AddLearner(NodeId),
-    /// Give a learner a vote.
-    Promote(NodeId),
-    /// Remove a node from the group.
-    Remove(NodeId),
-}
+/// A replica that lacks more entries than this counts as missing.
+const MISSING_LAG: u64 = 10_000;
 
-impl Node {
-    /// Starts a change, if this node leads. The answer `Done` means that the change has begun; it is complete when the
-    /// status shows it.
-    pub(crate) fn reconfigure(&mut self, now: Instant, ticket: Ticket, id: GroupId, change: Reconfiguration) {
-        let me = self.config.id;
-        let is_early = |node| id == GroupId::META && !self.is_in_partitions(node);
-        let is_early = matches!(change, Reconfiguration::Promote(node) if is_early(node));
-        let started = match self.touch(id) {
-            Some(_) if is_early => Err(Refusal::MembershipBusy),
-            Some(group) => start(group, now, me, change),
-            None => Err(Refusal::NotLeader(None)),
+impl Group {
+    /// Starts a membership change, if this node leads the group.
+    pub(crate) fn reconfigure(&mut self, now: Instant, me: NodeId, change: Reconfiguration) -> Result<(), Refusal> {
+        if !self.leads() {
+            return Err(Refusal::NotLeader(self.remote_leader(me)));
+        }
+        // Brings the replica's clock up to date, so that silent members do not count as alive.
+        self.replica.tick(now);
+        let status = self.replica.status();
+        let members = &status.membership;
+        let find = |node: NodeId| members.nodes.iter().find(|(_, at)| **at == node).map(|(replica, _)| *replica);
+        let (mut voters, mut learners) = (members.voters.clone(), members.learners.clone());
+        let mut nodes = members.nodes.clone();
+        match change {
+            Reconfiguration::AddLearner(node) => {
+                if find(node).is_some() {
+                    return Err(Refusal::BadMembership);
+                }
+                let replica = ReplicaId(node.0);
+                nodes.insert(replica, node);
+                learners.insert(replica);
+            }
+            Reconfiguration::Promote(node) => {
+                let replica = find(node).filter(|replica| learners.remove(replica)).ok_or(Refusal::BadMembership)?;
+                voters.insert(replica);
+            }
+            Reconfiguration::Remove(node) => {
+                let replica = find(node).ok_or(Refusal::BadMembership)?;
+                if voters.remove(&replica) && !has_live_quorum(&status, me, &voters) {
+                    return Err(Refusal::MembershipBusy);
+                }
+                learners.remove(&replica);
+            }
+        }
+        let placed = |set: BTreeSet<ReplicaId>| -> Vec<Member> {
+            set.into_iter().map(|replica| Member { replica, node: nodes[&replica] }).collect()
         };
-        let response = started.map_or_else(Response::Refused, |()| Response::Done);
-        self.effects.push(Effect::Reply(ticket, response));
+        let base = members.index;
+        self.replica.change_membership(now, base, &placed(voters), &placed(learners)).map(drop)
     }
-}
 
-/// Begins a change of a group that this node leads.
-pub(crate) fn start(group: &mut Group, now: Instant, me: NodeId, change: Reconfiguration) -> Result<(), Refusal> {
-    if !group.leads() {
-        return Err(Refusal::NotLeader(group.remote_leader(me)));
+    /// The replica on the node `to`, or else the live and connected voter with the longest log.
+    pub(crate) fn transfer_target(
+        &self,
+        to: Option<NodeId>,
+        is_connected: impl Fn(NodeId) -> bool,
+    ) -> Option<ReplicaId> {
+        let Status { membership, peers, .. } = self.replica.status();
+        if let Some(to) = to {
+            return membership.nodes.iter().find(|(_, node)| **node == to).map(|(replica, _)| *replica);
+        }
+        let is_connected = |replica| membership.nodes.get(replica).is_some_and(|node| is_connected(*node));
+        peers
+            .iter()
+            .filter(|(replica, _, alive)| *alive && is_connected(replica) && membership.voters.contains(replica))
+            .max_by_key(|(_, matched, _)| *matched)
+            .map(|(replica, ..)| *replica)
     }
-    // Brings the replica's clock up to date, so that silent members do not count as alive.
-    group.replica.tick(now);
-    let status = group.replica.status();
-    let members = &status.membership;
-    let find = |node: NodeId| members.nodes.iter().find(|(_, at)| **at == node).map(|(replica, _)| *replica);
-    let (mut voters, mut learners) = (members.voters.clone(), members.learners.clone());
-    let mut nodes = members.nodes.clone();
-    match change {
-        Reconfiguration::AddLearner(node) => {
-            if find(node).is_some() {
-                return Err(Refusal::BadMembership);
-            }
-            let replica = ReplicaId(node.0);
-            nodes.insert(replica, node);
-            learners.insert(replica);
-        }
-        Reconfiguration::Promote(node) => {
-            let replica = find(node).filter(|replica| learners.remove(replica)).ok_or(Refusal::BadMembership)?;
-            voters.insert(replica);
-        }
-        Reconfiguration::Remove(node) => {
-            let replica = find(node).ok_or(Refusal::BadMembership)?;
-            if voters.remove(&replica) && !can_decide(&status, me, &voters) {
-                return Err(Refusal::MembershipBusy);
-            }
-            learners.remove(&replica);
-        }
+
+    /// On the leader: the nodes whose replicas are unreachable or far behind.
+    pub(crate) fn missing_replicas(&self, is_connected: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let status = self.replica.status();
+        let missing = status.peers.iter().filter_map(|(replica, matched, is_alive)| {
+            let node = self.replica.node_of(*replica)?;
+            // A new leader initially considers every peer alive, so the connection counts too.
+            (!is_alive || !is_connected(node) || matched.0 + MISSING_LAG < status.commit.0).then_some(node)
+        });
+        missing.collect()
     }
-    let placed = |set: BTreeSet<ReplicaId>| -> Vec<Member> {
-        set.into_iter().map(|replica| Member { replica, node: nodes[&replica] }).collect()
-    };
-    let base = members.index;
-    group.replica.change_membership(now, base, &placed(voters), &placed(learners)).map(drop)
 }
 
 /// Whether a majority of these voters was heard from lately.
-fn can_decide(status: &Status, me: NodeId, voters: &BTreeSet<ReplicaId>) -> bool {
+fn has_live_quorum(status: &Status, me: NodeId, voters: &BTreeSet<ReplicaId>) -> bool {
     let is_alive = |voter: &&ReplicaId| {
         status.membership.nodes.get(*voter) == Some(&me)
             || status.peers.iter().any(|(replica, _, alive)| replica == *voter && *alive)

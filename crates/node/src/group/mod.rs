@@ -1,29 +1,38 @@
-//! A group on this node: its replica, how far its state machine is, and the requests that wait for either.
+//! A group on this node: its replica, the progress of its state machine, and the requests that wait for either.
+//!
+//! - `set`: all groups of the node, and which of them a turn visits.
+//! - `budget`: the limits on memory and retained log that all groups share.
+//! - `proposals`, `reads`: the writes that wait to be committed, and the reads that wait for a confirmation.
+//! - `pace`: when the next round of writes or reads may start.
+//! - `membership`: membership changes and leadership transfers.
+//! - `log_retention`, `snapshot_transfer`: catching up followers that lag.
 
-pub(crate) mod budget;
-pub(crate) mod log_retention;
-pub(crate) mod membership;
-pub(crate) mod pace;
-pub(crate) mod proposals;
-pub(crate) mod reads;
-pub(crate) mod set;
-pub(crate) mod snapshot_transfer;
+mod budget;
+mod log_retention;
+mod membership;
+mod pace;
+mod proposals;
+mod reads;
+mod set;
+mod snapshot_transfer;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, Threshold, limits};
 use bytes::Bytes;
-use kernel::{Committed, Replica};
+use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
 
-use crate::group::log_retention::Retention;
-use crate::group::pace::Pace;
-use crate::group::proposals::Proposals;
-use crate::group::reads::Reads;
-use crate::group::snapshot_transfer::{Incoming, Outgoing};
-use crate::lease::Leases;
-use crate::protocol::effect::{CommittedCommand, Effect, ReplyTo, Response, Uncertainty};
-use crate::protocol::event::Ticket;
-use crate::protocol::wire::{ForwardAnswer, PeerMessage};
+use crate::protocol::{
+    CommittedCommand, Effect, ForwardAnswer, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
+};
+pub(crate) use budget::{Load, compact_logs};
+use log_retention::Retention;
+pub(crate) use pace::Pace;
+use proposals::Proposals;
+pub(crate) use reads::Reader;
+use reads::Reads;
+pub(crate) use set::Groups;
+pub(crate) use snapshot_transfer::{Incoming, Outgoing, SendAction};
 
 /// A write of a local client that is parked until a leader is known, or is with the leader.
 #[derive(Debug)]
@@ -56,7 +65,7 @@ pub(crate) struct Group {
     /// Writes on their way into the log of this leader.
     queue: Vec<Queued>,
     queue_bytes: usize,
-    pub(crate) write_pace: Pace,
+    write_pace: Pace,
     pub(crate) read_pace: Pace,
     /// The last index proposed here.
     proposed: Index,
@@ -64,13 +73,12 @@ pub(crate) struct Group {
     parked: VecDeque<LocalWrite>,
     parked_bytes: usize,
     pub(crate) transfers: Vec<Transfer>,
-    pub(crate) leases: Leases,
     /// The cluster level in force.
-    pub(crate) level: ClusterVersion,
+    pub(crate) version: ClusterVersion,
     /// The last entry that was to raise it.
-    pub(crate) raising: Option<Index>,
-    pub(crate) retention: Retention,
-    pub(crate) outgoing: BTreeMap<crate::protocol::event::SnapshotId, Outgoing>,
+    pub(crate) version_proposed_at: Option<Index>,
+    retention: Retention,
+    pub(crate) outgoing: BTreeMap<SnapshotId, Outgoing>,
     pub(crate) incoming: Option<Incoming>,
     /// Last index whose effects are in the state machine.
     pub(crate) applied: Index,
@@ -87,7 +95,7 @@ pub(crate) struct Group {
 
 /// With more than this handed out and not applied, [`Event::Applied`](crate::Event::Applied) must not be late: it makes
 /// room.
-const HEEDED_BACKLOG_BYTES: usize = 256 * 1024;
+const URGENT_BACKLOG_BYTES: usize = 256 * 1024;
 
 impl Group {
     pub(crate) fn new(id: GroupId, replica: Replica, applied: Index, log_retained_bytes: u64) -> Self {
@@ -104,9 +112,8 @@ impl Group {
             parked: VecDeque::new(),
             parked_bytes: 0,
             transfers: Vec::new(),
-            leases: Leases::default(),
-            level: ClusterVersion::FIRST,
-            raising: None,
+            version: ClusterVersion::FIRST,
+            version_proposed_at: None,
             retention: Retention::new(log_retained_bytes),
             outgoing: BTreeMap::new(),
             incoming: None,
@@ -128,10 +135,10 @@ impl Group {
 
     /// The writes to propose now: none, or all that wait.
     pub(crate) fn take_due_writes(&mut self, now: Instant) -> Vec<Queued> {
-        if self.is_decided() {
+        if self.is_committed() {
             self.write_pace.finish(now);
         }
-        let is_early = self.write_deadline().is_none_or(|due| now < due);
+        let is_early = self.write_pace.due().is_none_or(|due| now < due);
         if is_early && !Threshold::QueuedBytes.record(self.queue_bytes >= Threshold::QueuedBytes.get()) {
             return Vec::new();
         }
@@ -140,30 +147,59 @@ impl Group {
         std::mem::take(&mut self.queue)
     }
 
-    /// When [`Group::take_due_writes`] is due at the latest.
-    pub(crate) fn write_deadline(&self) -> Option<Instant> {
-        self.write_pace.due()
+    /// When the replica needs a tick, or the next round of writes or reads is due.
+    fn next_deadline(&self) -> Instant {
+        self.write_pace.due().into_iter().chain(self.read_pace.due()).fold(self.replica.next_deadline(), Instant::min)
     }
 
-    /// When the next confirmation for reads is due at the latest.
-    pub(crate) fn read_deadline(&self) -> Option<Instant> {
-        self.read_pace.due()
-    }
-
-    /// Proposes a command of the node's own. Its place in the log; nothing if the kernel did not take it.
+    /// Proposes a command of the node itself. Returns its index, or `None` if the kernel refused it.
     pub(crate) fn propose(&mut self, now: Instant, payload: Bytes) -> Option<Index> {
-        let (index, _) = self.replica.propose(now, payload).ok()?;
-        self.proposed(index);
-        Some(index)
+        (self.proposed, _) = self.replica.propose(now, payload).ok()?;
+        Some(self.proposed)
     }
 
-    /// A write is in the log of this leader.
-    pub(crate) fn proposed(&mut self, index: Index) {
+    /// Proposes `entry` for a client's write, or responds with the refusal. Returns the write if it must go to another
+    /// leader.
+    pub(crate) fn propose_write(
+        &mut self,
+        now: Instant,
+        entry: Bytes,
+        write: Queued,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Queued> {
+        let (index, origin) = match self.replica.propose(now, entry) {
+            Ok(position) => position,
+            Err(Refusal::NotLeader(_) | Refusal::NotReady) => return Some(write),
+            Err(refusal) => {
+                effects.push(write.reply.refused(refusal));
+                return None;
+            }
+        };
         self.proposed = index;
+        match write.reply {
+            ReplyTo::Local(ticket) => {
+                let added = self.proposals.add(index, origin, ticket, write.deadline);
+                assert!(added, "the kernel assigned {index}@{origin} twice");
+            }
+            ReplyTo::Remote(node, id) => {
+                // It follows this turn's append on the same connection, and arrives before the index can be applied.
+                let answer = ForwardAnswer::Accepted { index, origin };
+                effects.push(Effect::Send(node, PeerMessage::ForwardReply { id, answer }));
+            }
+        }
+        None
+    }
+
+    /// Starts a leadership confirmation under the id `next`, and advances `next`. `None` if the kernel refuses.
+    pub(crate) fn confirm_leadership(&mut self, now: Instant, next: &mut ReadId) -> Option<ReadId> {
+        let id = *next;
+        self.replica.read(now, id).ok()?;
+        next.0 += 1;
+        Some(id)
     }
 
     /// Whether everything that this leader proposed is decided.
-    pub(crate) fn is_decided(&self) -> bool {
+    pub(crate) fn is_committed(&self) -> bool {
         self.proposed <= self.replica.commit_index()
     }
 
@@ -184,11 +220,39 @@ impl Group {
         std::mem::take(&mut self.parked)
     }
 
-    /// The next parked write whose time is up.
-    pub(crate) fn expired_parked(&mut self, now: Instant) -> Option<LocalWrite> {
-        let parked = self.parked.pop_front_if(|parked| parked.deadline <= now)?;
-        self.parked_bytes -= parked.payload.len();
-        Some(parked)
+    /// Responds to the requests whose deadline has passed, with what is known about their outcome.
+    pub(crate) fn expire(&mut self, now: Instant, is_reachable: impl Fn(NodeId) -> bool, effects: &mut Vec<Effect>) {
+        for ticket in self.proposals.expire(now) {
+            effects.push(Effect::Reply(ticket, Response::Unknown(Uncertainty::Timeout)));
+        }
+        for reader in self.reads.expire(now) {
+            effects.push(Effect::Reply(reader.ticket, Response::TimedOut));
+        }
+        while let Some(parked) = self.parked.pop_front_if(|parked| parked.deadline <= now) {
+            self.parked_bytes -= parked.payload.len();
+            effects.push(Effect::Reply(parked.ticket, Response::TimedOut));
+        }
+        // Without a quorum no leader can be elected, and a member that is shutting down should not wait for one.
+        let is_futile = !self.transfers.is_empty() && !self.replica.is_quorum(is_reachable);
+        for transfer in self.transfers.extract_if(.., |transfer| is_futile || transfer.deadline <= now) {
+            effects.push(Effect::Reply(transfer.ticket, Response::TimedOut));
+        }
+    }
+
+    /// Whether a turn may have work to do here. `version_max` is the cluster version that this node supports.
+    fn is_busy(&self, version_max: ClusterVersion) -> bool {
+        let is_electing = !matches!(self.replica.role(), Role::Leader | Role::Follower);
+        let may_raise_version = self.version < version_max && self.leading().is_some();
+        is_electing
+            || may_raise_version
+            || self.replica.is_writing()
+            || self.replica.has_ready()
+            || self.applied < self.handed
+            || !self.is_committed()
+            || !self.write_pace.is_at_rest()
+            || !self.read_pace.is_at_rest()
+            || !self.proposals.is_empty()
+            || self.has_waiters()
     }
 
     /// Whether anything here has a deadline of its own.
@@ -196,14 +260,8 @@ impl Group {
         !(self.parked.is_empty()
             && self.reads.is_empty()
             && self.transfers.is_empty()
-            && !self.leases.has_waiters()
             && self.outgoing.is_empty()
             && self.incoming.is_none())
-    }
-
-    /// Payload bytes that are decided and not yet applied.
-    pub(crate) fn backlog_bytes(&self) -> usize {
-        self.backlog_bytes
     }
 
     /// Whether so much is decided and not yet applied that more would only pile up in memory.
@@ -213,26 +271,27 @@ impl Group {
 
     /// Whether something waits for more to be applied: a request, a membership change, or room in the backlog.
     pub(crate) fn waits_for_apply(&self) -> bool {
-        let changes = || self.replica.role() == kernel::Role::LeaderElect || self.replica.membership().is_joint();
+        let changes = || self.replica.role() == Role::LeaderElect || self.replica.membership().is_joint();
         self.applied < self.handed
-            && (self.backlog_bytes > HEEDED_BACKLOG_BYTES
+            && (self.backlog_bytes > URGENT_BACKLOG_BYTES
                 || !self.reads.is_empty()
-                || self.leases.waits_for_apply()
                 || !self.transfers.is_empty()
                 || changes())
     }
 
-    /// The state machine moved on.
-    pub(crate) fn moved_to(&mut self, index: Index) {
+    /// The state machine has applied all entries up to `index`. Responds to the reads that waited for them.
+    pub(crate) fn on_applied(&mut self, index: Index, effects: &mut Vec<Effect>) {
         assert!(index <= self.handed, "applied {index} past handed {}", self.handed);
         self.applied = self.applied.max(index);
         while let Some((_, bytes)) = self.backlog.pop_front_if(|(last, _)| *last <= index) {
             self.backlog_bytes -= bytes;
         }
+        self.replica.applied(index);
+        effects.extend(self.reads.applied(index).into_iter().map(Reader::ready));
     }
 
     /// Turns decided entries into one `Apply`, and settles the proposals that waited for their slots.
-    pub(crate) fn apply(&mut self, committed: &mut Vec<Committed>, mark: kernel::Mark, effects: &mut Vec<Effect>) {
+    pub(crate) fn apply(&mut self, committed: &mut Vec<Committed>, mark: Mark, effects: &mut Vec<Effect>) {
         let mut commands = Vec::with_capacity(committed.iter().map(|committed| committed.entries.len()).sum());
         let mut bytes = 0;
         let entries =
@@ -269,37 +328,40 @@ impl Group {
     }
 
     /// A snapshot became the state. What became of proposals below its end is not known here.
-    pub(crate) fn installed(&mut self, index: Index, effects: &mut Vec<Effect>) {
+    pub(crate) fn on_installed(&mut self, now: Instant, ballot: Ballot, mark: Mark, effects: &mut Vec<Effect>) {
+        let index = mark.position.index;
         assert!(index > self.handed, "a snapshot at {index} over a state at {}", self.handed);
         self.applied = index;
         self.handed = index;
         for ticket in self.proposals.drain_through(index) {
             effects.push(Effect::Reply(ticket, Response::Unknown(Uncertainty::LeaderFailed)));
         }
+        self.replica.snapshot_installed(now, ballot, mark);
+        effects.extend(self.reads.applied(index).into_iter().map(Reader::ready));
     }
 
     /// Whether proposals belong here: the replica leads, or is about to.
     pub(crate) fn leads(&self) -> bool {
-        matches!(self.replica.role(), kernel::Role::Leader | kernel::Role::LeaderElect)
+        matches!(self.replica.role(), Role::Leader | Role::LeaderElect)
     }
 
     /// The ballot this replica leads in, once its epoch start is applied.
     pub(crate) fn leading(&self) -> Option<Ballot> {
-        (self.replica.role() == kernel::Role::Leader).then(|| self.replica.ballot())
+        (self.replica.role() == Role::Leader).then(|| self.replica.ballot())
     }
 
     /// The node that leads, if it is another one than `me`.
     pub(crate) fn remote_leader(&self, me: NodeId) -> Option<NodeId> {
         self.replica.leader().filter(|leader| *leader != me)
     }
-}
 
-/// The answer "surely not done" with the kernel's reason.
-pub(crate) fn refused(reply: ReplyTo, why: kernel::Refusal) -> Effect {
-    match reply {
-        ReplyTo::Local(ticket) => Effect::Reply(ticket, Response::Refused(why)),
-        ReplyTo::Remote(node, id) => {
-            Effect::Send(node, PeerMessage::ForwardReply { id, answer: ForwardAnswer::Refused(why) })
-        }
+    /// Panics if an invariant is violated.
+    fn check(&self) {
+        self.replica.check();
+        assert!(self.applied <= self.handed, "applied {} past handed {}", self.applied, self.handed);
+        assert!(self.id != GroupId::META || !self.replica.is_quiesced(), "group 0 is quiesced");
+        assert_eq!(self.queue_bytes, self.queue.iter().map(|write| write.payload.len()).sum(), "queued bytes");
+        assert_eq!(self.parked_bytes, self.parked.iter().map(|write| write.payload.len()).sum(), "parked bytes");
+        assert_eq!(self.backlog_bytes, self.backlog.iter().map(|(_, bytes)| bytes).sum(), "unapplied bytes");
     }
 }

@@ -22,7 +22,7 @@ const MANY: usize = 8;
 
 /// How long rounds of a kind may be put off.
 #[derive(Debug)]
-struct Patience {
+struct Limits {
     /// The pause after a round that carried many requests, at most.
     pause_max: Duration,
     /// Whether that pause grows with what the round carried, and ends when enough have come.
@@ -31,15 +31,15 @@ struct Patience {
     wait_max: Duration,
 }
 
-const WRITES: Patience =
-    Patience { pause_max: Duration::from_millis(2), gathers: true, wait_max: Duration::from_millis(2) };
-const READS: Patience =
-    Patience { pause_max: Duration::from_millis(1), gathers: false, wait_max: Duration::from_millis(1) };
+const WRITES: Limits =
+    Limits { pause_max: Duration::from_millis(2), gathers: true, wait_max: Duration::from_millis(2) };
+const READS: Limits =
+    Limits { pause_max: Duration::from_millis(1), gathers: false, wait_max: Duration::from_millis(1) };
 
 /// The pace of one kind of round in one group.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    patience: &'static Patience,
+    limits: &'static Limits,
     /// When the last round started, and what it carried.
     started: Instant,
     carried: usize,
@@ -63,10 +63,10 @@ impl Pace {
         Self::new(&READS)
     }
 
-    fn new(patience: &'static Patience) -> Self {
+    fn new(limits: &'static Limits) -> Self {
         let start = Instant::default();
         let finished = Some(start);
-        Self { patience, started: start, carried: 0, finished, expected: 0, waiting_since: None, waiting: 0 }
+        Self { limits, started: start, carried: 0, finished, expected: 0, waiting_since: None, waiting: 0 }
     }
 
     /// A request waits for the next round.
@@ -92,7 +92,7 @@ impl Pace {
     pub(crate) fn due(&self) -> Option<Instant> {
         let since = self.waiting_since?;
         Some(match self.finished {
-            None => since + self.patience.wait_max,
+            None => since + self.limits.wait_max,
             Some(finished) if self.carried > MANY && !self.is_enough() => finished + self.pause(finished),
             Some(_) => since,
         })
@@ -100,13 +100,13 @@ impl Pace {
 
     /// Whether nearly all expected requests (seven eighths) wait.
     fn is_enough(&self) -> bool {
-        self.patience.gathers && self.waiting >= self.expected - self.expected / 8
+        self.limits.gathers && self.waiting >= self.expected - self.expected / 8
     }
 
     fn pause(&self, finished: Instant) -> Duration {
-        let took = finished.since(self.started).min(self.patience.pause_max);
-        let times = if self.patience.gathers { u32::try_from(self.carried / MANY).unwrap_or(u32::MAX) } else { 1 };
-        took.saturating_mul(times).min(self.patience.pause_max)
+        let took = finished.since(self.started).min(self.limits.pause_max);
+        let times = if self.limits.gathers { u32::try_from(self.carried / MANY).unwrap_or(u32::MAX) } else { 1 };
+        took.saturating_mul(times).min(self.limits.pause_max)
     }
 
     /// A round starts now with this many requests.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use base::{Ballot, Index, Instant};
 
-use crate::protocol::event::Ticket;
+use crate::protocol::Ticket;
 
 #[derive(Debug)]
 struct Pending {

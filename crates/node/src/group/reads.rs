@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use base::{Index, Instant};
 use kernel::ReadId;
 
-use crate::protocol::event::Ticket;
+use crate::protocol::{Effect, Response, Ticket};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader {
@@ -17,10 +17,17 @@ pub(crate) struct Reader {
     pub(crate) deadline: Instant,
 }
 
+impl Reader {
+    /// The response that lets the host read the local state.
+    pub(crate) fn ready(self) -> Effect {
+        Effect::Reply(self.ticket, Response::ReadReady)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     arrived: Vec<Reader>,
-    asked: BTreeMap<ReadId, Vec<Reader>>,
+    confirming: BTreeMap<ReadId, Vec<Reader>>,
     waiting: BTreeMap<Index, Vec<Reader>>,
 }
 
@@ -35,28 +42,28 @@ impl Reads {
     }
 
     /// Whether a confirmation is under way.
-    pub(crate) fn has_asked(&self) -> bool {
-        !self.asked.is_empty()
+    pub(crate) fn is_confirming(&self) -> bool {
+        !self.confirming.is_empty()
     }
 
     /// Whether any read is anywhere in here.
     pub(crate) fn is_empty(&self) -> bool {
-        self.arrived.is_empty() && self.asked.is_empty() && self.waiting.is_empty()
+        self.arrived.is_empty() && self.confirming.is_empty() && self.waiting.is_empty()
     }
 
     pub(crate) fn take_arrived(&mut self) -> Vec<Reader> {
         std::mem::take(&mut self.arrived)
     }
 
-    pub(crate) fn asked(&mut self, id: ReadId, readers: Vec<Reader>) {
-        let before = self.asked.insert(id, readers);
+    pub(crate) fn confirming(&mut self, id: ReadId, readers: Vec<Reader>) {
+        let before = self.confirming.insert(id, readers);
         assert!(before.is_none(), "read id {id:?} used twice");
     }
 
     /// Leadership is confirmed at an index. Returns the reads that may run now; the others wait until that index is
     /// applied.
     pub(crate) fn confirmed(&mut self, id: ReadId, at: Index, applied: Index) -> Vec<Reader> {
-        let readers = self.asked.remove(&id).unwrap_or_default();
+        let readers = self.confirming.remove(&id).unwrap_or_default();
         if at <= applied {
             return readers;
         }
@@ -66,7 +73,7 @@ impl Reads {
 
     /// Leadership was not confirmed: the reads will be asked for again.
     pub(crate) fn failed(&mut self, id: ReadId) {
-        self.arrived.extend(self.asked.remove(&id).unwrap_or_default());
+        self.arrived.extend(self.confirming.remove(&id).unwrap_or_default());
     }
 
     /// The state moved to `applied`. Returns the reads that may run now.
@@ -85,9 +92,9 @@ impl Reads {
             expired.extend(readers.extract_if(.., |reader| reader.deadline <= now));
         };
         take(&mut self.arrived);
-        self.asked.values_mut().for_each(&mut take);
+        self.confirming.values_mut().for_each(&mut take);
         self.waiting.values_mut().for_each(&mut take);
-        self.asked.retain(|_, readers| !readers.is_empty());
+        self.confirming.retain(|_, readers| !readers.is_empty());
         self.waiting.retain(|_, readers| !readers.is_empty());
         expired
     }
@@ -108,8 +115,8 @@ mod tests {
     #[test]
     fn a_read_waits_until_the_confirmed_index_is_applied() {
         let mut reads = Reads::default();
-        reads.asked(ReadId(1), vec![reader(1)]);
-        reads.asked(ReadId(2), vec![reader(2)]);
+        reads.confirming(ReadId(1), vec![reader(1)]);
+        reads.confirming(ReadId(2), vec![reader(2)]);
         assert!(reads.confirmed(ReadId(1), Index(7), Index(6)).is_empty());
         assert_eq!(tickets(reads.confirmed(ReadId(2), Index(6), Index(6))), [2]);
         assert!(reads.applied(Index(6)).is_empty());
@@ -120,7 +127,7 @@ mod tests {
     #[test]
     fn a_failed_confirmation_is_asked_again_and_a_late_one_confirms_nothing() {
         let mut reads = Reads::default();
-        reads.asked(ReadId(1), vec![reader(1)]);
+        reads.confirming(ReadId(1), vec![reader(1)]);
         reads.failed(ReadId(1));
         assert!(reads.confirmed(ReadId(1), Index(0), Index(9)).is_empty());
         assert_eq!(tickets(reads.take_arrived()), [1]);
@@ -130,8 +137,8 @@ mod tests {
     fn a_read_expires_wherever_it_is() {
         let mut reads = Reads::default();
         reads.arrive(reader(1));
-        reads.asked(ReadId(1), vec![reader(2)]);
-        reads.asked(ReadId(2), vec![reader(3)]);
+        reads.confirming(ReadId(1), vec![reader(2)]);
+        reads.confirming(ReadId(2), vec![reader(3)]);
         reads.confirmed(ReadId(2), Index(5), Index(0));
         assert!(reads.expire(Instant(99)).is_empty());
         let mut all = tickets(reads.expire(Instant(100)));

@@ -11,16 +11,16 @@ use base::{Ballot, Instant, NodeId, ReplicaId, limits};
 use bytes::Bytes;
 use kernel::Mark;
 
-use crate::protocol::event::SnapshotId;
+use crate::protocol::SnapshotId;
 
 /// Chunks sent and not acknowledged.
 const WINDOW: usize = 4;
 /// Most bytes that may be sent in one go: a fifth of a second's worth.
 const ALLOWANCE_MAX: i64 = limits::SNAPSHOT_BYTES_PER_SECOND as i64 / 5;
 /// Silence after which unacknowledged chunks are sent again.
-const REPEAT_AFTER: Duration = Duration::from_secs(2);
+const RESEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Silence after which the sender gives up; the leader then starts a new snapshot if it is still needed.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A snapshot this node sends.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Outgoing {
     next_sequence: u64,
     reading: bool,
     read_all: bool,
-    heard: Instant,
+    last_received: Instant,
     sent: Instant,
     /// Bytes that may be read now; what is spent too much is missing from the next turn.
     allowance: i64,
@@ -44,7 +44,7 @@ pub(crate) struct Outgoing {
 
 /// What the sender should do next.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum SendAction {
     Nothing,
     /// Read one more chunk.
     Read,
@@ -53,7 +53,7 @@ pub(crate) enum Action {
     /// The receiver has all chunks: the view may be released. Whether the snapshot gets installed is not known yet.
     Close,
     /// The receiver has not answered for too long.
-    GiveUp,
+    Abort,
 }
 
 impl Outgoing {
@@ -67,28 +67,28 @@ impl Outgoing {
             next_sequence: 0,
             reading: false,
             read_all: false,
-            heard: now,
+            last_received: now,
             sent: now,
             allowance: ALLOWANCE_MAX,
             raised: now,
         }
     }
 
-    pub(crate) fn opened(&mut self, mark: Mark) -> Action {
+    pub(crate) fn opened(&mut self, mark: Mark) -> SendAction {
         self.mark = Some(mark);
         self.want_more()
     }
 
-    fn want_more(&mut self) -> Action {
+    fn want_more(&mut self) -> SendAction {
         if self.mark.is_none() || self.reading || self.read_all || self.unacked.len() >= WINDOW || self.allowance <= 0 {
-            return Action::Nothing;
+            return SendAction::Nothing;
         }
         self.reading = true;
-        Action::Read
+        SendAction::Read
     }
 
     /// A chunk was read: what to send, and whether to read on.
-    pub(crate) fn chunk(&mut self, chunk: Bytes, last: bool, now: Instant) -> (u64, Action) {
+    pub(crate) fn chunk(&mut self, chunk: Bytes, last: bool, now: Instant) -> (u64, SendAction) {
         assert!(self.reading, "a chunk nobody asked for");
         self.reading = false;
         self.read_all = last;
@@ -101,31 +101,31 @@ impl Outgoing {
     }
 
     /// The receiver has everything below `next`.
-    pub(crate) fn acked(&mut self, next: u64, now: Instant) -> Action {
+    pub(crate) fn acked(&mut self, next: u64, now: Instant) -> SendAction {
         if next > self.next_sequence {
-            return Action::GiveUp; // It answers to something we never sent.
+            return SendAction::Abort; // It answers to something we never sent.
         }
-        self.heard = now;
+        self.last_received = now;
         let before = self.unacked.len();
         while self.unacked.front().is_some_and(|(sequence, ..)| *sequence < next) {
             self.unacked.pop_front();
         }
         if self.read_all && before > 0 && self.unacked.is_empty() {
-            return Action::Close;
+            return SendAction::Close;
         }
         self.want_more()
     }
 
-    pub(crate) fn tick(&mut self, now: Instant) -> Action {
-        if now.since(self.heard) >= GIVE_UP_AFTER {
-            return Action::GiveUp;
+    pub(crate) fn tick(&mut self, now: Instant) -> SendAction {
+        if now.since(self.last_received) >= SILENCE_TIMEOUT {
+            return SendAction::Abort;
         }
         let earned = now.since(self.raised).as_micros() * u128::from(limits::SNAPSHOT_BYTES_PER_SECOND) / 1_000_000;
         self.allowance = self.allowance.saturating_add(i64::try_from(earned).unwrap_or(i64::MAX)).min(ALLOWANCE_MAX);
         self.raised = now;
-        if !self.unacked.is_empty() && now.since(self.sent) >= REPEAT_AFTER {
+        if !self.unacked.is_empty() && now.since(self.sent) >= RESEND_TIMEOUT {
             self.sent = now;
-            return Action::Send(self.unacked.iter().cloned().collect());
+            return SendAction::Send(self.unacked.iter().cloned().collect());
         }
         self.want_more()
     }
@@ -144,17 +144,17 @@ pub(crate) struct Incoming {
     stored: u64,
     last: Option<u64>,
     pub(crate) installing: bool,
-    heard: Instant,
+    last_received: Instant,
 }
 
 impl Incoming {
     pub(crate) fn new(id: SnapshotId, from: NodeId, ballot: Ballot, mark: Mark, now: Instant) -> Self {
-        Self { id, from, ballot, mark, handed: 0, stored: 0, last: None, installing: false, heard: now }
+        Self { id, from, ballot, mark, handed: 0, stored: 0, last: None, installing: false, last_received: now }
     }
 
     /// Whether the chunk is the one to store now; a repeated or early one is not.
     pub(crate) fn accept(&mut self, sequence: u64, last: bool, now: Instant) -> bool {
-        self.heard = now;
+        self.last_received = now;
         if sequence != self.handed || self.last.is_some() {
             return false;
         }
@@ -180,8 +180,8 @@ impl Incoming {
     }
 
     /// The sender went silent before the end.
-    pub(crate) fn abandoned(&self, now: Instant) -> bool {
-        !self.installing && now.since(self.heard) >= GIVE_UP_AFTER
+    pub(crate) fn is_abandoned(&self, now: Instant) -> bool {
+        !self.installing && now.since(self.last_received) >= SILENCE_TIMEOUT
     }
 }
 
@@ -193,7 +193,7 @@ mod tests {
 
     fn outgoing() -> Outgoing {
         let mut outgoing = Outgoing::new(SnapshotId(1), ReplicaId(2), NodeId(2), Instant(0));
-        assert_eq!(outgoing.opened(Mark::default()), Action::Read);
+        assert_eq!(outgoing.opened(Mark::default()), SendAction::Read);
         outgoing
     }
 
@@ -203,41 +203,41 @@ mod tests {
         for sequence in 0..WINDOW as u64 {
             let (number, action) = outgoing.chunk(CHUNK, false, Instant(0));
             assert_eq!(number, sequence);
-            assert_eq!(action, if sequence + 1 < WINDOW as u64 { Action::Read } else { Action::Nothing });
+            assert_eq!(action, if sequence + 1 < WINDOW as u64 { SendAction::Read } else { SendAction::Nothing });
         }
-        assert_eq!(outgoing.acked(1, Instant(1)), Action::Read);
-        assert_eq!(outgoing.acked(99, Instant(1)), Action::GiveUp);
+        assert_eq!(outgoing.acked(1, Instant(1)), SendAction::Read);
+        assert_eq!(outgoing.acked(99, Instant(1)), SendAction::Abort);
     }
 
     #[test]
     fn the_rate_is_limited() {
         let mut outgoing = outgoing();
         let chunk = Bytes::from(vec![0; ALLOWANCE_MAX as usize / 2 + 1]);
-        assert_eq!(outgoing.chunk(chunk.clone(), false, Instant(0)).1, Action::Read);
-        assert_eq!(outgoing.chunk(chunk, false, Instant(0)).1, Action::Nothing, "the allowance is spent");
-        assert_eq!(outgoing.acked(2, Instant(0)), Action::Nothing);
-        assert_eq!(outgoing.tick(Instant(0) + Duration::from_millis(100)), Action::Read);
+        assert_eq!(outgoing.chunk(chunk.clone(), false, Instant(0)).1, SendAction::Read);
+        assert_eq!(outgoing.chunk(chunk, false, Instant(0)).1, SendAction::Nothing, "the allowance is spent");
+        assert_eq!(outgoing.acked(2, Instant(0)), SendAction::Nothing);
+        assert_eq!(outgoing.tick(Instant(0) + Duration::from_millis(100)), SendAction::Read);
     }
 
     #[test]
     fn the_view_goes_once_everything_is_acknowledged() {
         let mut outgoing = outgoing();
         outgoing.chunk(CHUNK, true, Instant(0));
-        assert_eq!(outgoing.acked(1, Instant(1)), Action::Close);
-        assert_eq!(outgoing.acked(1, Instant(2)), Action::Nothing);
+        assert_eq!(outgoing.acked(1, Instant(1)), SendAction::Close);
+        assert_eq!(outgoing.acked(1, Instant(2)), SendAction::Nothing);
     }
 
     #[test]
     fn silence_repeats_and_then_gives_up() {
         let mut outgoing = outgoing();
         outgoing.chunk(CHUNK, true, Instant(0));
-        assert_eq!(outgoing.tick(Instant(0) + REPEAT_AFTER), Action::Send(vec![(0, CHUNK, true)]));
+        assert_eq!(outgoing.tick(Instant(0) + RESEND_TIMEOUT), SendAction::Send(vec![(0, CHUNK, true)]));
         assert_eq!(
-            outgoing.tick(Instant(1) + REPEAT_AFTER),
-            Action::Nothing,
+            outgoing.tick(Instant(1) + RESEND_TIMEOUT),
+            SendAction::Nothing,
             "read to the end and sent again just now"
         );
-        assert_eq!(outgoing.tick(Instant(0) + GIVE_UP_AFTER), Action::GiveUp);
+        assert_eq!(outgoing.tick(Instant(0) + SILENCE_TIMEOUT), SendAction::Abort);
     }
 
     #[test]

@@ -1,14 +1,46 @@
-//! Leases: the leader's clock decides when one is over, the log ends it.
+//! The state of leases: the leader's timers decide when a lease has expired, and a log entry then deletes it.
 //!
-//! - `clock`: how much time each lease has left.
-//! - `rounds`: renewals, questions and expiries, batched behind one confirmation of leadership at a time.
-//! - `handlers`: what the node does on events about leases, and at the end of a turn.
-//! - `spread`: leases with keys in several partitions.
+//! - `timers`: the remaining time of each lease.
+//! - `rounds`: renewals, queries and expiries, batched behind one leadership confirmation at a time.
 //!
-//! All leases are those of group 0, and its leader has the clock.
+//! All leases belong to group 0. `requests::leases` drives this module, and `partitioned::lease_copies` handles leases
+//! with keys in several partitions.
 
-pub(crate) mod rounds;
+mod planted;
+mod rounds;
 mod timers;
 
-pub(crate) use rounds::{Ask, Leases};
-pub use timers::{LeaseTimes, lease_ttl_min_s};
+use base::{Instant, LeaseId};
+use kernel::Refusal;
+
+use crate::protocol::{LeaseAsk, LeaseReply, PeerMessage, ReplyTo, Response};
+use crate::turn::Turn;
+pub(crate) use rounds::{FinishedRound, Leases, checkpoint, expiry};
+pub use timers::lease_ttl_min_s;
+
+/// A lease request that waits for its response.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaseRequest {
+    pub(crate) reply: ReplyTo,
+    pub(crate) lease: LeaseId,
+    pub(crate) kind: LeaseAsk,
+    pub(crate) deadline: Instant,
+}
+
+impl LeaseRequest {
+    /// Sends the response to the client, or to the node that forwarded the request.
+    pub(crate) fn respond(self, turn: &mut Turn, answer: LeaseReply) {
+        let ticket = match self.reply {
+            ReplyTo::Local(ticket) => ticket,
+            ReplyTo::Remote(node, id) => return turn.send(node, PeerMessage::LeaseReply { id, answer }),
+        };
+        let response = match answer {
+            LeaseReply::Times(times) => Response::Lease(Some(times)),
+            LeaseReply::NotFound => Response::Lease(None),
+            LeaseReply::Refused(refusal) => Response::Refused(refusal),
+            // A correct leader sends this only for `EnsureCopy`, and `lease_copies` handles that case.
+            LeaseReply::Noted(_) => Response::Refused(Refusal::NotReady),
+        };
+        turn.reply(ticket, response);
+    }
+}

@@ -15,52 +15,42 @@ use bytes::Bytes;
 use kernel::ReadId;
 use mvcc::{Command, LeaseCheckpoint, LeaseExpire, LeaseInstance};
 
-use super::timers::{LeaseClock, Renewal};
-use crate::protocol::effect::ReplyTo;
-use crate::protocol::event::LeaseAsk;
-use crate::protocol::wire::LeaseReply;
-
-/// A renewal or a question under way.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ask {
-    pub(crate) reply: ReplyTo,
-    pub(crate) lease: LeaseId,
-    pub(crate) ask: LeaseAsk,
-    pub(crate) deadline: Instant,
-}
+use super::LeaseRequest;
+use super::timers::{LeaseTimers, Renewal};
+use crate::protocol::{LeaseAsk, LeaseReply};
 
 /// A confirmation of leadership under way.
 #[derive(Debug)]
 struct Round {
     read: ReadId,
-    asked: Instant,
-    asks: Vec<Ask>,
+    started: Instant,
+    requests: Vec<LeaseRequest>,
     /// Confirmed, once this is applied.
     at: Option<Index>,
 }
 
 /// What a round has brought.
 #[derive(Debug, Default)]
-pub(crate) struct Finished {
-    pub(crate) answers: Vec<(Ask, LeaseReply)>,
+pub(crate) struct FinishedRound {
+    pub(crate) replies: Vec<(LeaseRequest, LeaseReply)>,
     /// Questions about partitions, which may be answered now.
-    pub(crate) spread: Vec<Ask>,
+    pub(crate) about_copies: Vec<LeaseRequest>,
     /// Leases whose end is to be proposed, by entry.
-    pub(crate) over: Vec<Vec<LeaseInstance>>,
+    pub(crate) expired: Vec<Vec<LeaseInstance>>,
 }
 
 /// One group's leases on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    clock: LeaseClock,
+    pub(super) timers: LeaseTimers,
     /// The leadership of this node that the clock runs for.
     ballot: Option<Ballot>,
-    arrived: Vec<Ask>,
+    arrived: Vec<LeaseRequest>,
     /// Requests for which no leader is known; retried regularly.
-    parked: Vec<Ask>,
+    parked: Vec<LeaseRequest>,
     round: Option<Round>,
     /// Requests about leases that an unapplied entry concerns; retried when more is applied.
-    held: Vec<Ask>,
+    held: Vec<LeaseRequest>,
     /// Entries that end leases, proposed here and not applied.
     ending: VecDeque<(Index, Vec<LeaseInstance>)>,
     /// The last entry with checkpoints, if it is not applied.
@@ -70,26 +60,26 @@ pub(crate) struct Leases {
 }
 
 /// Pause before a refused proposal is tried again.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 impl Leases {
     /// The table as it stands in the state machine.
     pub(crate) fn load(&mut self, now: Instant, leases: Vec<mvcc::Lease>) {
         self.lead(now, None);
-        self.clock.load(now, leases);
+        self.timers.load(now, leases);
     }
 
     /// Changes made by apply. They come before [`Self::applied`] for the same entries.
     pub(crate) fn change(&mut self, now: Instant, changes: Vec<mvcc::LeaseChange>) {
         for change in changes {
-            self.clock.change(now, change);
+            self.timers.change(now, change);
         }
     }
 
     /// The state machine moved on.
     pub(crate) fn applied(&mut self, index: Index) {
         while let Some((_, leases)) = self.ending.pop_front_if(|(at, _)| *at <= index) {
-            self.clock.settle(&leases);
+            self.timers.settle(&leases);
         }
         self.writing = self.writing.filter(|at| *at > index);
         self.arrived.append(&mut self.held);
@@ -101,35 +91,35 @@ impl Leases {
             return;
         }
         if self.ballot.take().is_some() {
-            self.clock.demote(now);
+            self.timers.demote(now);
             self.ending.clear();
             self.writing = None;
             self.arrived.append(&mut self.held);
-            self.arrived.extend(self.round.take().into_iter().flat_map(|round| round.asks));
+            self.arrived.extend(self.round.take().into_iter().flat_map(|round| round.requests));
         }
         if ballot.is_some() {
-            self.clock.promote(now);
+            self.timers.promote(now);
             self.ballot = ballot;
         }
     }
 
     /// Takes an ask in; false if there are too many.
-    pub(crate) fn arrive(&mut self, ask: Ask) -> bool {
-        let room = self.arrived.len() + self.held.len() + self.parked.len() < LEASE_ASKS_MAX;
-        if room {
-            self.arrived.push(ask);
+    pub(crate) fn arrive(&mut self, request: LeaseRequest) -> bool {
+        let has_capacity = self.arrived.len() + self.held.len() + self.parked.len() < LEASE_ASKS_MAX;
+        if has_capacity {
+            self.arrived.push(request);
         }
-        room
+        has_capacity
     }
 
     /// Takes back requests that were taken in before, for whoever leads now.
-    pub(crate) fn resume(&mut self, asks: Vec<Ask>) {
-        self.arrived.extend(asks);
+    pub(crate) fn resume(&mut self, requests: Vec<LeaseRequest>) {
+        self.arrived.extend(requests);
     }
 
     /// Keeps a request until parked requests are retried.
-    pub(crate) fn park(&mut self, ask: Ask) {
-        self.parked.push(ask);
+    pub(crate) fn park(&mut self, request: LeaseRequest) {
+        self.parked.push(request);
     }
 
     /// Retries all parked requests.
@@ -143,7 +133,7 @@ impl Leases {
     }
 
     /// Takes the requests that wait for a leader.
-    pub(crate) fn take_arrived(&mut self) -> Vec<Ask> {
+    pub(crate) fn take_arrived(&mut self) -> Vec<LeaseRequest> {
         std::mem::take(&mut self.arrived)
     }
 
@@ -154,7 +144,7 @@ impl Leases {
     /// Whether any request waits for an answer.
     pub(crate) fn has_waiters(&self) -> bool {
         let kept = self.has_arrived() || !self.held.is_empty() || !self.parked.is_empty();
-        kept || self.round.as_ref().is_some_and(|round| !round.asks.is_empty())
+        kept || self.round.as_ref().is_some_and(|round| !round.requests.is_empty())
     }
 
     /// Whether something here goes on when more is applied.
@@ -164,25 +154,25 @@ impl Leases {
 
     /// When the clock wants to be looked at.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let retry = (self.ballot.is_some() && self.clock.has_due()).then_some(self.retry_at);
-        self.clock.next_tick().into_iter().chain(retry).min()
+        let retry = (self.ballot.is_some() && self.timers.has_due()).then_some(self.retry_at);
+        self.timers.next_tick().into_iter().chain(retry).min()
     }
 
     /// Finds what ran out.
     pub(crate) fn tick(&mut self, now: Instant) {
-        self.clock.tick(now);
+        self.timers.tick(now);
     }
 
     /// Whether a confirmation of leadership is to be asked for.
     pub(crate) fn wants_round(&self, now: Instant) -> bool {
-        let may_end = self.clock.has_due() && self.ending.len() < LEASE_BATCHES_MAX && now >= self.retry_at;
+        let may_end = self.timers.has_due() && self.ending.len() < LEASE_BATCHES_MAX && now >= self.retry_at;
         self.ballot.is_some() && self.round.is_none() && (self.has_arrived() || may_end)
     }
 
     /// A confirmation was asked for, now.
-    pub(crate) fn asked(&mut self, now: Instant, read: ReadId) {
+    pub(crate) fn start_round(&mut self, now: Instant, read: ReadId) {
         assert!(self.round.is_none(), "two confirmations under way");
-        self.round = Some(Round { read, asked: now, asks: self.take_arrived(), at: None });
+        self.round = Some(Round { read, started: now, requests: self.take_arrived(), at: None });
     }
 
     /// The kernel's word about a confirmation; false if it is not ours.
@@ -192,101 +182,98 @@ impl Leases {
         }
         match (at, &mut self.round) {
             (Some(at), Some(round)) => round.at = Some(at),
-            _ => self.arrived.extend(self.round.take().into_iter().flat_map(|round| round.asks)),
+            _ => self.arrived.extend(self.round.take().into_iter().flat_map(|round| round.requests)),
         }
         true
     }
 
     /// Ends the round if it is confirmed and applied: the answers, and the commands to propose now.
-    pub(crate) fn finish_round(&mut self, now: Instant, applied: Index) -> Finished {
+    pub(crate) fn finish_round(&mut self, now: Instant, applied: Index) -> FinishedRound {
         let done = self.round.take_if(|round| round.at.is_some_and(|at| at <= applied));
         let Some(round) = done.filter(|_| self.ballot.is_some()) else { return Default::default() };
-        let mut finished = Finished::default();
-        for ask in round.asks {
-            match ask.ask {
-                LeaseAsk::TimeToLive => finished.answers.push((ask, self.look(now, ask.lease))),
-                LeaseAsk::KeepAlive => match self.clock.renew(now, ask.lease) {
-                    Renewal::Renewed(times) => finished.answers.push((ask, LeaseReply::Times(times))),
-                    Renewal::NotFound => finished.answers.push((ask, LeaseReply::NotFound)),
-                    Renewal::Wait => self.held.push(ask),
+        let mut finished = FinishedRound::default();
+        for request in round.requests {
+            match request.kind {
+                LeaseAsk::TimeToLive => finished.replies.push((request, self.time_to_live(now, request.lease))),
+                LeaseAsk::KeepAlive => match self.timers.renew(now, request.lease) {
+                    Renewal::Renewed(times) => finished.replies.push((request, LeaseReply::Times(times))),
+                    Renewal::NotFound => finished.replies.push((request, LeaseReply::NotFound)),
+                    Renewal::Wait => self.held.push(request),
                 },
-                LeaseAsk::EnsureCopy { .. } | LeaseAsk::WaitUntilEnded => finished.spread.push(ask),
+                LeaseAsk::EnsureCopy { .. } | LeaseAsk::WaitUntilEnded => finished.about_copies.push(request),
             }
         }
-        let until = if planted(Defect::OldConfirmation) { now } else { round.asked };
+        let until = if planted(Defect::OldConfirmation) { now } else { round.started };
         // After the renewals: what they saved is not due any more.
         let leases_max = Threshold::LeasesPerExpiry.get();
-        finished.over = (self.ending.len()..LEASE_BATCHES_MAX)
-            .map(|_| self.clock.take_due(until, leases_max))
+        finished.expired = (self.ending.len()..LEASE_BATCHES_MAX)
+            .map(|_| self.timers.take_due(until, leases_max))
             .take_while(|batch| !batch.is_empty())
             .collect();
-        Threshold::LeasesPerExpiry.record(finished.over.len() > 1);
+        Threshold::LeasesPerExpiry.record(finished.expired.len() > 1);
         finished
     }
 
     /// What a lease has left.
-    pub(crate) fn look(&self, now: Instant, lease: LeaseId) -> LeaseReply {
-        self.clock.look(now, lease).map_or(LeaseReply::NotFound, LeaseReply::Times)
+    pub(crate) fn time_to_live(&self, now: Instant, lease: LeaseId) -> LeaseReply {
+        self.timers.times(now, lease).map_or(LeaseReply::NotFound, LeaseReply::Times)
     }
 
     /// Which grant of its id a lease is, unless it is over.
     pub(crate) fn instance(&self, lease: LeaseId) -> Option<u64> {
-        self.clock.instance(lease)
+        self.timers.instance(lease)
     }
 
     /// The end of these leases is in the log, or could not be proposed.
-    pub(crate) fn ending(&mut self, now: Instant, leases: Vec<LeaseInstance>, index: Option<Index>) {
+    pub(crate) fn expiry_proposed(&mut self, now: Instant, leases: Vec<LeaseInstance>, index: Option<Index>) {
         match index {
             Some(index) => self.ending.push_back((index, leases)),
             None => {
-                self.clock.settle(&leases);
-                self.retry_at = now + RETRY;
+                self.timers.settle(&leases);
+                self.retry_at = now + RETRY_BACKOFF;
             }
         }
     }
 
     /// Times to be written down now.
     pub(crate) fn take_checkpoints(&mut self, now: Instant) -> Vec<(LeaseInstance, i64)> {
-        if self.writing.is_some() || now < self.retry_at || !self.clock.wants_checkpoints(now) {
+        if self.writing.is_some() || now < self.retry_at || !self.timers.wants_checkpoints(now) {
             return Vec::new();
         }
-        self.clock.take_checkpoints(now, LEASE_BATCH_MAX)
+        self.timers.take_checkpoints(now, LEASE_BATCH_MAX)
     }
 
     /// The checkpoints are in the log at `index`, or could not be proposed. Then they are tried again later, and the
     /// renewals that wait for them start over.
-    pub(crate) fn writing(&mut self, now: Instant, leases: &[(LeaseInstance, i64)], index: Option<Index>) {
+    pub(crate) fn checkpoints_proposed(&mut self, now: Instant, leases: &[(LeaseInstance, i64)], index: Option<Index>) {
         self.writing = index;
         if index.is_none() {
-            self.clock.not_written(leases);
-            self.retry_at = now + RETRY;
+            self.timers.not_written(leases);
+            self.retry_at = now + RETRY_BACKOFF;
             self.arrived.append(&mut self.held);
         }
     }
 
     /// Removes and returns the asks whose time is up, wherever they are.
-    pub(crate) fn expire(&mut self, now: Instant) -> Vec<Ask> {
+    pub(crate) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
         let mut expired = Vec::new();
-        let asks = self.round.as_mut().map(|round| &mut round.asks);
-        for asks in [&mut self.arrived, &mut self.held, &mut self.parked].into_iter().chain(asks) {
-            expired.extend(asks.extract_if(.., |ask| ask.deadline <= now));
+        let requests = self.round.as_mut().map(|round| &mut round.requests);
+        for requests in [&mut self.arrived, &mut self.held, &mut self.parked].into_iter().chain(requests) {
+            expired.extend(requests.extract_if(.., |request| request.deadline <= now));
         }
         expired
     }
 
     /// When a lease's time is up by this node's clock.
     pub(crate) fn deadline(&self, lease: LeaseId) -> Option<Instant> {
-        self.clock.deadline_of(lease)
-    }
-
-    /// Leases that are over by this node's clock, whether it leads or not. Only for planted defects.
-    pub(crate) fn overdue_unconfirmed(&mut self, now: Instant) -> Vec<LeaseInstance> {
-        self.clock.take_due(now, LEASE_BATCH_MAX)
+        self.timers.deadline_of(lease)
     }
 
     /// Checks the invariants; panics with what is broken.
     pub(crate) fn check(&self) {
-        self.clock.check();
+        self.timers.check();
+        let is_idle = self.round.is_none() && self.held.is_empty() && self.ending.is_empty() && self.writing.is_none();
+        assert!(self.leads() || is_idle, "a lease round or proposal outlived its leadership");
     }
 }
 

@@ -15,12 +15,14 @@ use base::planted::{Defect, planted};
 use base::{Instant, LeaseId, Threshold};
 use mvcc::{Lease, LeaseChange, LeaseInstance};
 
+use crate::protocol::LeaseTimes;
+
 /// How often the queue is looked at: what runs out within this time ends together.
 const TICK: Duration = Duration::from_millis(100);
 
 /// A lease with what the clock knows about it.
 #[derive(Debug, Clone, Copy)]
-struct Timed {
+struct Timer {
     instance: u64,
     ttl_s: i64,
     /// Written down in the log; 0 if not.
@@ -31,16 +33,7 @@ struct Timed {
     queued: Instant,
     /// Its place in `checkpoints`, if it is there.
     checkpoint: Instant,
-    reign: u32,
-}
-
-/// What a lease has left.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeaseTimes {
-    /// Seconds it was granted for.
-    pub ttl_s: i64,
-    /// Whole seconds left; 0 if its time is up and its end on the way.
-    pub remaining_s: i64,
+    term: u32,
 }
 
 /// What became of a renewal.
@@ -56,8 +49,8 @@ pub(crate) enum Renewal {
 
 /// The leases of one group.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseClock {
-    leases: BTreeMap<LeaseId, Timed>,
+pub(crate) struct LeaseTimers {
+    leases: BTreeMap<LeaseId, Timer>,
     queue: BTreeSet<(Instant, LeaseId)>,
     /// With the deadline that passed.
     due: BTreeSet<(Instant, LeaseId)>,
@@ -69,13 +62,13 @@ pub(crate) struct LeaseClock {
     /// Renewed leases whose checkpoint must be cleared before anyone is told.
     clears: BTreeSet<LeaseId>,
     /// Numbers this node's leaderships from 1.
-    reign: u32,
+    term: u32,
     /// Since when this node leads, if it does.
     leads_since: Option<Instant>,
     ticked: Instant,
 }
 
-impl Timed {
+impl Timer {
     /// Seconds a new leader gives it.
     fn known_s(&self) -> i64 {
         if self.remaining_s > 0 { self.remaining_s } else { self.ttl_s }
@@ -83,9 +76,9 @@ impl Timed {
 }
 
 /// Takes the first of `places` that lies no later than `until`.
-fn pop_until(places: &mut BTreeSet<(Instant, LeaseId)>, until: Instant) -> Option<LeaseId> {
-    places.first().filter(|(at, _)| *at <= until)?;
-    places.pop_first().map(|(_, id)| id)
+fn pop_until(entries: &mut BTreeSet<(Instant, LeaseId)>, until: Instant) -> Option<LeaseId> {
+    entries.first().filter(|(at, _)| *at <= until)?;
+    entries.pop_first().map(|(_, id)| id)
 }
 
 fn seconds(count: i64) -> Duration {
@@ -97,18 +90,18 @@ fn seconds_up(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros().div_ceil(1_000_000)).unwrap_or(i64::MAX)
 }
 
-impl LeaseClock {
+impl LeaseTimers {
     /// The table as it stands in the state machine, in place of whatever was known.
     pub(crate) fn load(&mut self, now: Instant, leases: Vec<Lease>) {
-        *self = Self { reign: self.reign, ticked: now, ..Self::default() };
+        *self = Self { term: self.term, ticked: now, ..Self::default() };
         let open = leases.into_iter().filter(|lease| !lease.is_closing);
-        let timed = |lease: Lease| {
+        let timer = |lease: Lease| {
             let left = seconds(if lease.remaining_s > 0 { lease.remaining_s } else { lease.ttl_s });
             let Lease { instance, ttl_s, remaining_s, .. } = lease;
             let (queued, checkpoint) = (now + left, now + LEASE_CHECKPOINT_INTERVAL);
-            (lease.id, Timed { instance, ttl_s, remaining_s, deadline: queued, queued, checkpoint, reign: 0 })
+            (lease.id, Timer { instance, ttl_s, remaining_s, deadline: queued, queued, checkpoint, term: 0 })
         };
-        self.leases = open.map(timed).collect();
+        self.leases = open.map(timer).collect();
         self.queue = self.leases.iter().map(|(id, lease)| (lease.queued, *id)).collect();
         let long = self.leases.iter().filter(|(_, lease)| is_long(lease.ttl_s));
         self.checkpoints = long.map(|(id, lease)| (lease.checkpoint, *id)).collect();
@@ -118,11 +111,11 @@ impl LeaseClock {
     pub(crate) fn change(&mut self, now: Instant, change: LeaseChange) {
         match change {
             LeaseChange::Granted(Lease { id, instance, ttl_s, remaining_s, .. }) => {
-                let reign = if self.leads_since.is_some() { self.reign } else { 0 };
+                let term = if self.leads_since.is_some() { self.term } else { 0 };
                 let (queued, checkpoint) = (now + seconds(ttl_s), now + LEASE_CHECKPOINT_INTERVAL);
-                let timed = Timed { instance, ttl_s, remaining_s, deadline: queued, queued, checkpoint, reign };
-                if let Some(before) = self.leases.insert(id, timed) {
-                    self.take_out(id, before);
+                let timer = Timer { instance, ttl_s, remaining_s, deadline: queued, queued, checkpoint, term };
+                if let Some(before) = self.leases.insert(id, timer) {
+                    self.unschedule(id, before);
                 }
                 self.queue.insert((queued, id));
                 if is_long(ttl_s) {
@@ -148,12 +141,12 @@ impl LeaseClock {
 
     fn forget(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.remove(&id) {
-            self.take_out(id, lease);
+            self.unschedule(id, lease);
         }
     }
 
     /// Takes a lease that was as `lease` out of all places but the table.
-    fn take_out(&mut self, id: LeaseId, lease: Timed) {
+    fn unschedule(&mut self, id: LeaseId, lease: Timer) {
         let waited = self.queue.remove(&(lease.queued, id)) || self.expiring.remove(&id);
         if !waited {
             self.due.remove(&(lease.deadline, id));
@@ -166,7 +159,7 @@ impl LeaseClock {
     /// This node leads from now on: every lease has the time that was written down for it, or all of it.
     pub(crate) fn promote(&mut self, now: Instant) {
         assert!(self.leads_since.is_none(), "promoted twice");
-        self.reign += 1;
+        self.term += 1;
         self.leads_since = Some(now);
         self.ticked = now;
     }
@@ -193,9 +186,9 @@ impl LeaseClock {
         self.leases.get(&id).map(|lease| self.deadline(lease))
     }
 
-    fn deadline(&self, lease: &Timed) -> Instant {
+    fn deadline(&self, lease: &Timer) -> Instant {
         match self.leads_since {
-            Some(since) if lease.reign != self.reign && !planted(Defect::LeaseTimeKept) => {
+            Some(since) if lease.term != self.term && !planted(Defect::LeaseTimeKept) => {
                 since + seconds(lease.known_s())
             }
             _ => lease.deadline,
@@ -207,7 +200,7 @@ impl LeaseClock {
         let Some(deadline) = self.leases.get(&id).map(|lease| self.deadline(lease)) else { return };
         if self.leads_since.is_some() {
             let lease = self.leases.get_mut(&id).expect("found above");
-            (lease.deadline, lease.reign) = (deadline, self.reign);
+            (lease.deadline, lease.term) = (deadline, self.term);
         }
     }
 
@@ -280,10 +273,10 @@ impl LeaseClock {
             self.queue.insert((now, id));
             self.leases.get_mut(&id).expect("found above").queued = now;
         }
-        let reign = self.reign;
+        let term = self.term;
         let lease = self.leases.get_mut(&id).expect("found above");
         lease.deadline = now + seconds(lease.ttl_s);
-        lease.reign = reign;
+        lease.term = term;
         // What was written down is shorter than what the client is about to be told.
         if lease.remaining_s > 0 || self.checkpointing.contains(&id) {
             self.clears.insert(id);
@@ -293,7 +286,7 @@ impl LeaseClock {
     }
 
     /// What a lease has left.
-    pub(crate) fn look(&self, now: Instant, id: LeaseId) -> Option<LeaseTimes> {
+    pub(crate) fn times(&self, now: Instant, id: LeaseId) -> Option<LeaseTimes> {
         let lease = self.leases.get(&id)?;
         let left = self.deadline(lease).since(now).as_secs();
         Some(LeaseTimes { ttl_s: lease.ttl_s, remaining_s: i64::try_from(left).unwrap_or(i64::MAX) })
@@ -347,8 +340,8 @@ impl LeaseClock {
 
     /// Checks the invariant; panics with what is broken.
     pub(crate) fn check(&self) {
-        let places = self.queue.len() + self.due.len() + self.expiring.len();
-        assert_eq!(places, self.leases.len(), "leases and places of leases");
+        let entries = self.queue.len() + self.due.len() + self.expiring.len();
+        assert_eq!(entries, self.leases.len(), "leases and entries of leases");
         assert!(self.leads_since.is_some() || self.due.is_empty(), "a follower has leases due");
     }
 }

@@ -15,14 +15,14 @@ fn at(ms: u64) -> Instant {
     START + Duration::from_millis(ms)
 }
 
-fn leader() -> LeaseClock {
-    let mut clock = LeaseClock::default();
+fn leader() -> LeaseTimers {
+    let mut clock = LeaseTimers::default();
     clock.promote(START);
     clock
 }
 
 /// What is over at `ms`, with leadership confirmed.
-fn over(clock: &mut LeaseClock, ms: u64) -> Vec<i64> {
+fn over(clock: &mut LeaseTimers, ms: u64) -> Vec<i64> {
     clock.tick(at(ms));
     clock.check();
     clock.take_due(at(ms), usize::MAX).into_iter().map(|lease| lease.id.0).collect()
@@ -65,7 +65,7 @@ fn what_was_not_over_when_leadership_was_asked_for_waits_for_the_next_confirmati
 
 #[test]
 fn a_new_leader_gives_the_time_that_was_written_down_and_never_less() {
-    let mut clock = LeaseClock::default();
+    let mut clock = LeaseTimers::default();
     clock.change(at(0), granted(1, 1000));
     clock.change(at(0), granted(2, 1000));
     clock.change(at(400_000), LeaseChange::Checkpointed { id: LeaseId(1), remaining_s: 600 });
@@ -78,7 +78,7 @@ fn a_new_leader_gives_the_time_that_was_written_down_and_never_less() {
 
 #[test]
 fn a_leaders_own_note_does_not_shorten_its_clock() {
-    let mut clock = LeaseClock::default();
+    let mut clock = LeaseTimers::default();
     clock.change(at(0), granted(1, 1000));
     clock.promote(at(0));
     assert!(clock.take_checkpoints(at(299_000), 9).is_empty());
@@ -132,7 +132,7 @@ fn what_an_entry_left_over_is_due_again() {
 
 #[test]
 fn a_tick_looks_at_a_bounded_number_of_leases_and_comes_back_for_the_rest() {
-    let mut clock = LeaseClock::default();
+    let mut clock = LeaseTimers::default();
     let lease = |id| Lease { id: LeaseId(id), instance: 1, ttl_s: 5, ..Lease::default() };
     clock.load(at(0), (1..=20_000).map(lease).collect());
     // After its places in the queue are long past a node comes to lead: all of them are looked at, none is over.
@@ -154,7 +154,7 @@ fn a_tick_looks_at_a_bounded_number_of_leases_and_comes_back_for_the_rest() {
 
 #[test]
 fn a_lease_takes_little_memory() {
-    let bytes = size_of::<(LeaseId, Timed)>() + size_of::<(Instant, LeaseId)>();
+    let bytes = size_of::<(LeaseId, Timer)>() + size_of::<(Instant, LeaseId)>();
     assert!(bytes <= 88, "{bytes} bytes for each lease, without the slack of the maps");
 }
 
@@ -192,7 +192,7 @@ fn action() -> impl Strategy<Value = Action> {
 
 /// Two nodes with clocks of different rates, and the truth.
 struct World {
-    clocks: [LeaseClock; 2],
+    clocks: [LeaseTimers; 2],
     /// Millionths by which each clock is fast.
     rates: [i64; 2],
     leader: usize,
@@ -285,13 +285,13 @@ impl World {
                 self.act(&Action::ChangeLeader);
             }
         }
-        self.clocks.iter().for_each(LeaseClock::check);
+        self.clocks.iter().for_each(LeaseTimers::check);
     }
 }
 
 fn run(actions: &[Action], rates: [i64; 2]) -> Result<(), TestCaseError> {
     let mut world = World {
-        clocks: [leader(), LeaseClock::default()],
+        clocks: [leader(), LeaseTimers::default()],
         rates,
         leader: 0,
         true_us: 0,

@@ -1,62 +1,70 @@
-//! With several partitions all groups have the same members, and may be led by the same node: where group 0 is led, a
-//! write costs no way to the clock.
+//! All partitions have the members of group 0 and move their leadership to its leader, where a write needs no round
+//! trip for its revision.
 //!
-//! Invariant: nodes join and leave a partition only by the hand of the node that leads it and group 0, so the partition
-//! goes through the memberships of group 0 in their order, and a node that was removed never comes back. Whoever leads
-//! a partition alone gives it away, for which the leader of group 0 may need a vote first.
+//! Invariant: only a node that leads both a partition and group 0 changes the partition's members. So the partition
+//! goes through the memberships of group 0 in order, and a removed node never returns. A node that leads a partition
+//! but not group 0 transfers it, and may first have to promote the leader of group 0 there.
 
 use std::collections::BTreeSet;
 
 use base::{GroupId, Instant, NodeId, ReplicaId};
 use kernel::{Membership, Status};
 
-use crate::group::Group;
-use crate::group::membership::{self as reconfigure, Reconfiguration};
-use crate::node::Node;
+use crate::group::{Group, Groups};
+use crate::protocol::Reconfiguration;
+use crate::turn::Turn;
 
-/// A successor may lack this many entries: it gets them before it takes over, and nothing is written meanwhile.
+/// A successor may lack this many entries. It receives them before it takes over, and writes pause meanwhile.
 const LAG_MAX: u64 = 1000;
-/// A replica that lacks more entries than this counts as missing.
-const MISSING_LAG: u64 = 10_000;
 
-impl Node {
-    /// From now on this node has the partitions that it leads follow group 0. Without this they are the host's to
-    /// look after. Only for a node with a clock.
-    #[must_use]
-    pub fn with_partitions_following(mut self) -> Self {
-        let clock = self.clock.as_mut().expect("a node with a clock");
-        clock.has_partitions_follow = true;
-        self
+#[derive(Debug)]
+pub(crate) struct Colocation {
+    /// If false, the host manages the members and leaders of partitions, and differences are only reported.
+    is_enabled: bool,
+    /// The partitions whose members differ from those of group 0.
+    diverged: Vec<GroupId>,
+}
+
+impl Colocation {
+    pub(super) const fn new(is_enabled: bool) -> Self {
+        Self { is_enabled, diverged: Vec::new() }
     }
 
-    /// Takes a step with each partition that this node leads, if one is due.
-    pub(crate) fn follow_first_group(&mut self, now: Instant) {
-        let is_wanted = self.clock.as_ref().is_some_and(|clock| clock.has_partitions_follow);
-        let Some(first) = self.groups.get(&GroupId::META).filter(|_| is_wanted) else { return };
-        let (me, leader) = (self.config.id, first.replica.leader());
-        let members = first.replica.membership().clone();
-        // Anything else is on its way.
-        let is_settled = !members.is_joint() && members.index <= first.applied;
-        let leads_first = first.leading().is_some();
-        // After a restart only the membership says so: no leader talks to a removed replica.
-        let is_outside = leader.is_none() && !members.nodes.values().any(|node| *node == me);
-        let is_removed = first.replica.is_removed() || is_outside;
-        let leads = |id: &GroupId| *id != GroupId::META && self.groups[id].leading().is_some();
-        let led: Vec<GroupId> = match leader {
-            // The others have its members already.
-            Some(leader) if leader == me && !is_removed => self.strays.iter().copied().filter(leads).collect(),
-            _ => self.groups.keys().copied().filter(leads).collect(),
+    /// Takes the next step towards group 0 in each partition that this node leads.
+    pub(crate) fn reconcile(&self, turn: &mut Turn) {
+        let Some(meta) = turn.groups.get(GroupId::META).filter(|_| self.is_enabled) else { return };
+        let (now, me, leader) = (turn.now, turn.config.id, meta.replica.leader());
+        let members = meta.replica.membership().clone();
+        let may_change_members = meta.leading().is_some() && !members.is_joint() && members.index <= meta.applied;
+        let is_member = |node| members.nodes.values().any(|member| *member == node);
+        // After a restart only the membership shows the removal, because no leader contacts a removed replica.
+        let is_removed = meta.replica.is_removed() || leader.is_none() && !is_member(me);
+        let led = |group: &Group| group.leading().map(|_| group.id);
+        let led: Vec<GroupId> = match leader == Some(me) && !is_removed {
+            true => self.diverged.iter().filter_map(|id| led(turn.groups.get(*id)?)).collect(),
+            false => turn.groups.partitions().filter_map(led).collect(),
+        };
+        // A refused change is retried at the next poll: a learner has to catch up, or another change is in progress.
+        let start = |group: &mut Group, change| {
+            let _ = group.reconfigure(now, me, change);
+            true
         };
         for id in led {
-            match leader {
-                // This node gets no revisions any more. Any other can do better.
-                _ if is_removed => self.hand_partition(now, id, |node| members.nodes.values().any(|at| *at == node)),
-                Some(leader) if leader == me && leads_first && is_settled => self.adopt_members(now, id, &members),
-                Some(leader) if leader != me && self.learns(id, leader) => {
-                    self.change_members(now, id, Reconfiguration::Promote(leader));
+            let Some(group) = turn.groups.get_mut(id) else { continue };
+            let is_dirty = match leader {
+                // A removed node gets no revisions, so any member is a better leader.
+                _ if is_removed => transfer(group, now, me, is_member),
+                Some(leader) if leader == me && may_change_members => {
+                    next_change(group.replica.membership(), &members).is_some_and(|change| start(group, change))
                 }
-                Some(leader) if leader != me => self.hand_partition(now, id, |node| node == leader),
-                _ => {}
+                Some(leader) if leader != me && is_learner(group, leader) => {
+                    start(group, Reconfiguration::Promote(leader))
+                }
+                Some(leader) if leader != me => transfer(group, now, me, |node| node == leader),
+                _ => false,
+            };
+            if is_dirty {
+                turn.groups.mark_dirty(id);
             }
         }
     }
@@ -64,132 +72,86 @@ impl Node {
     /// Group 0 has elected `leader`. Partitions that have lost their leader too elect one now: with their own random
     /// timers, the slowest of many would take nearly two election timeouts. `leader` campaigns first, and the other
     /// nodes a heartbeat later, in case its log is behind.
-    pub(crate) fn elect_partition_leaders(&mut self, now: Instant, leader: NodeId) {
-        if !self.clock.as_ref().is_some_and(|clock| clock.has_partitions_follow) {
+    pub(super) fn elect_partition_leaders(&self, turn: &mut Turn, leader: NodeId) {
+        if !self.is_enabled {
             return;
         }
-        let delay_heartbeats = u32::from(leader != self.config.id);
-        for (id, group) in self.groups.iter_mut().filter(|(id, _)| **id != GroupId::META) {
-            group.replica.campaign_early(now, delay_heartbeats);
-            self.dirty.insert(*id);
-        }
+        let delay_heartbeats = u32::from(leader != turn.config.id);
+        turn.groups.update_all(|group| {
+            let is_partition = group.id != GroupId::META;
+            if is_partition {
+                group.replica.campaign_early(turn.now, delay_heartbeats);
+            }
+            is_partition
+        });
     }
 
-    /// Whether a node is in a partition without a vote.
-    fn learns(&self, id: GroupId, node: NodeId) -> bool {
-        let members = self.groups[&id].replica.membership();
-        members.learners.iter().any(|learner| members.nodes.get(learner) == Some(&node))
-    }
-
-    /// Whether a node is in all partitions, with or without a vote. Before that it must not lead group 0, or a
-    /// partition could not follow.
-    pub(crate) fn is_in_partitions(&self, node: NodeId) -> bool {
-        let is_wanted = self.clock.as_ref().is_some_and(|clock| clock.has_partitions_follow);
-        !is_wanted
-            || self.groups.iter().filter(|(id, _)| **id != GroupId::META).all(|(_, group)| {
+    /// Whether a node may become a voter, and so the leader, of group 0. It must first be in all partitions, as a voter
+    /// or a learner, or they could not follow it.
+    pub(crate) fn may_promote(&self, groups: &Groups, node: NodeId) -> bool {
+        !self.is_enabled
+            || groups.partitions().all(|group| {
                 let members = group.replica.membership();
                 members.index <= group.applied && members.nodes.values().any(|at| *at == node)
             })
     }
 
-    /// Finds the partitions whose members are not those of group 0, if any group's members have changed in this turn.
-    pub(crate) fn compare_members(&mut self) {
+    /// Finds the diverged partitions, if the members of any group have changed in this turn.
+    pub(crate) fn compare_members(&mut self, groups: &mut Groups) {
         let mut has_changed = false;
-        for id in &self.awake.groups {
-            let group = self.groups.get_mut(id).expect("a group of this node");
+        groups.for_each_awake(|group| {
             let index = group.replica.membership().index;
             has_changed |= std::mem::replace(&mut group.members_at, index) != index;
-        }
-        let Some(first) = self.groups.get(&GroupId::META).filter(|_| has_changed && self.clock.is_some()) else {
-            return;
-        };
-        let members = first.replica.membership();
-        let differs = |group: &Group| {
+        });
+        let Some(meta) = groups.get(GroupId::META).filter(|_| has_changed) else { return };
+        let members = meta.replica.membership();
+        let differs = |group: &&Group| {
             let other = group.replica.membership();
             other.voters != members.voters || other.nodes != members.nodes
         };
-        let partitions = self.groups.iter().filter(|(id, _)| **id != GroupId::META);
-        self.strays = partitions.filter(|(_, group)| differs(group)).map(|(id, _)| *id).collect();
+        self.diverged = groups.partitions().filter(differs).map(|group| group.id).collect();
     }
 
-    /// The status of group 0, for operators. Whoever does not vote in all partitions yet is shown as a learner: it can
-    /// replace nobody. So is whoever is still to leave some of them, which may need its vote for that.
-    #[must_use]
-    pub fn cluster_status(&self) -> Option<Status> {
-        let mut status = self.status(GroupId::META)?;
-        if self.clock.is_none() {
-            return Some(status);
-        }
+    /// Turns the status of group 0 into that of the cluster; see [`Node::cluster_status`](crate::Node::cluster_status).
+    pub(crate) fn merge_memberships(&self, turn: &Turn, status: &mut Status) {
         let members = &mut status.membership;
-        let late: Vec<&Membership> = self.strays.iter().map(|id| self.groups[id].replica.membership()).collect();
-        let partitions = late.iter().copied();
-        let votes_everywhere = |replica: &ReplicaId| partitions.clone().all(|other| other.voters.contains(replica));
+        let diverged = || self.diverged.iter().filter_map(|id| Some(turn.groups.get(*id)?.replica.membership()));
+        let votes_everywhere = |replica: &ReplicaId| diverged().all(|other| other.voters.contains(replica));
         let voters = std::mem::take(&mut members.voters);
-        let (voters, late): (BTreeSet<_>, BTreeSet<_>) = voters.into_iter().partition(votes_everywhere);
+        let (voters, pending): (BTreeSet<_>, BTreeSet<_>) = voters.into_iter().partition(votes_everywhere);
         members.voters = voters;
-        members.learners.extend(late);
-        for (replica, node) in partitions.flat_map(|other| &other.nodes) {
+        members.learners.extend(pending);
+        for (replica, node) in diverged().flat_map(|other| &other.nodes) {
             if members.nodes.insert(*replica, *node).is_none() {
                 members.learners.insert(*replica);
             }
         }
-        if members.nodes.values().any(|node| *node == self.config.id) {
+        if members.nodes.values().any(|node| *node == turn.config.id) {
             status.removed = None;
         }
-        Some(status)
     }
+}
 
-    /// The replicas that are silent or far behind, in the groups that this node leads.
-    #[must_use]
-    pub fn missing_replicas(&self) -> Vec<(GroupId, NodeId)> {
-        let mut missing = Vec::new();
-        for (id, group) in self.groups.iter().filter(|(_, group)| group.leading().is_some()) {
-            let status = group.replica.status();
-            for (replica, matched, is_alive) in &status.peers {
-                let Some(node) = group.replica.node_of(*replica) else { continue };
-                // A new leader takes every peer for alive at first.
-                let is_gone = node != self.config.id && !self.connected.contains_key(&node);
-                if !is_alive || is_gone || matched.0 + MISSING_LAG < status.commit.0 {
-                    missing.push((*id, node));
-                }
-            }
-        }
-        missing
-    }
+fn is_learner(group: &Group, node: NodeId) -> bool {
+    let members = group.replica.membership();
+    members.learners.iter().any(|learner| members.nodes.get(learner) == Some(&node))
+}
 
-    /// Begins the next change that brings a partition to the members of group 0.
-    fn adopt_members(&mut self, now: Instant, id: GroupId, wanted: &Membership) {
-        if let Some(change) = next_change(self.groups[&id].replica.membership(), wanted) {
-            self.change_members(now, id, change);
-        }
-    }
-
-    fn change_members(&mut self, now: Instant, id: GroupId, change: Reconfiguration) {
-        let me = self.config.id;
-        let group = self.touch(id).expect("listed by the caller");
-        // A refusal is for now: a learner has to catch up, or another change is under way.
-        let _ = reconfigure::start(group, now, me, change);
-    }
-
-    /// Hands a partition to such a node, if one is there and has its log.
-    fn hand_partition(&mut self, now: Instant, id: GroupId, is_meant: impl Fn(NodeId) -> bool) {
-        let me = self.config.id;
-        let group = self.groups.get_mut(&id).expect("listed by the caller");
-        let status = group.replica.status();
-        let is_meant = |replica| status.membership.nodes.get(replica).is_some_and(|at| *at != me && is_meant(*at));
-        let successor = status.peers.iter().find(|(replica, matched, is_alive)| {
-            // A new leader takes every peer for alive, and may still take a dead node for the leader of group 0. A
-            // handover to that node would block the partition for an election timeout.
-            let has_responded = matched.0 > 0;
-            let has_log = has_responded && matched.0 + LAG_MAX >= status.commit.0;
-            is_meant(replica) && *is_alive && has_log && status.membership.voters.contains(replica)
-        });
-        if let Some((successor, ..)) = successor {
-            // Refused while another transfer is under way: then there will be a next time.
-            let _ = group.replica.transfer_leadership(now, *successor);
-            self.dirty.insert(id);
-        }
-    }
+/// Transfers a partition to an eligible voter that is alive and nearly up to date. Returns whether there is one.
+fn transfer(group: &mut Group, now: Instant, me: NodeId, is_eligible: impl Fn(NodeId) -> bool) -> bool {
+    let status = group.replica.status();
+    let is_eligible = |replica| status.membership.nodes.get(replica).is_some_and(|at| *at != me && is_eligible(*at));
+    let successor = status.peers.iter().find(|(replica, matched, is_alive)| {
+        // A new leader considers every peer alive, and may still believe that a dead node leads group 0. A transfer to
+        // that node would block the partition for an election timeout.
+        let has_responded = matched.0 > 0;
+        let has_log = has_responded && matched.0 + LAG_MAX >= status.commit.0;
+        is_eligible(replica) && *is_alive && has_log && status.membership.voters.contains(replica)
+    });
+    let Some((successor, ..)) = successor else { return false };
+    // It is refused while another transfer is in progress, and retried at the next poll.
+    let _ = group.replica.transfer_leadership(now, *successor);
+    true
 }
 
 /// The next change on the way from one membership to another; every node has the same number in both.

@@ -1,7 +1,109 @@
-//! The parts of a node with several partitions.
+//! Everything that a node needs only when the cluster has several partitions.
+//!
+//! - `oracle_driver`: gets revisions from the leader of group 0 for writes and cross-partition reads.
+//! - `transactions`: locks and cross-partition transactions.
+//! - `lease_copies`: leases with keys in several partitions.
+//! - `quiescence`: idle partitions stop their heartbeats.
+//! - `colocation`: partitions follow the membership and the leader of group 0.
+//!
+//! A write to a partition takes its locks in `transactions`, then its revision in `oracle_driver`, and is then
+//! appended.
+//!
+//! Invariant: within a turn, the writes that have their revisions are appended first, then the outcomes of
+//! transactions, and only then are new revisions requested. So no outcome is appended while its partition waits for
+//! revisions.
 
 mod colocation;
-pub(crate) mod lease_copies;
-pub(crate) mod oracle_driver;
-pub(crate) mod quiescence;
-pub(crate) mod transactions;
+mod lease_copies;
+mod oracle_driver;
+mod quiescence;
+mod transactions;
+
+use base::{GroupId, Instant};
+
+use crate::config::PartitionConfig;
+use crate::group::{Groups, Queued};
+use crate::turn::Turn;
+use colocation::Colocation;
+use lease_copies::LeaseCopies;
+use oracle_driver::OracleDriver;
+pub(crate) use oracle_driver::Write;
+use quiescence::Quiescence;
+use transactions::Transactions;
+pub use transactions::TxnCounts;
+
+/// The parts of a node that has several partitions.
+#[derive(Debug)]
+pub(crate) struct Partitioned {
+    pub(crate) oracle: OracleDriver,
+    pub(crate) transactions: Transactions,
+    pub(crate) lease_copies: LeaseCopies,
+    pub(crate) quiescence: Quiescence,
+    pub(crate) colocation: Colocation,
+}
+
+impl Partitioned {
+    /// Builds the parts from the node's current groups, at startup or between two turns. The host must then send the
+    /// leases, the transactions and the reservation of each group, as it does after installing a snapshot.
+    pub(crate) fn new(turn: &Turn, config: PartitionConfig) -> Self {
+        let partitions = || turn.groups.partitions().map(|group| group.id);
+        let first_number = turn.config.seed >> 1;
+        Self {
+            oracle: OracleDriver::new(&turn.groups, config, first_number),
+            transactions: Transactions::new(turn.config.id, partitions(), first_number, Instant::default()),
+            lease_copies: LeaseCopies::new(partitions()),
+            quiescence: Quiescence::default(),
+            colocation: Colocation::new(config.is_colocated),
+        }
+    }
+
+    /// Advances revisions and transactions. Returns the client writes that this node cannot append.
+    pub(crate) fn advance(&mut self, turn: &mut Turn) -> Vec<(GroupId, Queued)> {
+        let Self { oracle, transactions, .. } = self;
+        let mut returned = Vec::new();
+        oracle.follow_leaderships(turn, transactions, &mut returned);
+        oracle.run_actions(turn, transactions, &mut returned);
+        transactions.advance(turn, oracle);
+        oracle.request_revisions(turn);
+        oracle.run_actions(turn, transactions, &mut returned);
+        oracle.confirm_leaderships(turn);
+        oracle.extend_range(turn);
+        oracle.release_reads(turn);
+        returned
+    }
+
+    /// Times out requests, resends what got no response, and recovers abandoned transactions.
+    pub(crate) fn expire(&mut self, turn: &mut Turn) {
+        self.oracle.expire(turn, &mut self.transactions);
+        self.transactions.expire(turn);
+    }
+
+    /// The role, the leader or the ballot of a group has changed.
+    pub(crate) fn on_status_changed(&mut self, turn: &mut Turn, id: GroupId) {
+        if id == GroupId::META {
+            self.quiescence.check_contact(turn, &self.colocation);
+        }
+        self.resend();
+    }
+
+    /// Messages in flight may be lost, so the next round resends them.
+    pub(crate) fn resend(&mut self) {
+        self.oracle.resend();
+        self.transactions.resend();
+        self.lease_copies.resend();
+    }
+
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.oracle.has_waiters() || self.transactions.has_waiters() || self.lease_copies.is_busy()
+    }
+
+    pub(crate) fn waits_for_apply(&self, groups: &Groups) -> bool {
+        self.oracle.waits_for_apply()
+            || self.transactions.waits_for_apply()
+            || self.lease_copies.is_busy() && groups.awake().any(|group| group.applied < group.handed)
+    }
+
+    pub(crate) fn next_deadline(&self, turn: &Turn) -> Option<Instant> {
+        self.oracle.next_deadline().into_iter().chain(self.quiescence.next_deadline(&turn.peers)).min()
+    }
+}

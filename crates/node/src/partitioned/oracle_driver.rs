@@ -1,7 +1,6 @@
-//! The node's part in the clock: tells it what happens to groups and replicas, and does what it wants.
+//! Drives the [`RevisionOracle`]: reports what happens to the groups, and carries out its actions.
 //!
-//! Invariant: in a partition nothing that may write enters the log without a revision of the clock. A node without
-//! [`Node::with_clock`] has none of this.
+//! Invariant: no command that may write enters the log of a partition without a revision from the oracle.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,26 +11,28 @@ use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
 use mvcc::cross_partition::Part;
 use mvcc::{Command, LeaseCheckpoint};
 
-use crate::group::pace::Pace;
-use crate::group::reads::Reader;
-use crate::group::{Queued, refused};
-use crate::node::Node;
-use crate::partitioned::lease_copies::Spread;
-use crate::partitioned::transactions::Transactions;
-use crate::protocol::effect::{Effect, ReplyTo, Response};
-use crate::protocol::wire::{ForwardAnswer, PeerMessage};
-use crate::requests::writes::propose;
-use crate::revision_oracle::auth::AuthIndex;
-use crate::revision_oracle::{Action, Allocator, Clock, End, Extension, Leadership, Message, To, WINDOW};
+use super::transactions::Transactions;
+use crate::config::PartitionConfig;
+use crate::group::{Groups, Pace, Queued, Reader};
+use crate::protocol::{Effect, PeerMessage, ReplyTo, Response};
+use crate::revision_oracle::{Action, Allocator, AuthIndex, End, Extension, Leadership, Message, RevisionOracle, To};
+use crate::turn::Turn;
+
+/// How long a request waits for its response before it is resent. It doubles each time, so that a slow response is
+/// eventually accepted.
+const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
+const RESEND_TIMEOUT_MAX: Duration = Duration::from_secs(4);
+/// The ids of the oracle's leadership confirmations start here. Those of reads and leases are lower.
+const FIRST_CONFIRMATION: u64 = 1 << 63;
 
 /// A command that waits for its revision.
 #[derive(Debug)]
 pub(crate) enum Write {
-    /// A client's.
+    /// A client's write.
     Client(Queued),
-    /// One of the node's own, for which nobody waits: it is given again as long as it is needed.
-    Own(Bytes),
-    /// A part of a transaction that has its locks.
+    /// A command of the node itself. Nobody waits for it; it is resubmitted for as long as it is needed.
+    Internal(Bytes),
+    /// A part of a transaction that holds its locks.
     Prepare(Box<txn::Prepare>),
 }
 
@@ -39,146 +40,386 @@ impl Write {
     fn bytes(&self) -> usize {
         match self {
             Self::Client(queued) => queued.payload.len(),
-            Self::Own(payload) => payload.len(),
+            Self::Internal(payload) => payload.len(),
             Self::Prepare(part) => part.operations.len(),
         }
     }
 }
 
-/// For how long a question may go unanswered before it is asked again. Doubled each time, so that slow answers are
-/// waited for in the end.
-const PATIENCE: Duration = Duration::from_millis(250);
-const PATIENCE_MAX: Duration = Duration::from_secs(4);
-/// Confirmations of leadership for the clock have numbers from here on; the node's own begin below.
-const CONFIRMATIONS: u64 = 1 << 63;
+/// Client writes that this node cannot append, and that are certainly not in the log.
+type Returned = Vec<(GroupId, Queued)>;
 
-/// The clock of a node, with what it takes to drive it.
+/// The oracle's state machine, with its timers and its view of the logs.
 #[derive(Debug)]
-pub(crate) struct ClockDriver {
-    clock: Clock<Write, Reader>,
+pub(crate) struct OracleDriver {
+    oracle: RevisionOracle<Write, Reader>,
     actions: Vec<Action<Write, Reader>>,
-    /// One pace for the rounds of all partitions: their commands ask together, and go to the disk together.
+    /// One pace for all partitions, so that their commands share a request for revisions and a disk write.
     pace: Pace,
-    /// A leader or a connection changed: what is under way may be lost.
-    is_interrupted: bool,
-    patience: Duration,
-    patient_until: Instant,
-    next_confirmation: u64,
-    /// Payload bytes of the commands that wait.
-    bytes: usize,
-    /// Partitions get the members and the leader of group 0.
-    pub(crate) has_partitions_follow: bool,
-    /// Of each partition: where the entries of a new leader begin among those handed out and not yet applied.
-    handed: BTreeMap<GroupId, VecDeque<(Index, Ballot)>>,
-    pub(crate) auth: AuthIndex,
-    /// Reads whose partitions are settled, with the index up to which group 0 must be applied before they are judged.
+    /// A leader or a connection changed, or a response is overdue.
+    must_resend: bool,
+    resend_timeout: Duration,
+    resend_at: Instant,
+    next_confirmation: ReadId,
+    /// Payload bytes of the commands that wait for locks or for revisions.
+    waiting_bytes: usize,
+    /// For each partition, where the entries of a new leader start among those committed and not yet applied.
+    unapplied_origins: BTreeMap<GroupId, VecDeque<(Index, Ballot)>>,
+    auth: AuthIndex,
+    /// Reads whose partitions are settled, each with the index that group 0 must apply before it is authorized.
     settled: VecDeque<(Index, Reader, Revision)>,
 }
 
-impl ClockDriver {
-    fn new(start: Revision, window: u64, partitions: Vec<GroupId>, seed: u64) -> Self {
-        let numbers = seed >> 1;
-        Self {
-            clock: Clock::new(Allocator::new(start, window), partitions, numbers),
+impl OracleDriver {
+    /// The node has never used a request number from `first_number` on.
+    pub(super) fn new(groups: &Groups, config: PartitionConfig, first_number: u64) -> Self {
+        let partitions = groups.partitions().map(|group| group.id);
+        let mut driver = Self {
+            oracle: RevisionOracle::new(Allocator::new(config.start, config.window), partitions, first_number),
             actions: Vec::new(),
             pace: Pace::of_writes(),
-            is_interrupted: false,
-            patience: PATIENCE,
-            patient_until: Instant::default(),
-            next_confirmation: CONFIRMATIONS | numbers,
-            bytes: 0,
-            has_partitions_follow: false,
-            handed: BTreeMap::new(),
+            must_resend: false,
+            resend_timeout: RESEND_TIMEOUT,
+            resend_at: Instant::default(),
+            next_confirmation: ReadId(FIRST_CONFIRMATION | first_number),
+            waiting_bytes: 0,
+            unapplied_origins: BTreeMap::new(),
             auth: AuthIndex::default(),
             settled: VecDeque::new(),
+        };
+        groups.iter().for_each(|group| driver.on_installed(group.id, group.replica.mark()));
+        driver
+    }
+
+    pub(crate) const fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    /// Counts a command that starts to wait for its locks or its revision.
+    pub(super) fn hold(&mut self, write: &Write) {
+        self.waiting_bytes += write.bytes();
+    }
+
+    /// Stops counting a command that is appended, returned or dropped.
+    fn release(&mut self, write: &Write) {
+        self.waiting_bytes -= write.bytes();
+    }
+
+    /// Queues a command that holds its locks, for a partition that this node leads.
+    pub(super) fn write(&mut self, now: Instant, group: GroupId, write: Write) {
+        self.pace.wait(now);
+        self.oracle.write(group, write);
+    }
+
+    /// Starts a cross-partition read.
+    pub(crate) fn on_read(&mut self, turn: &mut Turn, reader: Reader, groups: Vec<GroupId>) {
+        if groups.iter().any(|id| *id == GroupId::META || turn.groups.get(*id).is_none()) {
+            return turn.reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)));
+        }
+        self.pace.wait(turn.now);
+        self.oracle.read(reader, groups);
+    }
+
+    pub(crate) fn on_message(&mut self, turn: &Turn, from: NodeId, promised: Ballot, auth: Index, message: Message) {
+        self.auth.observe(auth);
+        if matches!(message, Message::Time { .. } | Message::Settled { .. }) {
+            self.restart_timer(turn.now, RESEND_TIMEOUT);
+        }
+        let group = turn.groups.get(message.group());
+        let confirms = group.is_some_and(|group| group.replica.is_confirmed_by(from, promised));
+        self.oracle.receive(from, message, confirms, &mut self.actions);
+    }
+
+    pub(crate) fn on_reservation_loaded(&mut self, group: GroupId, reserved: Option<Revision>) {
+        if group == GroupId::META {
+            self.oracle.loaded(reserved);
         }
     }
 
-    /// Counts a command that waits, here or for its locks.
-    pub(crate) fn hold(&mut self, write: &Write) {
-        self.bytes += write.bytes();
+    /// This node is about to propose a client's command in group 0.
+    pub(crate) fn on_proposing(&mut self, payload: &Bytes) {
+        if mvcc::changes_users(payload) {
+            self.auth.changing();
+        }
     }
 
-    /// Takes a command of a partition that this node leads, which has its locks.
-    pub(crate) fn write(&mut self, now: Instant, group: GroupId, write: Write) {
-        self.pace.wait(now);
-        self.clock.write(group, write);
+    /// Takes the result of a leadership confirmation. Returns false if the oracle did not request it.
+    pub(crate) fn take_confirmation(&mut self, group: GroupId, id: ReadId, at: Option<Index>) -> bool {
+        let is_own = id.0 >= FIRST_CONFIRMATION;
+        if is_own {
+            self.oracle.confirmed(group, id, at.is_some());
+        }
+        is_own
     }
 
-    /// Whether revisions are under way for a partition.
-    pub(crate) fn is_asking_for(&self, group: GroupId) -> bool {
-        self.clock.is_asking_for(group)
-    }
-
-    /// The lowest revision at which a transaction is open in a partition, as far as it is applied here.
-    pub(crate) fn prepared(&mut self, group: GroupId, first: Option<Revision>) {
-        self.clock.prepared(group, first);
-    }
-
-    /// Whether a confirmation of leadership was asked for by the clock.
-    pub(crate) fn asked_for(id: ReadId) -> bool {
-        id.0 >= CONFIRMATIONS
-    }
-
-    pub(crate) fn confirmed(&mut self, group: GroupId, id: ReadId, is_leader: bool) {
-        self.clock.confirmed(group, id, is_leader);
-    }
-
-    /// Entries are decided here, and handed out to be applied.
-    pub(crate) fn decided(&mut self, group: GroupId, committed: &[Committed], mark: &Mark) {
+    /// Entries are committed and about to be passed to the state machine.
+    pub(crate) fn on_committed(&mut self, group: GroupId, committed: &[Committed], mark: &Mark) {
         if group == GroupId::META {
             let effective = committed.iter().filter(|committed| committed.effective);
             for entry in effective.flat_map(|committed| committed.entries.iter()) {
                 let reserved = mvcc::reserves(&entry.payload).filter(|_| entry.kind == EntryKind::Command);
-                self.clock.decided(entry.index, entry.origin, reserved);
+                self.oracle.decided(entry.index, entry.origin, reserved);
             }
             return;
         }
-        let handed = self.handed.entry(group).or_default();
-        if handed.back().is_none_or(|(_, origin)| *origin < mark.max_origin) {
-            handed.push_back((mark.position.index, mark.max_origin));
+        let origins = self.unapplied_origins.entry(group).or_default();
+        if origins.back().is_none_or(|(_, origin)| *origin < mark.max_origin) {
+            origins.push_back((mark.position.index, mark.max_origin));
         }
     }
 
-    /// Everything up to `index` is applied.
-    pub(crate) fn applied(&mut self, group: GroupId, index: Index) {
+    /// All entries up to `index` are applied.
+    pub(crate) fn on_applied(&mut self, group: GroupId, index: Index) {
         let mut origin = Ballot::ZERO;
-        if let Some(handed) = self.handed.get_mut(&group) {
-            while let Some((_, applied)) = handed.pop_front_if(|(at, _)| *at <= index) {
+        if let Some(origins) = self.unapplied_origins.get_mut(&group) {
+            while let Some((_, applied)) = origins.pop_front_if(|(at, _)| *at <= index) {
                 origin = applied;
             }
         }
-        self.clock.applied(group, index, origin);
+        self.oracle.applied(group, index, origin);
     }
 
-    /// A snapshot became the state of a group.
-    pub(crate) fn installed(&mut self, group: GroupId, mark: &Mark) {
-        self.handed.remove(&group);
-        self.clock.applied(group, mark.position.index, mark.max_origin);
+    /// A snapshot has replaced the state of a group.
+    pub(crate) fn on_installed(&mut self, group: GroupId, mark: &Mark) {
+        self.unapplied_origins.remove(&group);
+        self.oracle.applied(group, mark.position.index, mark.max_origin);
     }
 
-    pub(crate) fn has_waiters(&self) -> bool {
-        !self.clock.is_idle() || !self.settled.is_empty()
+    /// Records the lowest revision at which a transaction is open in a partition. Reads from there on must wait.
+    pub(super) fn set_first_prepared(&mut self, group: GroupId, first: Option<Revision>) {
+        self.oracle.prepared(group, first);
     }
 
-    pub(crate) fn waits_for_apply(&self) -> bool {
-        self.clock.has_reads() || !self.settled.is_empty()
+    /// Whether a request for revisions is in flight for a partition.
+    pub(super) fn is_requesting_for(&self, group: GroupId) -> bool {
+        self.oracle.is_requesting_for(group)
     }
 
-    /// When the next question is due.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.oracle.is_idle() || !self.settled.is_empty()
+    }
+
+    pub(super) fn waits_for_apply(&self) -> bool {
+        self.oracle.has_reads() || !self.settled.is_empty()
+    }
+
+    /// When the next request for revisions is due.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.pace.due()
     }
 
-    /// Something is asked now, or an answer has come.
-    fn wait_for_answers(&mut self, now: Instant, patience: Duration) {
-        self.patience = patience.min(PATIENCE_MAX);
-        self.patient_until = now + self.patience;
+    pub(super) fn resend(&mut self) {
+        self.must_resend = true;
     }
 
-    /// The commands are given back, or go into the log.
-    fn release(&mut self, write: &Write) {
-        self.bytes -= write.bytes();
+    fn restart_timer(&mut self, now: Instant, timeout: Duration) {
+        self.resend_timeout = timeout.min(RESEND_TIMEOUT_MAX);
+        self.resend_at = now + self.resend_timeout;
+    }
+
+    /// Responds to the requests whose deadline has passed, and schedules a resend if a response is overdue.
+    pub(super) fn expire(&mut self, turn: &mut Turn, transactions: &mut Transactions) {
+        let now = turn.now;
+        let is_expired = |write: &Write| matches!(write, Write::Client(queued) if queued.deadline <= now);
+        let mut dropped = self.take_writes(transactions, is_expired);
+        for reader in self.oracle.take_reads(|reader| reader.deadline <= now) {
+            turn.reply(reader.ticket, Response::TimedOut);
+        }
+        while let Some((_, reader, _)) = self.settled.pop_front_if(|(_, reader, _)| reader.deadline <= now) {
+            turn.reply(reader.ticket, Response::TimedOut);
+        }
+        let is_overdue = self.has_waiters() && now >= self.resend_at;
+        if is_overdue {
+            self.resend();
+            self.restart_timer(now, self.resend_timeout * 2);
+        }
+        if is_overdue || !turn.can_reach_oracle() {
+            // While the oracle is unavailable, a command waits at its source, where it is certainly not applied.
+            let is_resubmitted = |write: &Write| match write {
+                Write::Client(queued) => matches!(queued.reply, ReplyTo::Remote(..)),
+                Write::Internal(_) | Write::Prepare(_) => true,
+            };
+            dropped.extend(self.take_writes(transactions, is_resubmitted));
+        }
+        for (group, write) in dropped {
+            self.release(&write);
+            match write {
+                Write::Client(Queued { reply, .. }) => turn.effects.push(match reply {
+                    ReplyTo::Local(ticket) => Effect::Reply(ticket, Response::TimedOut),
+                    ReplyTo::Remote(..) => reply.refused(Refusal::NotReady),
+                }),
+                Write::Internal(_) => {}
+                Write::Prepare(part) => transactions.withdraw(group, &part),
+            }
+        }
+    }
+
+    /// Removes and returns the matching commands, whether they wait for locks or for revisions.
+    fn take_writes(&mut self, locks: &mut Transactions, matches: impl Fn(&Write) -> bool) -> Vec<(GroupId, Write)> {
+        let mut taken = self.oracle.take_writes(&matches);
+        taken.extend(locks.take_writes(&matches));
+        taken
+    }
+
+    /// Tells the oracle and the transactions which groups this node leads, and resends what may be lost.
+    pub(super) fn follow_leaderships(&mut self, turn: &Turn, transactions: &mut Transactions, returned: &mut Returned) {
+        for group in turn.groups.awake() {
+            let (ballot, is_active) = (group.replica.ballot(), group.replica.role() == Role::Leader);
+            let leads = group.replica.is_leader().then_some(Leadership { ballot, is_active });
+            let stranded = self.oracle.lead(group.id, leads);
+            for write in stranded.into_iter().chain(transactions.lead(group.id, role_in_transactions(leads))) {
+                self.release(&write);
+                if let Write::Client(queued) = write {
+                    returned.push((group.id, queued));
+                }
+            }
+        }
+        if let Some(meta) = turn.groups.get(GroupId::META) {
+            self.auth.follow(meta);
+        }
+        if std::mem::take(&mut self.must_resend) {
+            self.oracle.resend(&mut self.actions);
+        }
+    }
+
+    /// Requests revisions for all waiting commands and reads, if a round is due and the oracle is reachable.
+    pub(super) fn request_revisions(&mut self, turn: &Turn) {
+        let now = turn.now;
+        let is_committed = || turn.groups.awake().all(|group| group.id == GroupId::META || group.is_committed());
+        if !self.oracle.is_requesting() && is_committed() {
+            self.pace.finish(now);
+        }
+        if !turn.can_reach_oracle() || !self.oracle.wants_revisions() {
+            // Clears the due time: the event that changes either condition starts a turn anyway.
+            if self.pace.due().is_some() {
+                self.pace.start(now, 0);
+            }
+            return;
+        }
+        if self.pace.due().is_none() {
+            self.pace.wait(now);
+        }
+        if self.pace.due().is_some_and(|due| due <= now) {
+            let carried = self.oracle.request_revisions(&mut self.actions);
+            self.pace.start(now, carried);
+            self.restart_timer(now, self.resend_timeout);
+        }
+    }
+
+    /// Carries out the oracle's actions until it has no more.
+    pub(super) fn run_actions(&mut self, turn: &mut Turn, transactions: &mut Transactions, returned: &mut Returned) {
+        loop {
+            self.oracle.advance(&mut self.actions);
+            if self.actions.is_empty() {
+                return;
+            }
+            for action in std::mem::take(&mut self.actions) {
+                match action {
+                    Action::Send(to, message) => self.send(turn, to, message),
+                    Action::Append(group, revision, write) => {
+                        let unproposed = self.append(turn, transactions, group, revision, write);
+                        returned.extend(unproposed.map(|write| (group, write)));
+                    }
+                    Action::ReportEnd { to, number, group } => self.report_end(turn, to, number, group),
+                    Action::Readable(reader, revision) => self.settled.push_back((self.auth.get(), reader, revision)),
+                }
+            }
+        }
+    }
+
+    /// Sends a message, or delivers it at once if it is for this node.
+    fn send(&mut self, turn: &mut Turn, to: To, message: Message) {
+        let to = match to {
+            To::Node(node) => Some(node),
+            To::Leader(group) => turn.groups.leader(group),
+        };
+        let (Some(to), Some(group)) = (to, turn.groups.get(message.group())) else { return };
+        let promised = group.replica.ballot();
+        if to == turn.config.id {
+            self.oracle.receive(to, message, group.replica.is_confirmed_by(to, promised), &mut self.actions);
+        } else if turn.peers.is_connected(to) {
+            turn.send(to, PeerMessage::Oracle { promised, auth_index: self.auth.get(), message });
+        }
+    }
+
+    fn report_end(&mut self, turn: &mut Turn, to: NodeId, number: u64, group: GroupId) {
+        if let Some(replica) = turn.groups.get(group).map(|group| &group.replica).filter(|replica| replica.is_leader())
+        {
+            let end = End::of_log(replica.ballot(), replica.last_index(), replica.commit_index());
+            self.send(turn, To::Node(to), Message::Settled { number, group, end });
+        }
+    }
+
+    /// Appends a command with its revision. Returns a client's write if this node cannot propose it.
+    fn append(
+        &mut self,
+        turn: &mut Turn,
+        transactions: &mut Transactions,
+        id: GroupId,
+        revision: Revision,
+        write: Write,
+    ) -> Option<Queued> {
+        self.release(&write);
+        let Some(group) = turn.groups.touch(id) else {
+            return if let Write::Client(queued) = write { Some(queued) } else { None };
+        };
+        match write {
+            Write::Client(queued) => {
+                let (command, is_outdated) = self.auth.check(&queued.payload);
+                if !is_outdated {
+                    return group.propose_write(turn.now, mvcc::stamp(&command, revision), queued, &mut turn.effects);
+                }
+                turn.effects.push(queued.reply.users_changed());
+            }
+            Write::Prepare(part) => {
+                let (operations, is_outdated) = self.auth.check(&part.operations);
+                // The refusal becomes this partition's vote, so that any node that ends the transaction finds it.
+                let operations = if is_outdated { Part::unauthorized().encode() } else { operations };
+                transactions.on_stamped(turn, id, revision, txn::Prepare { operations, ..*part });
+            }
+            Write::Internal(payload) => {
+                // If the kernel refuses it, it is resubmitted.
+                group.propose(turn.now, mvcc::stamp(&payload, revision));
+            }
+        }
+        None
+    }
+
+    /// Starts the leadership confirmations that the oracle needs.
+    pub(super) fn confirm_leaderships(&mut self, turn: &mut Turn) {
+        for id in self.oracle.unconfirmed().collect::<Vec<_>>() {
+            // A follower would forward the confirmation to another leader.
+            if let Some(group) = turn.groups.get_mut(id).filter(|group| group.replica.is_leader())
+                && let Some(confirmation) = group.confirm_leadership(turn.now, &mut self.next_confirmation)
+            {
+                self.oracle.confirming(id, confirmation);
+                turn.groups.mark_dirty(id);
+            }
+        }
+    }
+
+    /// Proposes an entry in group 0 that lets the oracle issue more revisions, if it needs one.
+    pub(super) fn extend_range(&mut self, turn: &mut Turn) {
+        let Some(meta) = turn.groups.get_mut(GroupId::META) else { return };
+        let may_reserve = meta.version >= ClusterVersion::RESERVED_REVISIONS;
+        let Some(extension) = self.oracle.wants_extension(may_reserve) else { return };
+        let command = match extension {
+            // A no-op that all releases can decode.
+            Extension::Window => Command::LeaseCheckpoint(LeaseCheckpoint::default()),
+            Extension::Reserve(until) => Command::ReserveRevisions(until),
+        };
+        if let Some(index) = meta.propose(turn.now, command.encode()) {
+            self.oracle.extending(index, extension);
+            turn.groups.mark_dirty(GroupId::META);
+        }
+    }
+
+    /// Responds to the settled reads whose auth index group 0 has applied.
+    pub(super) fn release_reads(&mut self, turn: &mut Turn) {
+        let Some(applied) = turn.groups.get(GroupId::META).map(|meta| meta.applied) else { return };
+        while let Some((_, reader, revision)) = self.settled.pop_front_if(|(needed, ..)| *needed <= applied) {
+            turn.reply(reader.ticket, Response::ReadReadyAt(revision));
+        }
     }
 }
 
@@ -187,341 +428,5 @@ const fn role_in_transactions(leads: Option<Leadership>) -> txn::Role {
         None => txn::Role::Follower,
         Some(Leadership { ballot, is_active: false }) => txn::Role::Elected(ballot),
         Some(Leadership { ballot, is_active: true }) => txn::Role::Leader(ballot),
-    }
-}
-
-/// The answer to a write that has to be authorized again.
-fn users_changed(reply: ReplyTo) -> Effect {
-    match reply {
-        ReplyTo::Local(ticket) => Effect::Reply(ticket, Response::UsersChanged),
-        ReplyTo::Remote(node, id) => {
-            Effect::Send(node, PeerMessage::ForwardReply { id, answer: ForwardAnswer::UsersChanged })
-        }
-    }
-}
-
-impl Node {
-    /// Gives the node a clock: its groups from 1 on are partitions that share revisions, counted by the leader of group
-    /// 0. `start` is the revision of group 0's store, which no client writes to: the same on all nodes, for ever.
-    #[must_use]
-    pub fn with_clock(self, start: Revision) -> Self {
-        self.with_clock_of_windows(start, WINDOW)
-    }
-
-    /// The same with another number of revisions in each window, the same on all nodes: small ones end often, and need
-    /// the next one soon.
-    #[must_use]
-    pub fn with_clock_of_windows(mut self, start: Revision, window: u64) -> Self {
-        let partitions = self.groups.keys().copied().filter(|group| *group != GroupId::META).collect();
-        let mut clock = ClockDriver::new(start, window, partitions, self.config.seed);
-        for (id, group) in &self.groups {
-            clock.installed(*id, group.replica.mark());
-        }
-        self.clock = Some(Box::new(clock));
-        let partitions = self.groups.keys().copied().filter(|group| *group != GroupId::META);
-        let numbers = self.config.seed >> 1;
-        self.transactions = Some(Box::new(Transactions::new(self.config.id, partitions, numbers, Instant::default())));
-        self.spread = Spread::new(self.groups.keys().copied().filter(|group| *group != GroupId::META));
-        self
-    }
-
-    pub(crate) fn on_clock_loaded(&mut self, group: GroupId, reserved: Option<Revision>) {
-        if let Some(clock) = self.clock.as_mut().filter(|_| group == GroupId::META) {
-            clock.clock.loaded(reserved);
-        }
-    }
-
-    /// Whether it is known who has the clock, and this node can talk to it.
-    pub(crate) fn can_ask_clock(&self) -> bool {
-        let leader = self.groups.get(&GroupId::META).and_then(|group| group.replica.leader());
-        leader.is_some_and(|leader| leader == self.config.id || self.connected.contains_key(&leader))
-    }
-
-    /// Payload bytes of the commands that wait for their revisions.
-    pub(crate) fn bytes_without_revision(&self) -> usize {
-        self.clock.as_ref().map_or(0, |clock| clock.bytes)
-    }
-
-    pub(crate) fn read_across(&mut self, now: Instant, reader: Reader, groups: Vec<GroupId>) {
-        let is_partition = |group: &GroupId| *group != GroupId::META && self.groups.contains_key(group);
-        match &mut self.clock {
-            Some(clock) if groups.iter().all(is_partition) => {
-                clock.pace.wait(now);
-                clock.clock.read(reader, groups);
-            }
-            _ => self.effects.push(Effect::Reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)))),
-        }
-    }
-
-    pub(crate) fn on_clock_message(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        promised: Ballot,
-        auth_index: Index,
-        message: Message,
-    ) {
-        let Some(clock) = &mut self.clock else { return };
-        clock.auth.heard(auth_index);
-        if matches!(message, Message::Time { .. } | Message::Settled { .. }) {
-            clock.wait_for_answers(now, PATIENCE);
-        }
-        let leader = self.groups.get(&message.group()).map(|group| &group.replica);
-        let confirms = leader.is_some_and(|replica| replica.is_confirmed_by(from, promised));
-        clock.clock.receive(from, message, confirms, &mut clock.actions);
-    }
-
-    /// What is under way may be lost: the next turn asks again.
-    pub(crate) fn repeat_clock(&mut self) {
-        if let Some(clock) = &mut self.clock {
-            clock.is_interrupted = true;
-        }
-        if let Some(transactions) = &mut self.transactions {
-            transactions.interrupt();
-        }
-    }
-
-    /// Answers those whose deadline has passed, and asks again what nobody answers.
-    pub(crate) fn expire_clock(&mut self, now: Instant) {
-        let Some(mut clock) = self.clock.take() else { return };
-        let is_expired = |write: &Write| matches!(write, Write::Client(queued) if queued.deadline <= now);
-        let mut late = self.take_writes(&mut clock, is_expired);
-        for reader in clock.clock.take_reads(|reader| reader.deadline <= now) {
-            self.effects.push(Effect::Reply(reader.ticket, Response::TimedOut));
-        }
-        while let Some((_, reader, _)) = clock.settled.pop_front_if(|(_, reader, _)| reader.deadline <= now) {
-            self.effects.push(Effect::Reply(reader.ticket, Response::TimedOut));
-        }
-        let is_late = clock.has_waiters() && now >= clock.patient_until;
-        if is_late {
-            clock.is_interrupted = true;
-            let patience = clock.patience * 2;
-            clock.wait_for_answers(now, patience);
-        }
-        if is_late || !self.can_ask_clock() {
-            // Other nodes keep their commands themselves while there is no clock: there they are surely not done.
-            let is_elsewhere = |write: &Write| match write {
-                Write::Client(queued) => matches!(queued.reply, ReplyTo::Remote(..)),
-                Write::Own(_) | Write::Prepare(_) => true,
-            };
-            late.extend(self.take_writes(&mut clock, is_elsewhere));
-        }
-        for (group, write) in late {
-            clock.release(&write);
-            let reply = match write {
-                Write::Client(Queued { reply, .. }) => reply,
-                Write::Own(_) => continue,
-                Write::Prepare(part) => {
-                    self.transactions.iter_mut().for_each(|transactions| transactions.withdraw(group, &part));
-                    continue;
-                }
-            };
-            self.effects.push(match reply {
-                ReplyTo::Local(ticket) => Effect::Reply(ticket, Response::TimedOut),
-                ReplyTo::Remote(..) => refused(reply, Refusal::NotReady),
-            });
-        }
-        self.clock = Some(clock);
-    }
-
-    /// Removes and returns the commands that match, whether they wait for locks or for their revisions.
-    fn take_writes(&mut self, clock: &mut ClockDriver, matches: impl Fn(&Write) -> bool) -> Vec<(GroupId, Write)> {
-        let mut taken = clock.clock.take_writes(&matches);
-        taken.extend(self.transactions.iter_mut().flat_map(|transactions| transactions.take_writes(&matches)));
-        taken
-    }
-
-    /// Everything that this turn made possible for the clock.
-    pub(crate) fn turn_clock(&mut self, now: Instant) {
-        let Some(mut clock) = self.clock.take() else { return };
-        let mut returned = self.tell_leaderships(&mut clock);
-        clock.auth.follow(&self.groups[&GroupId::META]);
-        if std::mem::take(&mut clock.is_interrupted) {
-            clock.clock.repeat(&mut clock.actions);
-        }
-        returned.extend(self.advance_clock(now, &mut clock));
-        // What has its revision is appended: now transactions may end, before the next revisions are asked for.
-        self.turn_transactions(now, &mut clock);
-        self.ask_for_revisions(now, &mut clock);
-        returned.extend(self.advance_clock(now, &mut clock));
-        self.confirm_leaderships(now, &mut clock);
-        self.extend_clock(now, &mut clock);
-        let applied = self.groups[&GroupId::META].applied;
-        while let Some((_, reader, revision)) = clock.settled.pop_front_if(|(needed, ..)| *needed <= applied) {
-            self.effects.push(Effect::Reply(reader.ticket, Response::ReadReadyAt(revision)));
-        }
-        self.clock = Some(clock);
-        for (group, write) in returned {
-            let Write::Client(Queued { reply, payload, deadline }) = write else { continue };
-            self.reroute(group, reply, payload, deadline);
-        }
-    }
-
-    /// Does what the clock wants. Returns the commands that this node could not append.
-    fn advance_clock(&mut self, now: Instant, clock: &mut ClockDriver) -> Vec<(GroupId, Write)> {
-        let mut returned = Vec::new();
-        loop {
-            clock.clock.advance(&mut clock.actions);
-            if clock.actions.is_empty() {
-                return returned;
-            }
-            for action in std::mem::take(&mut clock.actions) {
-                returned.extend(self.carry_out(now, clock, action));
-            }
-        }
-    }
-
-    /// Says which groups this node leads. Returns the commands that it cannot append any more.
-    fn tell_leaderships(&mut self, clock: &mut ClockDriver) -> Vec<(GroupId, Write)> {
-        let mut returned = Vec::new();
-        for id in self.awake.groups.iter().copied() {
-            let group = &self.groups[&id];
-            let (ballot, is_active) = (group.replica.ballot(), group.replica.role() == Role::Leader);
-            let leads = group.replica.is_leader().then_some(Leadership { ballot, is_active });
-            let mut given_back = clock.clock.lead(id, leads);
-            if let Some(transactions) = &mut self.transactions {
-                given_back.extend(transactions.lead(id, role_in_transactions(leads)));
-            }
-            returned.extend(given_back.into_iter().map(|write| (id, write)));
-        }
-        returned.iter().for_each(|(_, write)| clock.release(write));
-        returned
-    }
-
-    /// Asks for the revisions of everything that waits, if it is time and there is somebody to ask.
-    fn ask_for_revisions(&self, now: Instant, clock: &mut ClockDriver) {
-        let is_decided = || self.awake().all(|(id, group)| id == GroupId::META || group.is_decided());
-        if !clock.clock.is_asking() && is_decided() {
-            clock.pace.finish(now);
-        }
-        if !self.can_ask_clock() || !clock.clock.wants_revisions() {
-            // What waits is looked at again when that changes.
-            if clock.pace.due().is_some() {
-                clock.pace.start(now, 0);
-            }
-            return;
-        }
-        if clock.pace.due().is_none() {
-            clock.pace.wait(now);
-        }
-        if clock.pace.due().is_some_and(|due| due <= now) {
-            let carried = clock.clock.ask(&mut clock.actions);
-            clock.pace.start(now, carried);
-            clock.wait_for_answers(now, clock.patience);
-        }
-    }
-
-    /// Does one thing for the clock. Returns a command that this node could not append.
-    fn carry_out(
-        &mut self,
-        now: Instant,
-        clock: &mut ClockDriver,
-        action: Action<Write, Reader>,
-    ) -> Option<(GroupId, Write)> {
-        match action {
-            Action::Send(To::Node(node), message) => self.send_word(clock, node, message),
-            Action::Send(To::Leader(group), message) => {
-                if let Some(leader) = self.groups.get(&group).and_then(|group| group.replica.leader()) {
-                    self.send_word(clock, leader, message);
-                }
-            }
-            Action::Append(group, revision, write) => {
-                clock.release(&write);
-                return self.append(now, &clock.auth, group, revision, write).map(|write| (group, write));
-            }
-            Action::TellEnd { to, number, group } => {
-                let replica = &self.groups[&group].replica;
-                if replica.is_leader() {
-                    let end = End::of_log(replica.ballot(), replica.last_index(), replica.commit_index());
-                    self.send_word(clock, to, Message::Settled { number, group, end });
-                }
-            }
-            Action::Readable(reader, revision) => clock.settled.push_back((clock.auth.get(), reader, revision)),
-        }
-        None
-    }
-
-    /// Sends a word to a node, which may be this one.
-    fn send_word(&mut self, clock: &mut ClockDriver, to: NodeId, message: Message) {
-        let Some(group) = self.groups.get(&message.group()) else { return };
-        let promised = group.replica.ballot();
-        if to == self.config.id {
-            let confirms = group.replica.is_confirmed_by(to, promised);
-            clock.clock.receive(to, message, confirms, &mut clock.actions);
-        } else if self.connected.contains_key(&to) {
-            self.effects.push(Effect::Send(to, PeerMessage::Clock { promised, auth_index: clock.auth.get(), message }));
-        }
-    }
-
-    /// Puts a command into the log with its revision. Returns it if this node cannot.
-    fn append(
-        &mut self,
-        now: Instant,
-        auth: &AuthIndex,
-        id: GroupId,
-        revision: Revision,
-        write: Write,
-    ) -> Option<Write> {
-        let group = self.groups.get_mut(&id).expect("a partition of this node");
-        self.dirty.insert(id);
-        match write {
-            Write::Client(Queued { reply, payload, deadline }) => {
-                let (command, is_outdated) = auth.check(&payload);
-                if is_outdated {
-                    self.effects.push(users_changed(reply));
-                    return None;
-                }
-                let entry = mvcc::stamp(&command, revision);
-                match propose(group, now, entry, reply, deadline, &mut self.effects) {
-                    Ok(()) => {}
-                    Err(Refusal::NotLeader(_) | Refusal::NotReady) => {
-                        return Some(Write::Client(Queued { reply, payload, deadline }));
-                    }
-                    Err(refusal) => self.effects.push(refused(reply, refusal)),
-                }
-            }
-            Write::Prepare(part) => {
-                let (operations, is_outdated) = auth.check(&part.operations);
-                // The refusal is this partition's vote, so whoever ends the transaction finds it.
-                let operations = if is_outdated { Part::unauthorized().encode() } else { operations };
-                self.stamped_prepare(now, id, revision, txn::Prepare { operations, ..*part });
-            }
-            Write::Own(payload) => {
-                // If the kernel does not take it, it is given again.
-                group.propose(now, mvcc::stamp(&payload, revision));
-            }
-        }
-        None
-    }
-
-    /// Asks quorums for the leaderships that the clock wants confirmed.
-    fn confirm_leaderships(&mut self, now: Instant, clock: &mut ClockDriver) {
-        for id in clock.clock.unconfirmed().collect::<Vec<_>>() {
-            let group = self.groups.get_mut(&id).expect("a group that this node leads");
-            let confirmation = ReadId(clock.next_confirmation);
-            // A follower would pass the question on to another leader.
-            if group.replica.is_leader() && group.replica.read(now, confirmation).is_ok() {
-                clock.next_confirmation += 1;
-                clock.clock.confirming(id, confirmation);
-                self.dirty.insert(id);
-            }
-        }
-    }
-
-    /// Makes room for more revisions.
-    fn extend_clock(&mut self, now: Instant, clock: &mut ClockDriver) {
-        let Some(group) = self.groups.get_mut(&GroupId::META) else { return };
-        let Some(extension) = clock.clock.wants_extension(group.level >= ClusterVersion::RESERVED_REVISIONS) else {
-            return;
-        };
-        let command = match extension {
-            // A command without effect: all releases know it.
-            Extension::Window => Command::LeaseCheckpoint(LeaseCheckpoint::default()),
-            Extension::Reserve(until) => Command::ReserveRevisions(until),
-        };
-        if let Some(index) = group.propose(now, command.encode()) {
-            clock.clock.extending(index, extension);
-            self.dirty.insert(GroupId::META);
-        }
     }
 }

@@ -1,45 +1,29 @@
 //! Idle partitions send no heartbeats and run no timers. The heartbeats of group 0 detect failures for all of them.
 //!
-//! A partition quiesces only under the node that leads group 0, so that its leader and each follower hear from each
-//! other all the time. The steps of one replica are in `kernel::quiescence`.
+//! A partition quiesces only under the node that leads group 0, so that its leader and each follower stay in contact.
+//! The steps of one replica are in `kernel::quiescence`.
 //!
 //! Invariant: when the [`Contact`] of a node changes, all its replicas wake, with the timers that heartbeats would have
-//! left. A follower that wakes without its leader tells the leader, who would otherwise stay silent and be voted out.
+//! left. A follower that wakes without its leader notifies the leader, which would otherwise stay silent and be
+//! replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::planted::{Defect, planted};
-use base::{Ballot, GroupId, Index, Instant, NodeId};
+use base::{Ballot, GroupId, Instant, NodeId};
 
-use crate::node::Node;
-use crate::protocol::effect::Effect;
-use crate::protocol::wire::PeerMessage;
-
-/// The state in which a group is to quiesce.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Idle {
-    /// The group.
-    pub group: GroupId,
-    /// The round of the leader's ballot.
-    pub round: u64,
-    /// The commit index, which is also the end of the log.
-    pub commit: Index,
-}
+use super::colocation::Colocation;
+use crate::group::Group;
+use crate::protocol::{Effect, Idle, PeerMessage};
+use crate::turn::{Peers, Turn};
 
 /// What the quiesced replicas of a node rely on.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Contact {
     /// The ballot of group 0, while its leader is known.
     ballot: Option<Ballot>,
-    /// The nodes heard within an election timeout: on that leader any, elsewhere only the leader.
+    /// The nodes that sent a message within an election timeout: any on that leader, and elsewhere only the leader.
     alive: BTreeSet<NodeId>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Quiescence {
-    contact: Contact,
-    /// Followers that the leader of group 0 may take for quiesced, and that are not. Reported at the end of the turn.
-    awake: Vec<GroupId>,
 }
 
 impl Contact {
@@ -53,144 +37,133 @@ impl Contact {
     }
 }
 
-impl Node {
-    /// Tells the time to all groups that wait for it, and offers the followers of idle partitions to quiesce.
-    pub(crate) fn tick_groups(&mut self, now: Instant) {
-        self.check_contact(now);
-        let mut offers = BTreeMap::new();
-        let looks_at_all = self.awake.asleep_until <= now;
-        let due: Vec<GroupId> = match looks_at_all {
-            true => self
-                .groups
-                .iter()
-                .filter(|(_, group)| group.replica.next_deadline() <= now)
-                .map(|(id, _)| *id)
-                .collect(),
-            false => self.awake.groups.iter().copied().collect(),
-        };
-        for id in due {
-            self.tick_group(now, id, &mut offers);
-        }
-        if looks_at_all {
-            let asleep = self.groups.iter().filter(|(id, _)| !self.awake.groups.contains(id));
-            let deadlines = asleep.map(|(_, group)| group.replica.next_deadline());
-            self.awake.asleep_until = deadlines.min().unwrap_or(Instant(u64::MAX));
-        }
-        self.effects.extend(offers.into_iter().map(|(node, idle)| Effect::Send(node, PeerMessage::Quiesce(idle))));
-    }
+#[derive(Debug, Default)]
+pub(crate) struct Quiescence {
+    contact: Contact,
+    /// Awake followers that the leader of group 0 may consider quiesced. They are reported at the end of the turn.
+    unreported: Vec<GroupId>,
+}
 
-    fn tick_group(&mut self, now: Instant, id: GroupId, offers: &mut BTreeMap<NodeId, Vec<Idle>>) {
-        let replica = &mut self.groups.get_mut(&id).expect("a group of this node").replica;
-        if replica.next_deadline() > now {
-            return;
-        }
-        replica.tick(now);
-        let Quiescence { contact, awake } = &mut self.quiescence;
-        if id != GroupId::META && contact.leader() == Some(self.config.id) {
-            let idle = Idle { group: id, round: replica.ballot().round, commit: replica.commit_index() };
-            for node in replica.take_idle_followers().into_iter().filter_map(|follower| replica.node_of(follower)) {
-                offers.entry(node).or_default().push(idle);
+impl Quiescence {
+    /// Ticks the groups that are due, and offers quiescence to the followers of idle partitions.
+    pub(crate) fn tick_groups(&mut self, turn: &mut Turn, colocation: &Colocation) {
+        self.check_contact(turn, colocation);
+        let leads_meta = self.contact.leader() == Some(turn.config.id);
+        let mut offers: BTreeMap<NodeId, Vec<Idle>> = BTreeMap::new();
+        turn.groups.tick(turn.now, |Group { id, replica, .. }| {
+            if *id != GroupId::META && leads_meta {
+                let idle = Idle { group: *id, round: replica.ballot().round, commit: replica.commit_index() };
+                for node in replica.take_idle_followers().into_iter().filter_map(|follower| replica.node_of(follower)) {
+                    offers.entry(node).or_default().push(idle);
+                }
+                // A leader without followers gets no response that would trigger this.
+                replica.maybe_quiesce_leader(|node| !self.contact.alive.contains(&node));
+            } else if *id != GroupId::META && replica.leader().is_none() {
+                // A learner requests no votes, which would wake its leader.
+                self.unreported.push(*id);
             }
-            // A leader without followers gets no answer.
-            replica.maybe_quiesce_leader(|node| !contact.alive.contains(&node));
-        } else if id != GroupId::META && replica.leader().is_none() {
-            // A learner asks for no votes, which would wake its leader.
-            awake.push(id);
-        }
-        if replica.has_ready() {
-            self.dirty.insert(id);
-        }
+        });
+        turn.effects.extend(offers.into_iter().map(|(node, idle)| Effect::Send(node, PeerMessage::Quiesce(idle))));
     }
 
-    /// Wakes all replicas if group 0 has another leader, or a node has fallen silent or returned.
-    pub(crate) fn check_contact(&mut self, now: Instant) {
-        let Some(first) = self.replica(GroupId::META).filter(|_| self.clock.is_some()) else { return };
-        let heard = self.connected.iter().filter(|(_, connection)| now < connection.heard + self.silence_max);
-        let alive = heard.map(|(node, _)| *node).filter(|node| first.is_leader() || first.leader() == Some(*node));
-        let ballot = first.leader().filter(|_| !first.is_removed()).map(|_| first.ballot());
+    /// Wakes all replicas if group 0 has a new leader, or a node has fallen silent or returned.
+    pub(super) fn check_contact(&mut self, turn: &mut Turn, colocation: &Colocation) {
+        let Some(meta) = turn.groups.get(GroupId::META).map(|meta| &meta.replica) else { return };
+        let alive = turn.peers.alive(turn.now).filter(|node| meta.is_leader() || meta.leader() == Some(*node));
+        let ballot = meta.leader().filter(|_| !meta.is_removed()).map(|_| meta.ballot());
         let contact = Contact { ballot, alive: alive.collect() };
-        if contact != self.quiescence.contact {
-            self.wake_all(now);
-            if contact.ballot != self.quiescence.contact.ballot
+        if contact != self.contact {
+            wake_all(turn);
+            if contact.ballot != self.contact.ballot
                 && let Some(leader) = contact.leader()
             {
-                self.elect_partition_leaders(now, leader);
+                colocation.elect_partition_leaders(turn, leader);
             }
-            self.quiescence.contact = contact;
-            self.quiescence.awake = self.groups.keys().copied().filter(|id| *id != GroupId::META).collect();
+            self.contact = contact;
+            self.unreported = turn.groups.partitions().map(|group| group.id).collect();
         }
     }
 
     /// When a node that quiesced replicas rely on will have been silent for too long.
-    pub(crate) fn contact_deadline(&self) -> Option<Instant> {
-        let connections = self.quiescence.contact.alive.iter().filter_map(|node| self.connected.get(node));
-        connections.map(|connection| connection.heard + self.silence_max).min()
+    pub(super) fn next_deadline(&self, peers: &Peers) -> Option<Instant> {
+        self.contact.alive.iter().filter_map(|node| peers.alive_until(*node)).min()
     }
 
-    /// The connection to a node is about to end or to be replaced: the node may have restarted.
-    pub(crate) fn lose_contact(&mut self, now: Instant, node: NodeId) {
-        if self.quiescence.contact.alive.remove(&node) {
-            self.wake_all(now);
+    /// The connection to a node is about to be closed or replaced: the node may have restarted.
+    pub(crate) fn lose_contact(&mut self, turn: &mut Turn, node: NodeId) {
+        if self.contact.alive.remove(&node) {
+            wake_all(turn);
         }
-    }
-
-    fn wake_all(&mut self, now: Instant) {
-        if planted(Defect::QuiescedForEver) {
-            return;
-        }
-        for id in self.groups.keys().copied().collect::<Vec<_>>() {
-            self.wake(now, id);
-        }
-    }
-
-    /// Returns the leader of the group if its replica was quiesced.
-    fn wake(&mut self, now: Instant, id: GroupId) -> Option<NodeId> {
-        let replica = &mut self.groups.get_mut(&id).filter(|group| group.replica.is_quiesced())?.replica;
-        replica.wake(now, |node| self.connected.get(&node).map_or(now, |connection| connection.heard));
-        self.dirty.insert(id);
-        replica.leader()
     }
 
     /// Wakes the replica that a message is for.
-    pub(crate) fn wake_for_message(&mut self, now: Instant, from: NodeId, id: GroupId) {
-        if self.wake(now, id).is_some_and(|leader| leader != from) && !planted(Defect::AwakeUnreported) {
-            self.quiescence.awake.push(id);
+    pub(crate) fn wake_for_message(&mut self, turn: &mut Turn, from: NodeId, id: GroupId) {
+        let Some(group) = turn.groups.get_mut(id) else { return };
+        if wake(group, turn.now, &turn.peers) {
+            if group.replica.leader().is_some_and(|leader| leader != from) && !planted(Defect::AwakeUnreported) {
+                self.unreported.push(id);
+            }
+            turn.groups.mark_dirty(id);
         }
     }
 
-    /// Ends the turn: tells the leader which followers need its heartbeats.
-    pub(crate) fn report_awake(&mut self) {
-        let awake = std::mem::take(&mut self.quiescence.awake);
+    /// Tells the leader which followers need its heartbeats, at the end of a turn.
+    pub(crate) fn report_awake(&mut self, turn: &mut Turn) {
+        let awake = std::mem::take(&mut self.unreported);
         if !awake.is_empty()
-            && let Some(leader) = self.quiescence.contact.remote_leader()
+            && let Some(leader) = self.contact.remote_leader()
         {
-            self.effects.push(Effect::Send(leader, PeerMessage::Quiesced { accepted: Vec::new(), awake }));
+            turn.send(leader, PeerMessage::Quiesced { accepted: Vec::new(), awake });
         }
     }
 
-    pub(crate) fn on_quiesce(&mut self, now: Instant, from: NodeId, offers: Vec<Idle>) {
-        self.check_contact(now);
-        let is_monitored = self.quiescence.contact.remote_leader() == Some(from);
+    /// Accepts or refuses the offers of a leader.
+    pub(crate) fn on_quiesce(&mut self, turn: &mut Turn, colocation: &Colocation, from: NodeId, offers: Vec<Idle>) {
+        self.check_contact(turn, colocation);
+        let is_monitored = self.contact.remote_leader() == Some(from);
         let (accepted, refused): (Vec<_>, Vec<_>) = offers.into_iter().partition(|idle| {
-            let group = self.groups.get_mut(&idle.group).filter(|_| is_monitored && idle.group != GroupId::META);
-            group.is_some_and(|group| group.replica.quiesce(now, Ballot::new(idle.round, from), idle.commit))
+            let group = turn.groups.get_mut(idle.group).filter(|_| is_monitored && idle.group != GroupId::META);
+            group.is_some_and(|group| group.replica.quiesce(turn.now, Ballot::new(idle.round, from), idle.commit))
         });
         let awake = refused.iter().map(|idle| idle.group).collect();
-        self.effects.push(Effect::Send(from, PeerMessage::Quiesced { accepted, awake }));
+        turn.send(from, PeerMessage::Quiesced { accepted, awake });
     }
 
-    pub(crate) fn on_quiesced(&mut self, now: Instant, from: NodeId, accepted: &[Idle], awake: &[GroupId]) {
-        self.check_contact(now);
-        let (me, contact) = (self.config.id, &self.quiescence.contact);
+    /// Handles a follower's report of the partitions that it has quiesced, and of those that need heartbeats.
+    pub(crate) fn on_quiesced(
+        &mut self,
+        turn: &mut Turn,
+        colocation: &Colocation,
+        from: NodeId,
+        accepted: &[Idle],
+        awake: &[GroupId],
+    ) {
+        self.check_contact(turn, colocation);
+        let (me, contact) = (turn.config.id, &self.contact);
         for idle in accepted.iter().filter(|idle| idle.group != GroupId::META && contact.leader() == Some(me)) {
-            let Some(group) = self.groups.get_mut(&idle.group) else { continue };
-            group.replica.follower_quiesced(now, from, Ballot::new(idle.round, me), idle.commit);
+            let Some(group) = turn.groups.get_mut(idle.group) else { continue };
+            group.replica.follower_quiesced(turn.now, from, Ballot::new(idle.round, me), idle.commit);
             group.replica.maybe_quiesce_leader(|node| !contact.alive.contains(&node));
         }
         for id in awake {
-            if let Some(group) = self.touch(*id) {
-                group.replica.follower_awake(now, from);
+            if let Some(group) = turn.groups.touch(*id) {
+                group.replica.follower_awake(turn.now, from);
             }
         }
     }
+}
+
+fn wake_all(turn: &mut Turn) {
+    if !planted(Defect::QuiescedForEver) {
+        turn.groups.update_all(|group| wake(group, turn.now, &turn.peers));
+    }
+}
+
+/// Wakes a replica. Returns whether it was quiesced.
+fn wake(group: &mut Group, now: Instant, peers: &Peers) -> bool {
+    let is_quiesced = group.replica.is_quiesced();
+    if is_quiesced {
+        group.replica.wake(now, |node| peers.last_received(node).unwrap_or(now));
+    }
+    is_quiesced
 }

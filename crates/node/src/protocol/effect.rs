@@ -9,10 +9,7 @@ use base::{GroupId, Lsn, NodeId, Revision};
 use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Record, Refusal};
 
-use crate::lease::LeaseTimes;
-use crate::partitioned::transactions::TxnView;
-use crate::protocol::event::{SnapshotId, Ticket};
-use crate::protocol::wire::PeerMessage;
+use super::{ForwardAnswer, PeerMessage, SnapshotId, Ticket, TxnView};
 
 /// Where the answer to a request goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,6 +18,34 @@ pub(crate) enum ReplyTo {
     Local(Ticket),
     /// Another node, which forwarded the request of one of its clients under this id.
     Remote(NodeId, u64),
+}
+
+impl ReplyTo {
+    /// The response to a write that was not applied, with the kernel's reason.
+    pub(crate) fn refused(self, refusal: Refusal) -> Effect {
+        self.respond(Response::Refused(refusal), ForwardAnswer::Refused(refusal))
+    }
+
+    /// The response to a write that must be authorized again.
+    pub(crate) fn users_changed(self) -> Effect {
+        self.respond(Response::UsersChanged, ForwardAnswer::UsersChanged)
+    }
+
+    fn respond(self, response: Response, answer: ForwardAnswer) -> Effect {
+        match self {
+            Self::Local(ticket) => Effect::Reply(ticket, response),
+            Self::Remote(node, id) => Effect::Send(node, PeerMessage::ForwardReply { id, answer }),
+        }
+    }
+}
+
+/// The granted and the remaining time of a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseTimes {
+    /// The seconds that it was granted for.
+    pub ttl_s: i64,
+    /// Whole seconds remaining; 0 if it has expired and is about to be deleted.
+    pub remaining_s: i64,
 }
 
 /// One committed command.

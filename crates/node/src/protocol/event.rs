@@ -6,9 +6,7 @@ use kernel::{Entry, Mark};
 use mvcc::{Lease, LeaseChange, TxnRecords, TxnStep};
 use txn::TxnId;
 
-use crate::group::membership::Reconfiguration;
-use crate::partitioned::transactions::{Transact, TxnQuery};
-use crate::protocol::wire::PeerMessage;
+use super::{PeerMessage, Transact, TxnQuery};
 
 /// The number of a client request in progress on this node. The host chooses it; the request is answered exactly once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -36,7 +34,7 @@ pub enum Request {
     },
     /// Report a revision at which the local state of all these groups contains everything acknowledged before now, and
     /// at or below which nothing will appear any more. Answered with [`crate::Response::ReadReadyAt`]. Only with
-    /// several partitions, see [`crate::Node::with_clock`].
+    /// several partitions, see [`crate::NodeConfig::partitions`].
     ReadPartitions {
         /// The groups, none of them group 0. Without any, the answer is the clock's present revision alone.
         groups: Vec<GroupId>,
@@ -77,7 +75,18 @@ pub enum Request {
     },
 }
 
-/// What is asked about a lease.
+/// A change to the members of a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reconfiguration {
+    /// Add a node that receives the log and does not vote. Its replica id equals the node id.
+    AddLearner(NodeId),
+    /// Make a learner a voter.
+    Promote(NodeId),
+    /// Remove a node from the group.
+    Remove(NodeId),
+}
+
+/// The kind of a lease request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseAsk {
     /// Renew the lease: it gets its full time to live again.
@@ -156,7 +165,7 @@ pub enum Event {
     },
     /// The revisions that are reserved for the clock in the group's state machine. The host sends this like
     /// [`Event::LeasesLoaded`].
-    ClockLoaded {
+    ReservationLoaded {
         /// The group.
         group: GroupId,
         /// See [`mvcc::reserved_revisions`].
@@ -164,11 +173,11 @@ pub enum Event {
     },
     /// The cluster level that the group's state machine has reached. The host sends this at start, after the
     /// installation of a snapshot, and when an [`crate::Effect::Apply`] has raised it.
-    LevelReached {
+    ClusterVersionReached {
         /// The group.
         group: GroupId,
-        /// The level.
-        level: ClusterVersion,
+        /// The version.
+        version: ClusterVersion,
     },
     /// Answer to [`crate::Effect::Load`]: entries of the log for a follower that lags.
     Loaded {

@@ -1,6 +1,23 @@
-//! Events, effects and peer messages.
+//! The plain data that enters and leaves a node. This module imports nothing else of the crate.
+//!
+//! - `event`: all inputs, including client requests.
+//! - `effect`: all outputs, including responses.
+//! - `wire`: the messages between nodes, and their encoding.
+//! - `oracle_message`: the messages of the revision oracle.
+//! - `transaction`: cross-partition transactions, as clients submit them and as operators see them.
 
-pub mod effect;
-pub mod event;
-pub(crate) mod oracle_message;
-pub mod wire;
+mod effect;
+mod event;
+mod oracle_message;
+mod transaction;
+mod wire;
+
+pub(crate) use effect::ReplyTo;
+pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
+pub use event::{Event, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket};
+pub use oracle_message::{End, Message as OracleMessage};
+pub use transaction::{
+    Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,
+};
+pub(crate) use wire::NO_REPLY;
+pub use wire::{ForwardAnswer, Idle, LeaseReply, PeerMessage};

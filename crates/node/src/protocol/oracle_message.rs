@@ -3,7 +3,14 @@
 use base::codec::{put_varint, put_varint_signed};
 use base::{Ballot, DecodeError, GroupId, Index, NodeId, Reader, Revision};
 
-use crate::revision_oracle::End;
+/// The end of a leader's log, which contains every write up to some revision.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct End {
+    /// The leader's ballot.
+    pub ballot: Ballot,
+    /// The last index that it has appended.
+    pub index: Index,
+}
 
 /// A word about the clock. All may be lost, repeated or late.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

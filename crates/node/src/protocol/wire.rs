@@ -8,10 +8,10 @@ use base::{Ballot, ClusterVersion, DecodeError, GroupId, Index, LeaseId, NodeId,
 use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
 
-use crate::lease::LeaseTimes;
-use crate::partitioned::quiescence::Idle;
-use crate::protocol::event::{LeaseAsk, SnapshotId};
-use crate::revision_oracle;
+use super::{LeaseAsk, LeaseTimes, OracleMessage, SnapshotId};
+
+/// The id of a forwarded command whose sender wants no response. No request has this id.
+pub(crate) const NO_REPLY: u64 = u64::MAX;
 
 /// A message between nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,19 +81,19 @@ pub enum PeerMessage {
         /// The answer.
         answer: LeaseReply,
     },
-    /// The sender understands cluster levels up to this one. The first message on every connection, see [`LEVELS`].
+    /// The sender understands cluster levels up to this one. The first message on every connection, see [`VERSIONS`].
     Understands(ClusterVersion),
     /// A word between the hosts of the two nodes, of 62 bits; the nodes pass over it, and so do hosts of the first
     /// release.
     Host(u64),
     /// About the clock of several partitions. A cluster with one partition sends none.
-    Clock {
-        /// The sender's promise in [`revision_oracle::Message::group`], by which a question can confirm its leader.
+    Oracle {
+        /// The sender's promise in [`OracleMessage::group`], by which a question can confirm its leader.
         promised: Ballot,
         /// A decided index of group 0; with the clock's answer, one at or above the last change of users.
         auth_index: Index,
         /// What it says.
-        message: revision_oracle::Message,
+        message: OracleMessage,
     },
     /// About a transaction over several partitions. A cluster with one partition sends none.
     Transaction(txn::Message),
@@ -109,7 +109,18 @@ pub enum PeerMessage {
     },
 }
 
-/// The leader's answer to a request about a lease.
+/// The state in which a group is to quiesce.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Idle {
+    /// The group.
+    pub group: GroupId,
+    /// The round of the leader's ballot.
+    pub round: u64,
+    /// The commit index, which is also the end of the log.
+    pub commit: Index,
+}
+
+/// The leader's response to a lease request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseReply {
     /// What it has left.
@@ -148,12 +159,12 @@ const SNAPSHOT_REFUSED: u8 = 6;
 /// Refused snapshots from this number on are none: they say which level the sender understands. A member of the first
 /// release ends a connection on which it hears a kind of message that it does not know, and passes over the refusal of
 /// a snapshot that it never sent. No snapshot has such a number.
-const LEVELS: u64 = 1 << 63;
+const VERSIONS: u64 = 1 << 63;
 /// Those from this number on carry a word for the other host.
-const HOSTS: u64 = LEVELS | 1 << 62;
+const HOSTS: u64 = VERSIONS | 1 << 62;
 const LEASE_ASK: u8 = 7;
 const LEASE_REPLY: u8 = 8;
-const CLOCK: u8 = 9;
+const ORACLE: u8 = 9;
 const TRANSACTION: u8 = 10;
 const QUIESCE: u8 = 11;
 const QUIESCED: u8 = 12;
@@ -199,16 +210,16 @@ impl PeerMessage {
                 out.push(SNAPSHOT_REFUSED);
                 put_varint(out, id.0);
             }
-            Self::Understands(level) => {
+            Self::Understands(version) => {
                 out.push(SNAPSHOT_REFUSED);
-                put_varint(out, LEVELS | u64::from(level.0));
+                put_varint(out, VERSIONS | u64::from(version.0));
             }
-            Self::Host(word) => {
+            Self::Host(value) => {
                 out.push(SNAPSHOT_REFUSED);
-                put_varint(out, HOSTS | word);
+                put_varint(out, HOSTS | value);
             }
-            Self::Clock { promised, auth_index, message } => {
-                out.push(CLOCK);
+            Self::Oracle { promised, auth_index, message } => {
+                out.push(ORACLE);
                 put_varint(out, promised.round);
                 put_varint(out, promised.node.0);
                 put_varint(out, auth_index.0);
@@ -285,10 +296,10 @@ impl PeerMessage {
             LEASE_REPLY => {
                 Self::LeaseReply { id: reader.varint("lease ask id")?, answer: LeaseReply::decode(&mut reader)? }
             }
-            CLOCK => Self::Clock {
+            ORACLE => Self::Oracle {
                 promised: Ballot::new(reader.varint("promise")?, NodeId(reader.varint("promise")?)),
                 auth_index: Index(reader.varint("auth index")?),
-                message: revision_oracle::Message::decode(&mut reader)?,
+                message: OracleMessage::decode(&mut reader)?,
             },
             QUIESCE => Self::Quiesce(decode_idle(&mut reader)?),
             QUIESCED => Self::Quiesced { accepted: decode_idle(&mut reader)?, awake: decode_groups(&mut reader)? },
@@ -416,9 +427,9 @@ fn refused_snapshot(number: u64) -> PeerMessage {
     if number >= HOSTS {
         return PeerMessage::Host(number & !HOSTS);
     }
-    match number.checked_sub(LEVELS) {
+    match number.checked_sub(VERSIONS) {
         // A number beyond all levels is above whatever this program knows.
-        Some(level) => PeerMessage::Understands(ClusterVersion(u32::try_from(level).unwrap_or(u32::MAX))),
+        Some(version) => PeerMessage::Understands(ClusterVersion(u32::try_from(version).unwrap_or(u32::MAX))),
         None => PeerMessage::SnapshotRefused { id: SnapshotId(number) },
     }
 }
@@ -484,10 +495,10 @@ mod tests {
         }
         check(PeerMessage::SnapshotAck { id: SnapshotId(1), next: 2 }, &[SNAPSHOT_ACK, 1, 2]);
         check(PeerMessage::SnapshotRefused { id: SnapshotId(1) }, &[SNAPSHOT_REFUSED, 1]);
-        let level = [SNAPSHOT_REFUSED, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1];
-        check(PeerMessage::Understands(ClusterVersion(2)), &level);
-        let word = [SNAPSHOT_REFUSED, 0xac, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0xc0, 1];
-        check(PeerMessage::Host(300), &word);
+        let version = [SNAPSHOT_REFUSED, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1];
+        check(PeerMessage::Understands(ClusterVersion(2)), &version);
+        let value = [SNAPSHOT_REFUSED, 0xac, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0xc0, 1];
+        check(PeerMessage::Host(300), &value);
         for (ask, code) in [(LeaseAsk::KeepAlive, 1), (LeaseAsk::TimeToLive, 2)] {
             let message = PeerMessage::LeaseAsk { id: 300, group: GroupId(0), lease: LeaseId(-2), ask };
             check(message, &[LEASE_ASK, 0xac, 0x02, 0, 3, code]);
@@ -500,14 +511,14 @@ mod tests {
         for (answer, golden) in answers {
             check(PeerMessage::LeaseReply { id: 7, answer }, golden);
         }
-        let end = revision_oracle::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
-        let words = [
-            (revision_oracle::Message::Ask { number: 7, count: 300 }, &[CLOCK, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
-            (revision_oracle::Message::Time { number: 7, before: Revision(5) }, &[CLOCK, 4, 1, 9, 2, 7, 10]),
-            (revision_oracle::Message::Settle { number: 7, group: GroupId(5) }, &[CLOCK, 4, 1, 9, 3, 7, 5]),
+        let end = crate::protocol::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
+        let messages = [
+            (OracleMessage::Ask { number: 7, count: 300 }, &[ORACLE, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
+            (OracleMessage::Time { number: 7, before: Revision(5) }, &[ORACLE, 4, 1, 9, 2, 7, 10]),
+            (OracleMessage::Settle { number: 7, group: GroupId(5) }, &[ORACLE, 4, 1, 9, 3, 7, 5]),
             (
-                revision_oracle::Message::Settled { number: 7, group: GroupId(5), end },
-                &[CLOCK, 4, 1, 9, 4, 7, 5, 2, 3, 0xac, 0x02],
+                OracleMessage::Settled { number: 7, group: GroupId(5), end },
+                &[ORACLE, 4, 1, 9, 4, 7, 5, 2, 3, 0xac, 0x02],
             ),
         ];
         let idle = |group, round, commit| Idle { group: GroupId(group), round, commit: Index(commit) };
@@ -516,8 +527,8 @@ mod tests {
             PeerMessage::Quiesced { accepted: vec![idle(1, 2, 7)], awake: vec![GroupId(5)] },
             &[QUIESCED, 1, 1, 2, 7, 1, 5],
         );
-        for (message, golden) in words {
-            check(PeerMessage::Clock { promised: Ballot::new(4, NodeId(1)), auth_index: Index(9), message }, golden);
+        for (message, golden) in messages {
+            check(PeerMessage::Oracle { promised: Ballot::new(4, NodeId(1)), auth_index: Index(9), message }, golden);
         }
     }
 }

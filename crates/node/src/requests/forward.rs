@@ -4,9 +4,6 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, Instant, NodeId};
 
-/// The id of what is handed to a leader without anybody waiting for the answer. No request has it.
-pub(crate) const NOBODY: u64 = u64::MAX;
-
 /// A request under way to, or at, the leader's node.
 #[derive(Debug)]
 pub(crate) struct Forwarded<R> {
@@ -73,6 +70,11 @@ impl<R> Forwards<R> {
     /// Removes and returns the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<Forwarded<R>> {
         self.take_where(|forwarded| forwarded.deadline <= now)
+    }
+
+    /// Panics if the byte count is wrong.
+    pub(crate) fn check(&self) {
+        assert_eq!(self.bytes, self.open.values().map(|forwarded| forwarded.bytes).sum(), "forwarded bytes");
     }
 
     fn take_where(&mut self, matches: impl Fn(&Forwarded<R>) -> bool) -> Vec<Forwarded<R>> {

@@ -1,186 +1,228 @@
-//! The node's part in leases: takes clients' requests to the leader's clock, and the clock's decisions to the log.
+//! Lease requests: served from the lease timers if this node leads group 0, and forwarded to the leader otherwise. The
+//! leader also proposes the expiries and checkpoints that its timers call for.
 //!
-//! Invariant: a request is answered exactly once to its client. On the way it may be repeated, which does no harm. This
-//! runs at the end of every turn, and costs nothing when nothing is due.
+//! Invariant: a client gets exactly one response. Its request may be resent on the way, which is harmless.
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant, LeaseId, NodeId};
+use base::{GroupId, Index, Instant, LeaseId, NodeId};
 use kernel::{ReadId, Refusal, Role};
 use mvcc::{Lease, LeaseChange};
 
-use crate::lease::rounds::{self, Ask, Finished};
-use crate::node::Node;
-use crate::protocol::effect::{Effect, ReplyTo, Response, Uncertainty};
-use crate::protocol::event::LeaseAsk;
-use crate::protocol::wire::{LeaseReply, PeerMessage};
-use crate::requests::forward::{Forwarded, NOBODY};
+use super::forward::{Forwarded, Forwards};
+use crate::group::Groups;
+use crate::lease::{self, FinishedRound, LeaseRequest, Leases};
+use crate::partitioned::Partitioned;
+use crate::protocol::{LeaseAsk, LeaseReply, PeerMessage, ReplyTo, Response, Uncertainty};
+use crate::turn::Turn;
 
-impl Node {
-    /// When a lease's time is up by this node's clock, which counts as long as it leads; to look at.
-    #[must_use]
-    pub fn lease_deadline(&self, group: GroupId, lease: LeaseId) -> Option<Instant> {
-        self.groups.get(&group)?.leases.deadline(lease)
+/// The leases of group 0, and the requests of local clients that were forwarded to its leader.
+#[derive(Debug)]
+pub(crate) struct LeaseRequests {
+    leases: Leases,
+    forwards: Forwards<LeaseRequest>,
+}
+
+impl LeaseRequests {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { leases: Leases::default(), forwards: Forwards::new(seed) }
     }
 
-    pub(crate) fn on_leases_loaded(&mut self, now: Instant, group: GroupId, leases: Vec<Lease>) {
-        if !self.groups.contains_key(&group) {
-            return;
+    pub(crate) fn on_loaded(
+        &mut self,
+        turn: &Turn,
+        partitioned: Option<&mut Partitioned>,
+        group: GroupId,
+        leases: Vec<Lease>,
+    ) {
+        if let Some(partitioned) = partitioned {
+            partitioned.lease_copies.load(group, &leases);
         }
-        self.spread.load(group, &leases);
-        if let Some(home) = self.groups.get_mut(&GroupId::META).filter(|_| group == GroupId::META) {
-            home.leases.load(now, leases);
-        }
-    }
-
-    pub(crate) fn on_leases_changed(&mut self, now: Instant, group: GroupId, changes: Vec<LeaseChange>) {
-        if !self.groups.contains_key(&group) {
-            return;
-        }
-        changes.iter().for_each(|change| self.spread.change(group, change));
-        if let Some(home) = self.groups.get_mut(&GroupId::META).filter(|_| group == GroupId::META) {
-            home.leases.change(now, changes);
+        if group == GroupId::META {
+            self.leases.load(turn.now, leases);
         }
     }
 
-    pub(crate) fn on_lease_ask(&mut self, group: GroupId, ask: Ask) {
-        let is_known = match ask.ask {
-            LeaseAsk::EnsureCopy { partition, .. } => self.spread.has(partition),
+    pub(crate) fn on_changed(
+        &mut self,
+        turn: &Turn,
+        partitioned: Option<&mut Partitioned>,
+        group: GroupId,
+        changes: Vec<LeaseChange>,
+    ) {
+        if let Some(partitioned) = partitioned {
+            changes.iter().for_each(|change| partitioned.lease_copies.change(group, change));
+        }
+        if group == GroupId::META {
+            self.leases.change(turn.now, changes);
+        }
+    }
+
+    pub(crate) fn on_applied(&mut self, group: GroupId, index: Index) {
+        if group == GroupId::META {
+            self.leases.applied(index);
+        }
+    }
+
+    /// Takes the result of a leadership confirmation. Returns false if it was not requested for leases.
+    pub(crate) fn take_confirmation(&mut self, group: GroupId, read: ReadId, at: Option<Index>) -> bool {
+        group == GroupId::META && self.leases.confirmed(read, at)
+    }
+
+    pub(crate) fn on_request(
+        &mut self,
+        turn: &mut Turn,
+        partitioned: Option<&Partitioned>,
+        group: GroupId,
+        request: LeaseRequest,
+    ) {
+        let has_partition = match request.kind {
+            LeaseAsk::EnsureCopy { partition, .. } => partitioned.is_some_and(|all| all.lease_copies.has(partition)),
             LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => true,
         };
-        let home = self.groups.get_mut(&group).filter(|_| group == GroupId::META && is_known);
-        let taken = home.map(|home| home.leases.arrive(ask));
-        match taken {
-            Some(true) => {}
-            Some(false) => self.answer_ask(ask, LeaseReply::Refused(Refusal::Overloaded)),
-            None => self.answer_ask(ask, LeaseReply::Refused(Refusal::NotLeader(None))),
+        if group != GroupId::META || turn.groups.get(group).is_none() || !has_partition {
+            request.respond(turn, LeaseReply::Refused(Refusal::NotLeader(None)));
+        } else if !self.leases.arrive(request) {
+            request.respond(turn, LeaseReply::Refused(Refusal::Overloaded));
         }
     }
 
-    /// The leader's answer. If the node no longer leads, the request is parked, and sent to the new leader later.
-    pub(crate) fn on_lease_reply(&mut self, from: NodeId, id: u64, answer: LeaseReply) {
-        let Some(Forwarded { group, request: ask, .. }) = self.lease_forwards.take(id, from) else { return };
-        match answer {
-            LeaseReply::Refused(Refusal::NotLeader(_) | Refusal::NotReady) => self.park_ask(group, ask),
-            answer => self.answer_ask(ask, answer),
+    /// Handles the response to a forwarded request. If that node does not lead, the request is parked and resent.
+    pub(crate) fn on_reply(
+        &mut self,
+        turn: &mut Turn,
+        partitioned: Option<&mut Partitioned>,
+        from: NodeId,
+        id: u64,
+        reply: LeaseReply,
+    ) {
+        let Some(Forwarded { request, .. }) = self.forwards.take(id, from) else { return };
+        match (reply, partitioned) {
+            (LeaseReply::Refused(Refusal::NotLeader(_) | Refusal::NotReady), _) => self.leases.park(request),
+            (_, Some(partitioned)) => partitioned.lease_copies.respond(turn, request, reply),
+            (_, None) => request.respond(turn, reply),
         }
     }
 
-    /// The connection to a node that had requests broke. They are sent again: repeating them does no harm.
-    pub(crate) fn on_leader_lost(&mut self, node: NodeId) {
-        for Forwarded { group, request: ask, .. } in self.lease_forwards.lost(node) {
-            self.park_ask(group, ask);
-        }
+    /// Parks the requests that were forwarded to a node whose connection broke.
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId) {
+        self.forwards.lost(node).into_iter().for_each(|forwarded| self.leases.park(forwarded.request));
     }
 
-    /// The leader changed: requests that wait at another node than the current leader are sent again.
-    pub(crate) fn recall_asks(&mut self, group: GroupId) {
-        let leader = self.groups[&group].remote_leader(self.config.id);
-        for Forwarded { request: ask, .. } in self.lease_forwards.misdirected(group, leader) {
-            self.park_ask(group, ask);
-        }
+    /// Parks the requests that were forwarded to a node other than the group's current leader.
+    pub(crate) fn on_status_changed(&mut self, turn: &Turn, id: GroupId) {
+        let leader = turn.groups.get(id).and_then(|group| group.remote_leader(turn.config.id));
+        self.forwards.misdirected(id, leader).into_iter().for_each(|forwarded| self.leases.park(forwarded.request));
     }
 
-    fn park_ask(&mut self, group: GroupId, ask: Ask) {
-        self.groups.get_mut(&group).expect("asked a known group").leases.park(ask);
+    /// Responds to the requests whose deadline has passed, and retries the parked ones. A forwarded request times out
+    /// on the node of its client.
+    pub(crate) fn expire(&mut self, turn: &mut Turn, partitioned: Option<&mut Partitioned>) {
+        let now = turn.now;
+        let forwarded = self.forwards.expire(now).into_iter().map(|forwarded| forwarded.request);
+        let about_copies = partitioned.into_iter().flat_map(|partitioned| partitioned.lease_copies.expire(now));
+        for request in forwarded.chain(self.leases.expire(now)).chain(about_copies) {
+            let ReplyTo::Local(ticket) = request.reply else { continue };
+            // A host waits for the end of a lease only after proposing its revocation, which may have been applied.
+            let has_started = request.kind == LeaseAsk::WaitUntilEnded;
+            turn.reply(ticket, if has_started { Response::Unknown(Uncertainty::Timeout) } else { Response::TimedOut });
+        }
+        self.leases.unpark();
     }
 
-    /// Answers the requests whose deadline has passed. A forwarded request times out on the node of its client.
-    pub(crate) fn expire_lease_asks(&mut self, now: Instant) {
-        let forwarded = self.lease_forwards.expire(now).into_iter().map(|forwarded| forwarded.request);
-        let waiting = self.groups.values_mut().flat_map(|group| group.leases.expire(now));
-        for ask in forwarded.chain(waiting).chain(self.spread.expire(now)).collect::<Vec<_>>() {
-            let ReplyTo::Local(ticket) = ask.reply else { continue };
-            // The end of a lease is decided when it is asked for.
-            let is_begun = ask.ask == LeaseAsk::WaitUntilEnded;
-            let late = if is_begun { Response::Unknown(Uncertainty::Timeout) } else { Response::TimedOut };
-            self.effects.push(Effect::Reply(ticket, late));
+    /// Does the lease work that is due. Runs at the end of every turn, and is cheap when nothing is due.
+    pub(crate) fn advance(&mut self, turn: &mut Turn, partitioned: Option<&mut Partitioned>) {
+        let Some(meta) = turn.groups.get(GroupId::META) else { return };
+        if planted(Defect::StaleExpiry) && meta.leading().is_none() && self.leases.leads() {
+            return self.leases.expire_as_former_leader(turn);
         }
-        for group in self.groups.values_mut() {
-            group.leases.unpark();
-        }
-    }
-
-    /// Everything that this turn made possible for leases.
-    pub(crate) fn turn_leases(&mut self, now: Instant) {
-        let Some(group) = self.groups.get_mut(&GroupId::META) else { return };
-        if planted(Defect::StaleExpiry) && group.leading().is_none() && group.leases.leads() {
-            return self.expire_as_a_leader_of_the_past(now, GroupId::META);
-        }
-        group.leases.lead(now, group.leading());
-        match group.replica.role() {
-            Role::Leader => self.lead_leases(now, GroupId::META),
-            // Its epoch start is on the way: until then it can neither answer nor refuse.
+        self.leases.lead(turn.now, meta.leading());
+        let mut about_copies = Vec::new();
+        match meta.replica.role() {
+            Role::Leader => about_copies = self.lead(turn),
+            // Until its epoch start is applied, it can neither serve nor refuse a request.
             Role::LeaderElect => {}
-            Role::Follower | Role::PreCandidate | Role::Candidate => self.forward_asks(GroupId::META),
+            Role::Follower | Role::PreCandidate | Role::Candidate => self.forward(turn, meta.replica.leader()),
         }
-        self.turn_spread(now);
+        match partitioned {
+            Some(Partitioned { lease_copies, transactions, oracle, .. }) => {
+                lease_copies.advance(turn, &mut self.leases, transactions, oracle, about_copies);
+            }
+            // Without partitions a lease ends in one step, so there is nothing to wait for.
+            None => {
+                for request in about_copies {
+                    request.respond(turn, self.leases.time_to_live(turn.now, request.lease));
+                }
+            }
+        }
     }
 
-    fn lead_leases(&mut self, now: Instant, id: GroupId) {
-        let group = self.groups.get_mut(&id).expect("a known group");
-        group.leases.tick(now);
-        let Finished { answers, spread, mut over } = group.leases.finish_round(now, group.applied);
+    /// Finishes the current round and starts the next. Returns the confirmed requests that concern lease copies.
+    fn lead(&mut self, turn: &mut Turn) -> Vec<LeaseRequest> {
+        let (now, leases) = (turn.now, &mut self.leases);
+        let Some(meta) = turn.groups.get_mut(GroupId::META) else { return Vec::new() };
+        leases.tick(now);
+        let FinishedRound { replies, about_copies, mut expired } = leases.finish_round(now, meta.applied);
         if planted(Defect::UnconfirmedExpiry) {
-            over.extend(Some(group.leases.overdue_unconfirmed(now)).filter(|late| !late.is_empty()));
+            expired.extend(leases.take_unconfirmed(now));
         }
-        for batch in over {
-            let index = group.propose(now, rounds::expiry(&batch));
-            group.leases.ending(now, batch, index);
-            self.dirty.insert(id);
+        let mut is_dirty = !expired.is_empty();
+        for batch in expired {
+            let index = meta.propose(now, lease::expiry(&batch));
+            leases.expiry_proposed(now, batch, index);
         }
-        let times = group.leases.take_checkpoints(now);
+        let times = leases.take_checkpoints(now);
         if !times.is_empty() {
-            let index = group.propose(now, rounds::checkpoint(&times));
-            group.leases.writing(now, &times, index);
-            self.dirty.insert(id);
+            let index = meta.propose(now, lease::checkpoint(&times));
+            leases.checkpoints_proposed(now, &times, index);
+            is_dirty = true;
         }
-        if group.leases.wants_round(now) {
-            let read = ReadId(self.next_read);
-            if group.replica.read(now, read).is_ok() {
-                self.next_read += 1;
-                group.leases.asked(now, read);
-                self.dirty.insert(id);
-            }
+        if leases.wants_round(now)
+            && let Some(read) = meta.confirm_leadership(now, &mut turn.next_read)
+        {
+            leases.start_round(now, read);
+            is_dirty = true;
         }
-        spread.into_iter().for_each(|ask| self.spread.arrive(ask));
-        answers.into_iter().for_each(|(ask, answer)| self.answer_ask(ask, answer));
+        if is_dirty {
+            turn.groups.mark_dirty(GroupId::META);
+        }
+        replies.into_iter().for_each(|(request, reply)| request.respond(turn, reply));
+        about_copies
     }
 
-    /// Hands what waits here to the leader, if there is one to talk to.
-    fn forward_asks(&mut self, id: GroupId) {
-        let group = self.groups.get_mut(&id).expect("a known group");
-        if !group.leases.has_arrived() {
-            return;
-        }
-        let leader = group.remote_leader(self.config.id);
-        let reachable = leader.filter(|leader| self.connected.contains_key(leader));
-        for ask in group.leases.take_arrived() {
-            match (ask.reply, reachable) {
-                (ReplyTo::Remote(node, forward), _) => {
-                    let answer = LeaseReply::Refused(Refusal::NotLeader(leader));
-                    self.effects.push(Effect::Send(node, PeerMessage::LeaseReply { id: forward, answer }));
-                }
+    /// Forwards the requests of local clients to the leader if it is reachable, and parks them otherwise.
+    fn forward(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+        let (group, leader) = (GroupId::META, leader.filter(|leader| *leader != turn.config.id));
+        for request in self.leases.take_arrived() {
+            match (request.reply, leader.filter(|leader| turn.peers.is_connected(*leader))) {
+                (ReplyTo::Remote(..), _) => request.respond(turn, LeaseReply::Refused(Refusal::NotLeader(leader))),
                 (ReplyTo::Local(_), Some(node)) => {
-                    let Ask { lease, ask: wanted, deadline, .. } = ask;
-                    let forwarded = Forwarded { group: id, node, deadline, bytes: 0, request: ask };
-                    let forward = self.lease_forwards.add(forwarded);
-                    let message = PeerMessage::LeaseAsk { id: forward, group: id, lease, ask: wanted };
-                    self.effects.push(Effect::Send(node, message));
+                    let id =
+                        self.forwards.add(Forwarded { group, node, deadline: request.deadline, bytes: 0, request });
+                    turn.send(node, PeerMessage::LeaseAsk { id, group, lease: request.lease, ask: request.kind });
                 }
-                (ReplyTo::Local(_), None) => group.leases.park(ask),
+                (ReplyTo::Local(_), None) => self.leases.park(request),
             }
         }
     }
 
-    /// The defect: a clock that goes on after leadership, whose decisions find their way to the leader.
-    fn expire_as_a_leader_of_the_past(&mut self, now: Instant, id: GroupId) {
-        let group = self.groups.get_mut(&id).expect("a known group");
-        group.leases.tick(now);
-        let Some(leader) = group.remote_leader(self.config.id) else { return };
-        let late = group.leases.overdue_unconfirmed(now);
-        if !late.is_empty() {
-            let message = PeerMessage::Forward { id: NOBODY, group: id, payload: rounds::expiry(&late) };
-            self.effects.push(Effect::Send(leader, message));
-        }
+    pub(crate) fn has_waiters(&self) -> bool {
+        !self.forwards.is_empty() || self.leases.has_waiters()
+    }
+
+    pub(crate) fn waits_for_apply(&self, groups: &Groups) -> bool {
+        self.leases.waits_for_apply() && groups.get(GroupId::META).is_some_and(|meta| meta.applied < meta.handed)
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.leases.next_deadline()
+    }
+
+    /// When a lease expires by this node's timer.
+    pub(crate) fn deadline(&self, lease: LeaseId) -> Option<Instant> {
+        self.leases.deadline(lease)
+    }
+
+    pub(crate) fn check(&self) {
+        self.leases.check();
     }
 }

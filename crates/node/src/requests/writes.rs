@@ -1,141 +1,139 @@
-//! The way of a client's write into the log: proposed here, handed to the leader, or parked until a leader is known.
+//! The path of a client's write into the log: proposed here, forwarded to the leader, or parked until one is known.
 //!
-//! Invariant: a write is proposed again only after proof that it was not in the log, so it is executed at most once.
+//! Invariant: a write is proposed again only after proof that it is not in the log, so it is executed at most once.
 
-use base::{GroupId, Instant, NodeId, limits};
-use bytes::Bytes;
+use base::{GroupId, NodeId, limits};
 use kernel::Refusal;
 
-use crate::group::{self, Group, LocalWrite, Queued};
-use crate::node::Node;
-use crate::partitioned::oracle_driver::Write;
-use crate::protocol::effect::{Effect, ReplyTo, Response, Uncertainty};
-use crate::protocol::wire::{ForwardAnswer, PeerMessage};
-use crate::requests::forward::Forwarded;
+use super::forward::{Forwarded, Forwards};
+use crate::group::{LocalWrite, Queued};
+use crate::partitioned::{Partitioned, Write};
+use crate::protocol::{ForwardAnswer, PeerMessage, ReplyTo, Response, Uncertainty};
+use crate::turn::Turn;
 
-/// Puts a command into the log of this leader and notes who waits for it, or says why not.
-pub(crate) fn propose(
-    group: &mut Group,
-    now: Instant,
-    payload: Bytes,
-    reply: ReplyTo,
-    deadline: Instant,
-    effects: &mut Vec<Effect>,
-) -> Result<(), Refusal> {
-    let (index, origin) = group.replica.propose(now, payload)?;
-    group.proposed(index);
-    match reply {
-        ReplyTo::Local(ticket) => {
-            let added = group.proposals.add(index, origin, ticket, deadline);
-            assert!(added, "the kernel gave {index}@{origin} away twice");
-        }
-        ReplyTo::Remote(node, id) => {
-            // Sent after the append of this turn, on the same connection: it is there before the index can be applied.
-            let answer = ForwardAnswer::Accepted { index, origin };
-            effects.push(Effect::Send(node, PeerMessage::ForwardReply { id, answer }));
-        }
-    }
-    Ok(())
+/// Routes writes, and tracks those of local clients that were forwarded to a leader.
+#[derive(Debug)]
+pub(crate) struct Writes {
+    forwards: Forwards<LocalWrite>,
 }
 
-impl Node {
-    /// Proposes here, hands the command to the leader, or parks it until a leader is known. In all three cases nothing
-    /// has happened yet, so the choice may be repeated.
-    pub(crate) fn route_write(&mut self, now: Instant, id: GroupId, reply: ReplyTo, payload: Bytes, deadline: Instant) {
-        let backlog_max = self.config.apply_backlog_max;
-        let is_full = self.load.refuses_writes(id);
-        let has_clock = self.clock.is_some();
-        let forwarded = self.forwards.bytes() + self.bytes_without_revision();
-        let Some(group) = self.touch(id) else {
-            self.effects.push(group::refused(reply, Refusal::NotLeader(None)));
-            return;
+impl Writes {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { forwards: Forwards::new(seed) }
+    }
+
+    /// Queues a write for this leader's log, forwards it, or parks it. None of these has an effect yet, so a write may
+    /// be routed again.
+    pub(crate) fn route(&mut self, turn: &mut Turn, partitioned: Option<&mut Partitioned>, id: GroupId, write: Queued) {
+        let Some(group) = turn.groups.touch(id) else {
+            return turn.effects.push(write.reply.refused(Refusal::NotLeader(None)));
         };
-        // What is parked or with the leader stays in memory until it is answered, also when its client has gone.
-        let held = forwarded + group.parked_bytes();
-        if is_full || group.is_behind(backlog_max) || held > limits::UNCOMMITTED_BYTES_MAX {
-            self.effects.push(group::refused(reply, Refusal::Overloaded));
-            return;
+        // A parked or forwarded write stays in memory until its response, even if its client has disconnected.
+        let unstamped = partitioned.as_ref().map_or(0, |partitioned| partitioned.oracle.waiting_bytes());
+        let held = self.forwards.bytes() + unstamped + group.parked_bytes();
+        if turn.load.refuses_writes(id)
+            || group.is_behind(turn.config.apply_backlog_max)
+            || held > limits::UNCOMMITTED_BYTES_MAX
+        {
+            return turn.effects.push(write.reply.refused(Refusal::Overloaded));
         }
-        if group.leads() {
-            let queued = Queued { reply, payload, deadline };
-            if id == GroupId::META || !has_clock {
-                return group.enqueue(now, queued);
-            }
-            // Without a clock the command is safer where its client is.
-            if matches!(reply, ReplyTo::Remote(..)) && !self.can_ask_clock() {
-                self.effects.push(group::refused(reply, Refusal::NotReady));
-                return;
-            }
-            return self.write_in_partition(now, id, Write::Client(queued));
+        if !group.leads() {
+            return self.forward(turn, id, write);
         }
-        self.reroute(id, reply, payload, deadline);
-    }
-
-    /// Hands a write that cannot be proposed here to the leader, or parks it.
-    pub(crate) fn reroute(&mut self, id: GroupId, reply: ReplyTo, payload: Bytes, deadline: Instant) {
-        let group = self.groups.get_mut(&id).expect("routed to a known group");
-        let leader = group.remote_leader(self.config.id);
-        let ReplyTo::Local(ticket) = reply else {
-            self.effects.push(group::refused(reply, Refusal::NotLeader(leader)));
-            return;
+        let Some(Partitioned { transactions, oracle, .. }) = partitioned.filter(|_| id != GroupId::META) else {
+            return group.enqueue(turn.now, write);
         };
-        match leader.filter(|leader| self.connected.contains_key(leader)) {
-            Some(node) => {
-                // Kept so that it can be sent again after a refusal, which is proof that nothing was done.
-                let request = LocalWrite { ticket, payload: payload.clone(), deadline };
-                let forwarded = Forwarded { group: id, node, deadline, bytes: payload.len(), request };
-                let forward = self.forwards.add(forwarded);
-                self.effects.push(Effect::Send(node, PeerMessage::Forward { id: forward, group: id, payload }));
+        // While the oracle is unreachable, the write waits on its client's node, where it is certainly not applied.
+        if matches!(write.reply, ReplyTo::Remote(..)) && !turn.can_reach_oracle() {
+            return turn.effects.push(write.reply.refused(Refusal::NotReady));
+        }
+        transactions.admit_write(turn.now, oracle, id, Write::Client(write));
+    }
+
+    /// Forwards a write that cannot be proposed here to the leader, or parks it. No write is forwarded twice in a row.
+    pub(crate) fn forward(&mut self, turn: &mut Turn, id: GroupId, write: Queued) {
+        let Queued { reply, payload, deadline } = write;
+        let group = turn.groups.get_mut(id);
+        let leader = group.as_ref().and_then(|group| group.remote_leader(turn.config.id));
+        let (ReplyTo::Local(ticket), Some(group)) = (reply, group) else {
+            return turn.effects.push(reply.refused(Refusal::NotLeader(leader)));
+        };
+        let Some(node) = leader.filter(|leader| turn.peers.is_connected(*leader)) else {
+            group.park(LocalWrite { ticket, payload, deadline });
+            return turn.groups.mark_dirty(id);
+        };
+        // The payload is kept so that it can be resent after a refusal, which proves that it was not applied.
+        let request = LocalWrite { ticket, payload: payload.clone(), deadline };
+        let forward = self.forwards.add(Forwarded { group: id, node, deadline, bytes: payload.len(), request });
+        turn.send(node, PeerMessage::Forward { id: forward, group: id, payload });
+    }
+
+    /// Proposes the queued writes of each group whose next round is due.
+    pub(crate) fn propose_due(&mut self, turn: &mut Turn, mut partitioned: Option<&mut Partitioned>) {
+        let mut returned = Vec::new();
+        turn.groups.update_awake(|group| {
+            let writes = group.take_due_writes(turn.now);
+            let has_writes = !writes.is_empty();
+            for write in writes {
+                if let Some(partitioned) = &mut partitioned {
+                    partitioned.oracle.on_proposing(&write.payload);
+                }
+                let unproposed = group.propose_write(turn.now, write.payload.clone(), write, &mut turn.effects);
+                returned.extend(unproposed.map(|write| (group.id, write)));
             }
-            None => {
-                let group = self.touch(id).expect("routed to a known group");
-                group.park(LocalWrite { ticket, payload, deadline });
-            }
+            has_writes
+        });
+        for (id, write) in returned {
+            self.forward(turn, id, write);
         }
     }
 
-    /// Proposes the writes whose round it is.
-    pub(crate) fn propose_due_writes(&mut self, now: Instant) {
-        let mut refused = Vec::new();
-        for id in &self.awake.groups {
-            let group = self.groups.get_mut(id).expect("a group of this node");
-            for Queued { reply, payload, deadline } in group.take_due_writes(now) {
-                if let Some(clock) = self.clock.as_mut().filter(|_| mvcc::changes_users(&payload)) {
-                    clock.auth.changing();
-                }
-                match propose(group, now, payload.clone(), reply, deadline, &mut self.effects) {
-                    Ok(()) => {}
-                    // Not the leader any more: the write goes to the new leader.
-                    Err(Refusal::NotLeader(_) | Refusal::NotReady) => refused.push((*id, reply, payload, deadline)),
-                    Err(refusal) => self.effects.push(group::refused(reply, refusal)),
-                }
-                self.dirty.insert(*id);
-            }
-        }
-        for (id, reply, payload, deadline) in refused {
-            self.reroute(id, reply, payload, deadline);
-        }
-    }
-
-    pub(crate) fn on_forward_reply(&mut self, from: NodeId, id: u64, answer: ForwardAnswer) {
+    /// Handles the leader's response to a forwarded write.
+    pub(crate) fn on_reply(&mut self, turn: &mut Turn, from: NodeId, id: u64, answer: ForwardAnswer) {
         let Some(Forwarded { group, request, .. }) = self.forwards.take(id, from) else { return };
         let LocalWrite { ticket, deadline, .. } = request;
-        self.dirty.insert(group);
-        let group = self.groups.get_mut(&group).expect("forwarded for a known group");
+        let unknown = Response::Unknown(Uncertainty::LeaderFailed);
+        let Some(group) = turn.groups.touch(group) else { return turn.reply(ticket, unknown) };
         match answer {
             ForwardAnswer::Accepted { index, origin }
                 if index > group.handed && group.proposals.add(index, origin, ticket, deadline) => {}
-            // Decided before we knew that it was ours, or a place that is another command's: the outcome cannot be
-            // told.
-            ForwardAnswer::Accepted { .. } => {
-                self.effects.push(Effect::Reply(ticket, Response::Unknown(Uncertainty::LeaderFailed)));
-            }
-            // Surely not done: try again when a leader shows up, at the latest at the next look at the waiters.
-            ForwardAnswer::Refused(Refusal::NotLeader(_) | Refusal::NotReady) => {
-                group.park(request);
-            }
-            ForwardAnswer::UsersChanged => self.effects.push(Effect::Reply(ticket, Response::UsersChanged)),
-            ForwardAnswer::Refused(refusal) => self.effects.push(Effect::Reply(ticket, Response::Refused(refusal))),
+            // The entry committed before this response arrived, or its position belongs to another command.
+            ForwardAnswer::Accepted { .. } => turn.reply(ticket, unknown),
+            // Not applied: retry when a leader is elected, or at the next poll.
+            ForwardAnswer::Refused(Refusal::NotLeader(_) | Refusal::NotReady) => group.park(request),
+            ForwardAnswer::UsersChanged => turn.reply(ticket, Response::UsersChanged),
+            ForwardAnswer::Refused(refusal) => turn.reply(ticket, Response::Refused(refusal)),
         }
+    }
+
+    /// Routes all parked writes again.
+    pub(crate) fn retry_parked(&mut self, turn: &mut Turn, mut partitioned: Option<&mut Partitioned>) {
+        let mut parked = Vec::new();
+        turn.groups.for_each_awake(|group| parked.extend(group.unpark().into_iter().map(|write| (group.id, write))));
+        for (id, LocalWrite { ticket, payload, deadline }) in parked {
+            let write = Queued { reply: ReplyTo::Local(ticket), payload, deadline };
+            self.route(turn, partitioned.as_deref_mut(), id, write);
+        }
+    }
+
+    pub(crate) fn on_peer_lost(&mut self, turn: &mut Turn, node: NodeId) {
+        for forwarded in self.forwards.lost(node) {
+            turn.reply(forwarded.request.ticket, Response::Unknown(Uncertainty::ConnectionLost));
+        }
+    }
+
+    /// Responds to the forwarded writes whose deadline has passed.
+    pub(crate) fn expire(&mut self, turn: &mut Turn) {
+        for forwarded in self.forwards.expire(turn.now) {
+            turn.reply(forwarded.request.ticket, Response::Unknown(Uncertainty::Timeout));
+        }
+    }
+
+    pub(crate) fn has_waiters(&self) -> bool {
+        !self.forwards.is_empty()
+    }
+
+    pub(crate) fn check(&self) {
+        self.forwards.check();
     }
 }

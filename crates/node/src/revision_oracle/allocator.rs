@@ -27,6 +27,8 @@
 //! The first reservation may end below the windows of its leader. The next leader starts after it if it was decided,
 //! and after the windows if not. So from the moment it is proposed, its leader stays within both.
 
+mod planted;
+
 use base::planted::{Defect, planted};
 use base::{Ballot, Index, NodeId, Revision};
 use kernel::ReadId;
@@ -50,7 +52,7 @@ pub enum Extension {
 
 /// A question for revisions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Question {
+struct Request {
     from: NodeId,
     number: u64,
     /// How many are wanted; none asks for the time.
@@ -85,9 +87,9 @@ pub struct Allocator {
     leads: Option<Leadership>,
     /// The last revision given out in this leadership, or the one before its first window.
     given: Option<i64>,
-    questions: Confirmations<Question>,
+    requests: Confirmations<Request>,
     /// May be answered as soon as there is room.
-    confirmed: Vec<Question>,
+    confirmed: Vec<Request>,
     /// An entry under way that will make room.
     extension: Option<Index>,
 }
@@ -104,7 +106,7 @@ impl Allocator {
             proposed: None,
             leads: None,
             given: None,
-            questions: Confirmations::default(),
+            requests: Confirmations::default(),
             confirmed: Vec::new(),
             extension: None,
         }
@@ -131,7 +133,7 @@ impl Allocator {
         if self.leads.map(|leads| leads.ballot) != leads.map(|leads| leads.ballot) {
             self.given = None;
             self.proposed = None;
-            self.questions = Confirmations::default();
+            self.requests = Confirmations::default();
             self.confirmed.clear();
             self.extension = None;
         }
@@ -142,9 +144,7 @@ impl Allocator {
     fn own_windows(&self) -> Option<Windows> {
         let leads = self.leads?;
         if planted(Defect::ClockBeforeEpochStart) && !leads.is_active {
-            // It takes what it knows to be decided for all there is.
-            let next = self.windows.map_or(Index(1), |windows| windows.last.next());
-            return Some(Windows { origin: leads.ballot, first: next, last: next, inherited: None, reserved: None });
+            return Some(self.windows_before_epoch_start(leads.ballot));
         }
         let is_own = |windows: &Windows| windows.origin == leads.ballot || planted(Defect::WindowOfAnother);
         self.windows.filter(|windows| leads.is_active && is_own(windows))
@@ -167,25 +167,25 @@ impl Allocator {
         if self.leads.is_none() || count > ASK_MAX {
             return;
         }
-        let question = Question { from, number, count };
+        let request = Request { from, number, count };
         if confirms || planted(Defect::ClockWithoutProof) {
-            self.confirmed.push(question);
+            self.confirmed.push(request);
         } else {
-            self.questions.arrive(question);
+            self.requests.arrive(request);
         }
     }
 
     /// Whether a confirmation of leadership is to be asked for.
     pub(super) fn wants_confirmation(&self) -> bool {
-        self.own_windows().is_some() && self.questions.is_due()
+        self.own_windows().is_some() && self.requests.is_due()
     }
 
     pub(super) fn confirming(&mut self, id: ReadId) {
-        self.questions.ask(id);
+        self.requests.ask(id);
     }
 
     pub(super) fn confirmed(&mut self, id: ReadId, is_leader: bool) {
-        self.confirmed.extend(self.questions.confirmed(id, is_leader));
+        self.confirmed.extend(self.requests.confirmed(id, is_leader));
     }
 
     /// The answers that can be given now.
@@ -193,14 +193,14 @@ impl Allocator {
         let Some(windows) = self.own_windows() else { return Vec::new() };
         let (mut given, end) = self.range(windows);
         let mut answers = Vec::new();
-        self.confirmed.retain(|Question { from, number, count }| {
+        self.confirmed.retain(|Request { from, number, count }| {
             let count = i64::try_from(*count).unwrap_or(i64::MAX);
-            let has_room = count <= end - given;
-            if has_room {
+            let fits = count <= end - given;
+            if fits {
                 answers.push((*from, Message::Time { number: *number, before: Revision(given) }));
                 given += count;
             }
-            !has_room
+            !fits
         });
         self.given = Some(given);
         answers
@@ -210,7 +210,7 @@ impl Allocator {
     /// understand reservations.
     pub(super) fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
         let windows = self.own_windows().filter(|_| self.extension.is_none())?;
-        let waiting: u64 = self.confirmed.iter().map(|question| question.count).sum();
+        let waiting: u64 = self.confirmed.iter().map(|request| request.count).sum();
         let (given, end) = self.range(windows);
         let is_short = u64::try_from(end - given).unwrap_or(0) < waiting.max(self.window / 2);
         let reserve = Extension::Reserve(Revision(given.saturating_add_unsigned(waiting.max(self.window))));
@@ -227,10 +227,8 @@ impl Allocator {
         if let Extension::Reserve(until) = extension {
             self.proposed = Some(until);
         }
-        if planted(Defect::WindowNotDurable)
-            && let Some(windows) = &mut self.windows
-        {
-            (windows.last, windows.reserved) = (windows.last.max(index), self.proposed);
+        if planted(Defect::WindowNotDurable) {
+            self.extend_before_commit(index);
         }
         self.extension = Some(index);
     }
@@ -327,7 +325,7 @@ mod tests {
         assert_eq!(ask(&mut clock, 1), None);
         clock.decided(Index(1), A, None);
         clock.lead(Some(Leadership { ballot: A, is_active: true }));
-        assert_eq!(clock.answers().len(), 1, "the question has waited");
+        assert_eq!(clock.answers().len(), 1, "the request has waited");
         assert_eq!(ask(&mut clock, ASK_MAX + 1), None, "nobody needs so many");
     }
 }

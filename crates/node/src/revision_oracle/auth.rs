@@ -51,7 +51,7 @@ impl AuthIndex {
     }
 
     /// Another node has told what it knows.
-    pub(crate) fn heard(&mut self, index: Index) {
+    pub(crate) fn observe(&mut self, index: Index) {
         self.known = self.known.max(index);
     }
 
@@ -61,11 +61,11 @@ impl AuthIndex {
     }
 
     /// Follows the log of group 0 if this node leads it. A new leader assumes that its last entry changed users.
-    pub(crate) fn follow(&mut self, first: &Group) {
-        let Some(ballot) = first.leading() else { return };
+    pub(crate) fn follow(&mut self, meta: &Group) {
+        let Some(ballot) = meta.leading() else { return };
         self.last_change.take_if(|(since, _)| *since != ballot);
-        let (_, last) = *self.last_change.get_or_insert((ballot, first.replica.last_index()));
-        self.heard(last.min(first.replica.commit_index()));
+        let (_, last) = *self.last_change.get_or_insert((ballot, meta.replica.last_index()));
+        self.observe(last.min(meta.replica.commit_index()));
     }
 
     /// The payload as it goes into the log, and whether users may have changed since it was authorized.

@@ -20,10 +20,10 @@ impl<Q> Default for Confirmations<Q> {
 }
 
 impl<Q> Confirmations<Q> {
-    pub(super) fn arrive(&mut self, question: Q) {
+    pub(super) fn arrive(&mut self, request: Q) {
         match &mut self.asked {
-            Some((_, questions)) if planted(Defect::SettleOldProof) => questions.push(question),
-            _ => self.arrived.push(question),
+            Some((_, requests)) if planted(Defect::SettleOldProof) => requests.push(request),
+            _ => self.arrived.push(request),
         }
     }
 
@@ -45,7 +45,7 @@ impl<Q> Confirmations<Q> {
     /// The word about a confirmation: the questions that may be answered. Those of a failed one are dropped, since this
     /// node leads no more: whoever asked repeats them.
     pub(super) fn confirmed(&mut self, id: ReadId, is_leader: bool) -> Vec<Q> {
-        let questions = self.asked.take_if(|(asked, _)| *asked == id).map_or_else(Vec::new, |(_, questions)| questions);
-        if is_leader { questions } else { Vec::new() }
+        let requests = self.asked.take_if(|(asked, _)| *asked == id).map_or_else(Vec::new, |(_, requests)| requests);
+        if is_leader { requests } else { Vec::new() }
     }
 }

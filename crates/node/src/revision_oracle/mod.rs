@@ -1,7 +1,7 @@
 //! One clock for many partitions: revisions that all of them share, so that the cluster looks like one store.
 //!
 //! With more than one partition, the writes of each are ordered by the log of its own group, and all revisions come
-//! from the leader of group 0. [`Clock`] is a node's part in that: a state machine without time or IO. The node drives
+//! from the leader of group 0. [`RevisionOracle`] is a node's part in that: a state machine without time or IO. The node drives
 //! it, and so does the model check of the crate `explore`.
 //!
 //! - `allocator`: gives revisions out, where group 0 is led.
@@ -24,7 +24,7 @@
 //! A cluster with one partition has no clock but its store.
 
 mod allocator;
-pub(crate) mod auth;
+mod auth;
 mod confirmation;
 mod frontier;
 mod partition;
@@ -36,12 +36,12 @@ use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
-pub use crate::protocol::oracle_message::Message;
+pub use crate::protocol::{End, OracleMessage as Message};
 pub(crate) use allocator::end_of_window;
 pub use allocator::{ASK_MAX, Allocator, Extension, WINDOW};
+pub(crate) use auth::AuthIndex;
 pub use auth::{authorized_at, split_authorized};
 pub use frontier::Frontier;
-pub use partition::End;
 use partition::Partition;
 use reads::{Read, Round};
 
@@ -71,7 +71,7 @@ pub enum Action<W, R> {
     /// Append the command to the log of the group that this node leads, with its revision.
     Append(GroupId, Revision, W),
     /// Answer with [`End::of_log`], after everything before it is appended.
-    TellEnd {
+    ReportEnd {
         /// Who asked.
         to: NodeId,
         /// Names the question.
@@ -85,21 +85,21 @@ pub enum Action<W, R> {
 
 /// A node's part in the clock. `W` is a command that waits for its revision, `R` a read that waits for its own.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Clock<W, R> {
+pub struct RevisionOracle<W, R> {
     allocator: Allocator,
     partitions: BTreeMap<GroupId, Partition<W>>,
     /// The partitions in which something waits. Nobody looks at the others.
     busy: BTreeSet<GroupId>,
     next_number: u64,
     /// Questions for revisions under way: how many are for which partition.
-    asks: BTreeMap<u64, Vec<(GroupId, u64)>>,
+    in_flight: BTreeMap<u64, Vec<(GroupId, u64)>>,
     /// Reads that wait for the next question.
     waiting: Vec<Read<R>>,
     /// Reads by the number of the question for their revision.
     rounds: BTreeMap<u64, Round<R>>,
 }
 
-impl<W, R> Clock<W, R> {
+impl<W, R> RevisionOracle<W, R> {
     /// The clock of a node that holds these partitions. The node never used a number from `first_number` on.
     #[must_use]
     pub fn new(allocator: Allocator, partitions: impl IntoIterator<Item = GroupId>, first_number: u64) -> Self {
@@ -108,7 +108,7 @@ impl<W, R> Clock<W, R> {
             partitions: partitions.into_iter().map(|group| (group, Partition::new())).collect(),
             busy: BTreeSet::new(),
             next_number: first_number,
-            asks: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             waiting: Vec::new(),
             rounds: BTreeMap::new(),
         }
@@ -141,7 +141,7 @@ impl<W, R> Clock<W, R> {
     }
 
     /// Takes a command for a partition of this node, to be appended with a revision. If the node does not lead the
-    /// partition, the next [`Clock::lead`] gives the command back.
+    /// partition, the next [`RevisionOracle::lead`] gives the command back.
     pub fn write(&mut self, group: GroupId, command: W) {
         self.partitions.get_mut(&group).expect("a partition of this node").write(command);
         self.busy.insert(group);
@@ -152,7 +152,7 @@ impl<W, R> Clock<W, R> {
         self.waiting.push(Read { reader, groups });
     }
 
-    /// Whether [`Clock::ask`] has something to ask for.
+    /// Whether [`RevisionOracle::request_revisions`] has something to ask for.
     #[must_use]
     pub fn wants_revisions(&self) -> bool {
         !self.waiting.is_empty() || self.busy().any(|(_, partition)| partition.wants_revisions())
@@ -160,14 +160,14 @@ impl<W, R> Clock<W, R> {
 
     /// Whether revisions are asked for and have not come.
     #[must_use]
-    pub fn is_asking(&self) -> bool {
-        !self.asks.is_empty()
+    pub fn is_requesting(&self) -> bool {
+        !self.in_flight.is_empty()
     }
 
     /// Whether revisions are asked for, for this partition, and have not come.
     #[must_use]
-    pub fn is_asking_for(&self, group: GroupId) -> bool {
-        self.partitions.get(&group).is_some_and(Partition::is_asking)
+    pub fn is_requesting_for(&self, group: GroupId) -> bool {
+        self.partitions.get(&group).is_some_and(Partition::is_requesting)
     }
 
     /// The lowest revision at which a transaction has prepared in a partition and is not over, in what is applied here:
@@ -187,7 +187,7 @@ impl<W, R> Clock<W, R> {
     /// Whether nothing is on its way through here.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.asks.is_empty()
+        self.in_flight.is_empty()
             && self.waiting.is_empty()
             && self.rounds.is_empty()
             && self.busy().all(|(_, partition)| partition.is_empty())
@@ -198,7 +198,7 @@ impl<W, R> Clock<W, R> {
     }
 
     /// Asks for the revisions of everything that waits, with one question. How many commands and reads it carries.
-    pub fn ask(&mut self, actions: &mut Vec<Action<W, R>>) -> usize {
+    pub fn request_revisions(&mut self, actions: &mut Vec<Action<W, R>>) -> usize {
         let number = self.next_number;
         let mut count = 0;
         let mut shares = Vec::new();
@@ -216,7 +216,7 @@ impl<W, R> Clock<W, R> {
             return 0;
         }
         self.next_number += 1;
-        self.asks.insert(number, shares);
+        self.in_flight.insert(number, shares);
         if !reads.is_empty() {
             let round = Round::new(reads);
             if planted(Defect::ReadInParallel) {
@@ -229,11 +229,11 @@ impl<W, R> Clock<W, R> {
     }
 
     /// Gives up the questions under way, since their answers may be lost. What they were for waits for the next one.
-    pub fn repeat(&mut self, actions: &mut Vec<Action<W, R>>) {
-        for number in std::mem::take(&mut self.asks).into_keys() {
+    pub fn resend(&mut self, actions: &mut Vec<Action<W, R>>) {
+        for number in std::mem::take(&mut self.in_flight).into_keys() {
             self.waiting.extend(self.rounds.remove(&number).into_iter().flat_map(|round| round.reads));
         }
-        self.partitions.values_mut().for_each(Partition::give_up);
+        self.partitions.values_mut().for_each(Partition::abandon_request);
         for (number, round) in &self.rounds {
             settle(*number, round, actions);
         }
@@ -260,7 +260,7 @@ impl<W, R> Clock<W, R> {
     }
 
     fn on_time(&mut self, number: u64, mut before: Revision, actions: &mut Vec<Action<W, R>>) {
-        let Some(shares) = self.asks.remove(&number) else { return };
+        let Some(shares) = self.in_flight.remove(&number) else { return };
         if let Some(round) = self.rounds.get_mut(&number) {
             round.revision = Some(before);
             if !planted(Defect::ReadInParallel) {
@@ -275,11 +275,11 @@ impl<W, R> Clock<W, R> {
         }
     }
 
-    /// The groups whose leadership is to be confirmed by a quorum, for [`Clock::confirming`].
+    /// The groups whose leadership is to be confirmed by a quorum, for [`RevisionOracle::confirming`].
     pub fn unconfirmed(&self) -> impl Iterator<Item = GroupId> {
-        let clock = self.allocator.wants_confirmation().then_some(GroupId::META);
+        let meta = self.allocator.wants_confirmation().then_some(GroupId::META);
         let partitions = self.busy().filter(|(_, partition)| partition.wants_confirmation());
-        clock.into_iter().chain(partitions.map(|(group, _)| group))
+        meta.into_iter().chain(partitions.map(|(group, _)| group))
     }
 
     /// A quorum is asked now whether this node leads the group.
@@ -298,7 +298,7 @@ impl<W, R> Clock<W, R> {
         }
     }
 
-    /// The entry that is to be appended to group 0, if any, for [`Clock::extending`]. `may_reserve`: the cluster has
+    /// The entry that is to be appended to group 0, if any, for [`RevisionOracle::extending`]. `may_reserve`: the cluster has
     /// reached [`base::ClusterVersion::RESERVED_REVISIONS`].
     #[must_use]
     pub fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
@@ -317,8 +317,8 @@ impl<W, R> Clock<W, R> {
         let all = &mut self.partitions;
         self.busy.retain(|group| {
             let partition = all.get_mut(group).expect("a partition of this node");
-            let questions = partition.settled().into_iter();
-            actions.extend(questions.map(|settle| Action::TellEnd {
+            let requests = partition.settled().into_iter();
+            actions.extend(requests.map(|settle| Action::ReportEnd {
                 to: settle.from,
                 number: settle.number,
                 group: *group,
@@ -356,6 +356,6 @@ impl<W, R> Clock<W, R> {
 
 /// Asks the leaders of a round's partitions that have not answered.
 fn settle<W, R>(number: u64, round: &Round<R>, actions: &mut Vec<Action<W, R>>) {
-    let questions = round.unanswered().map(|group| (To::Leader(group), Message::Settle { number, group }));
-    actions.extend(questions.map(|(to, question)| Action::Send(to, question)));
+    let requests = round.unanswered().map(|group| (To::Leader(group), Message::Settle { number, group }));
+    actions.extend(requests.map(|(to, request)| Action::Send(to, request)));
 }

@@ -12,8 +12,8 @@ use base::planted::{Defect, planted};
 use base::{Ballot, Index, NodeId, Revision};
 use kernel::ReadId;
 
-use super::Leadership;
 use super::confirmation::Confirmations;
+use super::{End, Leadership};
 
 /// A question for the end of the log, in which everything up to some revision is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -23,15 +23,6 @@ pub(super) struct Settle {
     /// The question for revisions that was under way when this one came: its answer may be below the revision that this
     /// one is about.
     after: Option<u64>,
-}
-
-/// Everything up to some revision is in the log of this leader up to here.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct End {
-    /// The leader's ballot.
-    pub ballot: Ballot,
-    /// The last index it has appended.
-    pub index: Index,
 }
 
 impl End {
@@ -44,7 +35,7 @@ impl End {
 
 /// Commands for which revisions are asked.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Asked<W> {
+struct Requested<W> {
     number: u64,
     commands: Vec<W>,
 }
@@ -53,8 +44,8 @@ struct Asked<W> {
 pub(super) struct Partition<W> {
     leads: Option<Leadership>,
     waiting: VecDeque<W>,
-    asked: Option<Asked<W>>,
-    questions: Confirmations<Settle>,
+    asked: Option<Requested<W>>,
+    requests: Confirmations<Settle>,
     /// Confirmed; wait for the question for revisions that was under way.
     confirmed: Vec<Settle>,
     /// How far this replica is: last index applied, and the highest origin up to there.
@@ -69,7 +60,7 @@ impl<W> Partition<W> {
             leads: None,
             waiting: VecDeque::new(),
             asked: None,
-            questions: Confirmations::default(),
+            requests: Confirmations::default(),
             confirmed: Vec::new(),
             applied: End { ballot: Ballot::ZERO, index: Index(0) },
             prepared: None,
@@ -79,17 +70,17 @@ impl<W> Partition<W> {
     /// This node leads the partition, or does not. Returns the commands that it has not appended, if its leadership is
     /// another one now.
     pub(super) fn lead(&mut self, leads: Option<Leadership>) -> Vec<W> {
-        let goes_on = leads.is_some_and(|leads| self.leads.is_some_and(|before| before.ballot == leads.ballot));
+        let continues = leads.is_some_and(|leads| self.leads.is_some_and(|before| before.ballot == leads.ballot));
         self.leads = leads;
-        if goes_on {
+        if continues {
             return Vec::new();
         }
-        self.questions = Confirmations::default();
+        self.requests = Confirmations::default();
         self.confirmed.clear();
         if planted(Defect::RevisionsKept) {
             return Vec::new();
         }
-        self.give_up();
+        self.abandon_request();
         self.waiting.drain(..).collect()
     }
 
@@ -104,13 +95,13 @@ impl<W> Partition<W> {
     }
 
     /// The commands that revisions are now asked for, at most `room`: their number.
-    pub(super) fn ask(&mut self, number: u64, room: u64) -> u64 {
-        if !self.wants_revisions() || room == 0 {
+    pub(super) fn ask(&mut self, number: u64, count_max: u64) -> u64 {
+        if !self.wants_revisions() || count_max == 0 {
             return 0;
         }
-        let count = usize::try_from(room).unwrap_or(usize::MAX).min(self.waiting.len());
+        let count = usize::try_from(count_max).unwrap_or(usize::MAX).min(self.waiting.len());
         let commands = self.waiting.drain(..count).collect();
-        self.asked = Some(Asked { number, commands });
+        self.asked = Some(Requested { number, commands });
         count as u64
     }
 
@@ -129,7 +120,7 @@ impl<W> Partition<W> {
     }
 
     /// The question under way counts no more: its commands go into the next one.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn abandon_request(&mut self) {
         for command in self.asked.take().into_iter().flat_map(|asked| asked.commands).rev() {
             self.waiting.push_front(command);
         }
@@ -147,7 +138,7 @@ impl<W> Partition<W> {
         taken
     }
 
-    pub(super) const fn is_asking(&self) -> bool {
+    pub(super) const fn is_requesting(&self) -> bool {
         self.asked.is_some()
     }
 
@@ -162,7 +153,7 @@ impl<W> Partition<W> {
 
     /// Whether neither a command nor a question is.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.is_empty() && self.questions.is_empty() && self.confirmed.is_empty()
+        self.is_empty() && self.requests.is_empty() && self.confirmed.is_empty()
     }
 
     fn is_active(&self) -> bool {
@@ -176,24 +167,24 @@ impl<W> Partition<W> {
         }
         let asked = self.asked.as_ref().map(|asked| asked.number);
         let after = asked.filter(|_| !planted(Defect::SettleIgnoresAsks));
-        let question = Settle { from, number, after };
+        let request = Settle { from, number, after };
         if confirms || planted(Defect::SettleWithoutProof) {
-            self.confirmed.push(question);
+            self.confirmed.push(request);
         } else {
-            self.questions.arrive(question);
+            self.requests.arrive(request);
         }
     }
 
     pub(super) fn wants_confirmation(&self) -> bool {
-        self.is_active() && self.questions.is_due()
+        self.is_active() && self.requests.is_due()
     }
 
     pub(super) fn confirming(&mut self, id: ReadId) {
-        self.questions.ask(id);
+        self.requests.ask(id);
     }
 
     pub(super) fn confirmed(&mut self, id: ReadId, is_leader: bool) {
-        self.confirmed.extend(self.questions.confirmed(id, is_leader));
+        self.confirmed.extend(self.requests.confirmed(id, is_leader));
     }
 
     /// The questions to answer now with the end of the log.
@@ -202,7 +193,7 @@ impl<W> Partition<W> {
             return Vec::new();
         }
         let asked = self.asked.as_ref().map(|asked| asked.number);
-        self.confirmed.extract_if(.., |question| question.after.is_none() || question.after != asked).collect()
+        self.confirmed.extract_if(.., |request| request.after.is_none() || request.after != asked).collect()
     }
 
     /// The state machine moved on; `origin` is the highest up to `index`.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, Revision};
 
-use super::partition::End;
+use super::End;
 
 /// A read, and the partitions that it is about.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -8,7 +8,8 @@ use base::{ClusterVersion, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Revi
 use bytes::Bytes;
 use kernel::{Entry, Mark, Member, Membership, Protocol, Record};
 use mvcc::{Batch, Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space};
-use node::{Effect, Event, GroupStart, Node, NodeConfig, PeerMessage, Response, SnapshotId, Ticket};
+use node::revision_oracle::WINDOW;
+use node::{Effect, Event, GroupStart, Node, NodeConfig, PartitionConfig, PeerMessage, Response, SnapshotId, Ticket};
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,12 +26,13 @@ pub(crate) struct Setup {
     pub(crate) partitions: u64,
     pub(crate) level: ClusterVersion,
     pub(crate) log_retained_bytes: u64,
+    pub(crate) is_colocated: bool,
 }
 
 impl Setup {
     /// A node that keeps its whole log.
     pub(crate) const fn new(protocol: Protocol, partitions: u64) -> Self {
-        Self { protocol, partitions, level: ClusterVersion::FIRST, log_retained_bytes: u64::MAX }
+        Self { protocol, partitions, level: ClusterVersion::FIRST, log_retained_bytes: u64::MAX, is_colocated: false }
     }
 }
 
@@ -108,12 +110,17 @@ impl Host {
             request_timeout: Duration::from_secs(7),
             apply_backlog_max: 1000,
             log_retained_bytes: setup.log_retained_bytes,
-            level: setup.level,
+            version_max: setup.level,
+            partitions: (setup.partitions > 0).then_some(PartitionConfig {
+                start: Revision(1),
+                window: WINDOW,
+                is_colocated: setup.is_colocated,
+            }),
         };
         let node = Node::new(config, groups().map(start).collect(), Lsn(1), now).unwrap();
         let engine = Arc::new(MemEngine::new());
         Self {
-            node: if setup.partitions > 0 { node.with_clock(Revision(1)) } else { node },
+            node,
             stores: groups().map(|group| (group, Store::open(&engine, group))).collect(),
             engine,
             logs: BTreeMap::new(),
@@ -175,7 +182,7 @@ impl Host {
                 let events = [
                     (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases }),
                     (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps }),
-                    (level > level_before).then_some(Event::LevelReached { group, level }),
+                    (level > level_before).then_some(Event::ClusterVersionReached { group, version: level }),
                     Some(Event::Applied { group, index: mark.position.index }),
                 ];
                 if !self.keeps_word {

@@ -180,7 +180,7 @@ fn a_cluster_with_one_partition_says_nothing_of_a_clock() {
     let refused = cluster.request(NodeId(2), Request::ReadPartitions { groups: vec![CLOCK] });
     assert!(matches!(cluster.answer(refused), Some(Answer::Node(Response::Refused(_)))));
     assert_eq!(cluster.questions(), 0);
-    assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Clock { .. })));
+    assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Oracle { .. })));
     let commands: Vec<_> = cluster.hosts[&NodeId(1)].applied.iter().map(mvcc::Command::encode).collect();
     assert_eq!(commands, [world::put(ticket)], "the command travels as it was given");
 }

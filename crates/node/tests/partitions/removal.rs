@@ -15,9 +15,8 @@ fn a_removed_member_that_restarts_hands_its_partitions_over() {
     let (removed, group) = (NodeId(1), partition(1));
     let restart = |id| {
         let members = |group| if group == CLOCK { membership(2..=3) } else { membership(1..=3) };
-        let mut host = Host::start(Setup::new(Protocol::Raft, 1), id, members, START);
-        host.node = host.node.with_partitions_following();
-        (NodeId(id), host)
+        let setup = Setup { is_colocated: true, ..Setup::new(Protocol::Raft, 1) };
+        (NodeId(id), Host::start(setup, id, members, START))
     };
     let mut cluster = Cluster::of((1..=3).map(restart).collect());
     // Without a leader of group 0, nobody removes it from the partition meanwhile.

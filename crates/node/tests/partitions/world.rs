@@ -156,7 +156,7 @@ impl Cluster {
     /// Requests for revisions among the messages in `sent`.
     pub(crate) fn questions(&self) -> usize {
         let is_question = |message: &&PeerMessage| {
-            matches!(message, PeerMessage::Clock { message: node::revision_oracle::Message::Ask { .. }, .. })
+            matches!(message, PeerMessage::Oracle { message: node::revision_oracle::Message::Ask { .. }, .. })
         };
         self.sent.iter().filter(is_question).count()
     }

@@ -9,14 +9,14 @@ use base::limits::LEASE_BATCH_MAX;
 use base::{Instant, LeaseId};
 use mvcc::{Lease, LeaseChange, LeaseInstance};
 
-use super::Repeat;
-use crate::lease::Ask;
+use super::ResendTimer;
+use crate::lease::LeaseRequest;
 
 /// Clients that wait for the same copy.
 #[derive(Debug, Default)]
-struct Wanted {
-    asks: Vec<Ask>,
-    repeat: Repeat,
+struct Waiters {
+    requests: Vec<LeaseRequest>,
+    timer: ResendTimer,
 }
 
 /// See the head of this file.
@@ -26,25 +26,25 @@ pub(super) struct Copies {
     numbers: BTreeMap<LeaseId, u64>,
     /// The partition has seen leases end up to this number, or a higher one: it is not known after a start.
     ended: u64,
-    /// An end was applied since [`Copies::looked_at`].
-    has_ended: bool,
-    wanted: BTreeMap<LeaseInstance, Wanted>,
+    /// An end was applied since [`Copies::clear_new_ends`].
+    has_new_ends: bool,
+    wanted: BTreeMap<LeaseInstance, Waiters>,
 }
 
 /// What became of those who wait for copies.
 #[derive(Debug, Default)]
 pub(super) struct Settled {
     /// The copy is here.
-    pub(super) ready: Vec<Ask>,
+    pub(super) ready: Vec<LeaseRequest>,
     /// It came too late for this number, and a new one is needed.
-    pub(super) late: Vec<(Ask, u64)>,
+    pub(super) late: Vec<(LeaseRequest, u64)>,
 }
 
 impl Copies {
     /// The table as it stands in the state machine.
     pub(super) fn load(&mut self, copies: &[Lease]) {
         self.numbers = copies.iter().map(|copy| (copy.id, copy.instance)).collect();
-        self.has_ended = true;
+        self.has_new_ends = true;
     }
 
     /// Something about leases was applied.
@@ -58,7 +58,7 @@ impl Copies {
             }
             LeaseChange::Ended(number) => {
                 self.ended = self.ended.max(*number);
-                self.has_ended = true;
+                self.has_new_ends = true;
             }
             // Of group 0 alone.
             LeaseChange::Checkpointed { .. } | LeaseChange::Noted(_) | LeaseChange::Closing(_) => {}
@@ -66,23 +66,23 @@ impl Copies {
     }
 
     /// Whether the end of the lease with this copy is applied here, so that no key of it is left and none will come.
-    pub(super) fn has_seen_end(&self, copy: &LeaseInstance) -> bool {
+    pub(super) fn has_applied_end(&self, copy: &LeaseInstance) -> bool {
         self.ended >= copy.instance && self.numbers.get(&copy.id).is_none_or(|number| *number > copy.instance)
     }
 
     /// Whether an end was applied since this was last asked for.
-    pub(super) fn has_ended(&self) -> bool {
-        self.has_ended
+    pub(super) fn has_new_ends(&self) -> bool {
+        self.has_new_ends
     }
 
-    pub(super) fn looked_at(&mut self) {
-        self.has_ended = false;
+    pub(super) fn clear_new_ends(&mut self) {
+        self.has_new_ends = false;
     }
 
     /// Takes a client that waits for a copy with this number.
-    pub(super) fn want(&mut self, ask: Ask, number: u64) {
-        let copy = LeaseInstance { id: ask.lease, instance: number };
-        self.wanted.entry(copy).or_default().asks.push(ask);
+    pub(super) fn wait_for(&mut self, request: LeaseRequest, number: u64) {
+        let copy = LeaseInstance { id: request.lease, instance: number };
+        self.wanted.entry(copy).or_default().requests.push(request);
     }
 
     /// Whether nobody waits.
@@ -97,35 +97,36 @@ impl Copies {
         self.wanted.retain(|copy, wanted| {
             let is_here = numbers.get(&copy.id).is_some_and(|number| *number >= copy.instance);
             if is_here {
-                settled.ready.append(&mut wanted.asks);
+                settled.ready.append(&mut wanted.requests);
             } else if ended >= copy.instance {
-                settled.late.extend(wanted.asks.drain(..).map(|ask| (ask, copy.instance)));
+                settled.late.extend(wanted.requests.drain(..).map(|request| (request, copy.instance)));
             }
-            !wanted.asks.is_empty()
+            !wanted.requests.is_empty()
         });
         settled
     }
 
     /// The copies to ask the partition for now.
     pub(super) fn due(&mut self, now: Instant) -> Vec<LeaseInstance> {
-        let due = self.wanted.iter_mut().filter(|(_, wanted)| wanted.repeat.is_due(now)).take(LEASE_BATCH_MAX);
+        let due = self.wanted.iter_mut().filter(|(_, wanted)| wanted.timer.is_due(now)).take(LEASE_BATCH_MAX);
         due.map(|(copy, wanted)| {
-            wanted.repeat.sent(now);
+            wanted.timer.sent(now);
             *copy
         })
         .collect()
     }
 
-    pub(super) fn repeat(&mut self) {
-        self.wanted.values_mut().for_each(|wanted| wanted.repeat = Repeat::default());
+    pub(super) fn resend(&mut self) {
+        self.wanted.values_mut().for_each(|wanted| wanted.timer = ResendTimer::default());
     }
 
     /// Removes and returns those whose time is up.
-    pub(super) fn expire(&mut self, now: Instant) -> Vec<Ask> {
-        let asks = self.wanted.values_mut();
-        let expired = asks.flat_map(|wanted| wanted.asks.extract_if(.., |ask| ask.deadline <= now).collect::<Vec<_>>());
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
+        let requests = self.wanted.values_mut();
+        let expired = requests
+            .flat_map(|wanted| wanted.requests.extract_if(.., |request| request.deadline <= now).collect::<Vec<_>>());
         let expired = expired.collect();
-        self.wanted.retain(|_, wanted| !wanted.asks.is_empty());
+        self.wanted.retain(|_, wanted| !wanted.requests.is_empty());
         expired
     }
 }

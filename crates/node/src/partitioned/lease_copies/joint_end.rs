@@ -13,8 +13,8 @@ use mvcc::{Lease, LeaseInstance};
 use super::copies::Copies;
 
 /// The time that the first try gets: it locks whole partitions. Each further one gets twice as much, up to the maximum.
-const TRY: Duration = Duration::from_secs(1);
-const TRY_MAX: Duration = Duration::from_secs(16);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(16);
 
 /// A transaction that ends leases.
 pub(super) struct JointEnd {
@@ -24,16 +24,16 @@ pub(super) struct JointEnd {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Together {
+pub(super) struct JointEnds {
     waiting: VecDeque<Lease>,
     /// Under way with one transaction.
     sent: Vec<Lease>,
     /// When the last try began, and the time that it got.
-    tried: Option<(Instant, Duration)>,
+    last_attempt: Option<(Instant, Duration)>,
     leaderless_since: BTreeMap<GroupId, Instant>,
 }
 
-impl Together {
+impl JointEnds {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.sent.is_empty()
     }
@@ -46,7 +46,7 @@ impl Together {
     pub(super) fn take_ended(&mut self, partitions: &BTreeMap<GroupId, Copies>) -> Vec<Lease> {
         let has_ended = |lease: &mut Lease| {
             let mut seen = copies(lease)
-                .map(|(partition, copy)| partitions.get(&partition).is_none_or(|has| has.has_seen_end(&copy)));
+                .map(|(partition, copy)| partitions.get(&partition).is_none_or(|has| has.has_applied_end(&copy)));
             if planted(Defect::RemovedTooSoon) { seen.any(|has| has) } else { seen.all(|has| has) }
         };
         self.sent.extract_if(.., has_ended).collect()
@@ -57,7 +57,7 @@ impl Together {
         &mut self,
         now: Instant,
         leaderless: impl Iterator<Item = GroupId>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Vec<Lease> {
         if self.is_empty() {
             self.leaderless_since.clear();
@@ -65,7 +65,7 @@ impl Together {
         }
         let since = |partition| (partition, self.leaderless_since.get(&partition).copied().unwrap_or(now));
         self.leaderless_since = leaderless.map(since).collect();
-        let is_lost = |since: &Instant| now >= *since + patience;
+        let is_lost = |since: &Instant| now >= *since + timeout;
         if !self.leaderless_since.values().any(is_lost) {
             return Vec::new();
         }
@@ -81,17 +81,17 @@ impl Together {
     pub(super) fn due(&mut self, now: Instant) -> Option<JointEnd> {
         if self.sent.is_empty() {
             self.sent = self.waiting.drain(..Threshold::LeasesPerTransaction.cap(self.waiting.len())).collect();
-            self.tried = None;
+            self.last_attempt = None;
         }
-        let is_running = self.tried.is_some_and(|(began, time)| now < began + time);
+        let is_running = self.last_attempt.is_some_and(|(began, time)| now < began + time);
         let all = || self.sent.iter().flat_map(copies);
         if self.sent.is_empty() || is_running || all().any(|(at, _)| self.leaderless_since.contains_key(&at)) {
             return None;
         }
         let mut ends: BTreeMap<GroupId, Vec<LeaseInstance>> = BTreeMap::new();
         all().for_each(|(partition, copy)| ends.entry(partition).or_default().push(copy));
-        let time = self.tried.map_or(TRY, |(_, time)| (2 * time).min(TRY_MAX));
-        self.tried = Some((now, time));
+        let time = self.last_attempt.map_or(ATTEMPT_TIMEOUT, |(_, time)| (2 * time).min(ATTEMPT_TIMEOUT_MAX));
+        self.last_attempt = Some((now, time));
         Some(JointEnd { ends, deadline: now + time })
     }
 }

@@ -1,19 +1,18 @@
-//! Leases with keys in several partitions. The leases themselves are those of group 0; see `mvcc::lease` for the rows.
+//! Leases with keys in several partitions. The leases themselves belong to group 0; `mvcc::lease` describes the rows.
 //!
-//! Invariant: everything sent from here is about something that group 0 has decided and never takes back: a note, or
-//! the end of a lease. So it may be lost, late or repeated, and every node may send it. Whether it has come is read off
-//! the state machine of this node's own replica.
+//! Invariant: every message from here reports an irrevocable decision of group 0: a note, or the end of a lease. So it
+//! may be lost, delayed or repeated, and any node may send it. The local replica's state shows whether it was applied.
 //!
 //! ```text
-//!  node of the client ──use──► leader of group 0 ── note ──► number ──► node of the client ── copy ──► partition
-//!  leader of group 0: the lease is closing ── end ──► each noted partition ── all have seen it ── remove
+//!  client's node ──EnsureCopy──► leader of group 0 ── note ──► number ──► client's node ── copy ──► partition
+//!  leader of group 0: the lease is closing ── end ──► each noted partition ── all have applied it ── remove
 //! ```
 //!
-//! - `home`: what is asked of group 0's leader, and the partitions that it has noted.
-//! - `carrier`: the ends that group 0's leader brings to partitions.
-//! - `together`: the transactions by which several partitions end a lease at one revision.
-//! - `copies`: the leases that a partition knows, and who waits to be able to use one.
-//! - `handlers`: how the node drives all this.
+//! - `registry`: the partitions noted for each lease in group 0, and the requests that wait on its leader.
+//! - `propagation`: delivers the end of a lease to its partitions.
+//! - `joint_end`: the transactions that end a lease in several partitions at one revision.
+//! - `copies`: the copies in one partition, and the requests that wait for one.
+//! - `handlers`: drives all of these.
 
 mod copies;
 mod handlers;
@@ -26,67 +25,66 @@ use std::time::Duration;
 
 use base::{Ballot, GroupId, Instant};
 use copies::Copies;
-use propagation::Carrier;
-use registry::Home;
+use propagation::Propagation;
+use registry::Registry;
 
-/// For how long what was sent may have no effect before it is sent again. Doubled each time.
-const PATIENCE: Duration = Duration::from_millis(250);
-const PATIENCE_MAX: Duration = Duration::from_secs(4);
+/// How long a step may stay unapplied before it is resent. It doubles each time.
+const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
+const RESEND_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 
-/// When something is sent again.
+/// When a step is resent.
 #[derive(Clone, Copy, Debug)]
-struct Repeat {
-    /// At once, if never sent.
+struct ResendTimer {
+    /// `None` if it is due at once.
     at: Option<Instant>,
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl Default for Repeat {
+impl Default for ResendTimer {
     fn default() -> Self {
-        Self { at: None, patience: PATIENCE }
+        Self { at: None, timeout: RESEND_TIMEOUT }
     }
 }
 
-impl Repeat {
+impl ResendTimer {
     fn is_due(&self, now: Instant) -> bool {
         self.at.is_none_or(|at| at <= now)
     }
 
     fn sent(&mut self, now: Instant) {
-        self.at = Some(now + self.patience);
-        self.patience = (2 * self.patience).min(PATIENCE_MAX);
+        self.at = Some(now + self.timeout);
+        self.timeout = (2 * self.timeout).min(RESEND_TIMEOUT_MAX);
     }
 }
 
-/// A node's part in leases with keys in several partitions. Empty where there is one.
+/// A node's state for leases with keys in several partitions.
 #[derive(Debug, Default)]
-pub(crate) struct Spread {
-    home: Home,
-    carrier: Carrier,
-    /// The leadership of group 0 that the two run for.
+pub(crate) struct LeaseCopies {
+    registry: Registry,
+    propagation: Propagation,
+    /// The ballot in which this node leads group 0. The registry's requests and the propagation belong to it.
     ballot: Option<Ballot>,
     partitions: BTreeMap<GroupId, Copies>,
-    /// Partitions in which somebody waits for a copy.
-    wanted: BTreeSet<GroupId>,
+    /// The partitions in which a request waits for a copy.
+    awaited: BTreeSet<GroupId>,
 }
 
-impl Spread {
-    /// For a node with these partitions.
-    pub(crate) fn new(partitions: impl IntoIterator<Item = GroupId>) -> Self {
+impl LeaseCopies {
+    pub(super) fn new(partitions: impl IntoIterator<Item = GroupId>) -> Self {
         let partitions = partitions.into_iter().map(|partition| (partition, Copies::default()));
         Self { partitions: partitions.collect(), ..Self::default() }
     }
 
-    /// Whether something here goes on by itself, or when more is applied.
-    pub(crate) fn is_busy(&self) -> bool {
-        !(self.wanted.is_empty() && self.home.is_idle() && self.carrier.is_idle())
+    /// Whether anything here waits for a timer or for more entries to be applied.
+    pub(super) fn is_busy(&self) -> bool {
+        !(self.awaited.is_empty() && self.registry.is_idle() && self.propagation.is_idle())
     }
 
-    /// A leader or a connection changed: what is under way may be lost, and is sent again.
-    pub(crate) fn repeat(&mut self) {
-        self.carrier.repeat();
-        for partition in &self.wanted {
-            self.partitions.get_mut(partition).expect("a partition of this node").repeat();
+    /// A leader or a connection changed, so steps in flight may be lost. Makes them all due.
+    pub(crate) fn resend(&mut self) {
+        self.propagation.resend();
+        for partition in &self.awaited {
+            self.partitions.get_mut(partition).into_iter().for_each(Copies::resend);
         }
     }
 }

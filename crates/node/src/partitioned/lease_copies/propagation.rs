@@ -12,17 +12,17 @@ use base::planted::{Defect, planted};
 use base::{GroupId, Index, Instant, LeaseId};
 use mvcc::{Lease, LeaseInstance};
 
-use super::Repeat;
+use super::ResendTimer;
 use super::copies::Copies;
-use super::joint_end::{JointEnd, Together};
+use super::joint_end::{JointEnd, JointEnds};
 
 /// The ends on their way to one partition, by the numbers of the copies there.
 #[derive(Debug, Default)]
-struct Way {
+struct EndQueue {
     waiting: BTreeSet<LeaseInstance>,
     /// Under way together.
     sent: Vec<LeaseInstance>,
-    repeat: Repeat,
+    timer: ResendTimer,
 }
 
 /// A closing lease.
@@ -35,23 +35,23 @@ struct Closing {
 
 /// See the head of this file.
 #[derive(Debug, Default)]
-pub(super) struct Carrier {
-    together: Together,
-    ways: BTreeMap<GroupId, Way>,
+pub(super) struct Propagation {
+    joint: JointEnds,
+    queues: BTreeMap<GroupId, EndQueue>,
     closing: BTreeMap<LeaseId, Closing>,
     complete: BTreeSet<LeaseInstance>,
     /// The last entry that removes leases, if it is not applied.
     removing: Option<Index>,
 }
 
-impl Carrier {
+impl Propagation {
     pub(super) fn is_idle(&self) -> bool {
-        self.ways.is_empty() && self.complete.is_empty() && self.together.is_empty()
+        self.queues.is_empty() && self.complete.is_empty() && self.joint.is_empty()
     }
 
     /// The partitions to which ends are on their way.
     pub(super) fn partitions(&self) -> Vec<GroupId> {
-        self.ways.keys().copied().collect()
+        self.queues.keys().copied().collect()
     }
 
     /// Takes a lease that group 0 has decided to be over.
@@ -59,59 +59,59 @@ impl Carrier {
         let closing = Closing { instance: lease.instance, missing: lease.noted.len() };
         self.closing.insert(lease.id, closing);
         match lease.noted.len() {
-            0 | 1 => self.send_apart(lease),
-            _ => self.together.push(lease.clone()),
+            0 | 1 => self.end_separately(lease),
+            _ => self.joint.push(lease.clone()),
         }
     }
 
     /// The transaction that is to end leases now, if one is due. `leaderless` are the partitions without a leader; one
     /// that stays so for `patience` is taken for lost.
-    pub(super) fn due_together(
+    pub(super) fn due_jointly(
         &mut self,
         now: Instant,
         partitions: &BTreeMap<GroupId, Copies>,
         leaderless: impl Iterator<Item = GroupId>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<JointEnd> {
-        for lease in self.together.take_ended(partitions) {
+        for lease in self.joint.take_ended(partitions) {
             self.closing.remove(&lease.id);
             self.complete.insert(LeaseInstance { id: lease.id, instance: lease.instance });
         }
-        for lease in self.together.take_stranded(now, leaderless, patience) {
-            self.send_apart(&lease);
+        for lease in self.joint.take_stranded(now, leaderless, timeout) {
+            self.end_separately(&lease);
         }
-        self.together.due(now)
+        self.joint.due(now)
     }
 
     /// Each partition ends it by itself.
-    fn send_apart(&mut self, lease: &Lease) {
+    fn end_separately(&mut self, lease: &Lease) {
         for (partition, number) in &lease.noted {
             let end = LeaseInstance { id: lease.id, instance: *number };
-            self.ways.entry(*partition).or_default().waiting.insert(end);
+            self.queues.entry(*partition).or_default().waiting.insert(end);
         }
     }
 
     /// The ends to bring to a partition now, `copies` being what it has.
     pub(super) fn due(&mut self, now: Instant, partition: GroupId, copies: &Copies) -> Vec<LeaseInstance> {
-        let Some(way) = self.ways.get_mut(&partition) else { return Vec::new() };
+        let Some(queue) = self.queues.get_mut(&partition) else { return Vec::new() };
         let mut seen = Vec::new();
-        if copies.has_ended() {
+        if copies.has_new_ends() {
             // What is left of the last entry, which may have been too much at once, goes with the next one.
-            seen.extend(way.sent.extract_if(.., |end| copies.has_seen_end(end)));
-            way.repeat = Repeat::default();
+            seen.extend(queue.sent.extract_if(.., |end| copies.has_applied_end(end)));
+            queue.timer = ResendTimer::default();
         }
-        let is_due = way.sent.is_empty() || way.repeat.is_due(now);
+        let is_due = queue.sent.is_empty() || queue.timer.is_due(now);
         while is_due
-            && way.sent.len() < LEASE_BATCH_MAX
-            && let Some(next) = way.waiting.pop_first()
+            && queue.sent.len() < LEASE_BATCH_MAX
+            && let Some(next) = queue.waiting.pop_first()
         {
-            if copies.has_seen_end(&next) { seen.push(next) } else { way.sent.push(next) }
+            if copies.has_applied_end(&next) { seen.push(next) } else { queue.sent.push(next) }
         }
-        let due = if is_due { way.sent.clone() } else { Vec::new() };
-        if way.sent.is_empty() {
-            self.ways.remove(&partition);
+        let due = if is_due { queue.sent.clone() } else { Vec::new() };
+        if queue.sent.is_empty() {
+            self.queues.remove(&partition);
         } else if is_due {
-            way.repeat.sent(now);
+            queue.timer.sent(now);
         }
         seen.into_iter().for_each(|end| self.seen(end.id));
         due
@@ -146,7 +146,7 @@ impl Carrier {
         }
     }
 
-    pub(super) fn repeat(&mut self) {
-        self.ways.values_mut().for_each(|way| way.repeat = Repeat::default());
+    pub(super) fn resend(&mut self) {
+        self.queues.values_mut().for_each(|queue| queue.timer = ResendTimer::default());
     }
 }

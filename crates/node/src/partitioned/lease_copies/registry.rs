@@ -10,23 +10,23 @@ use base::limits::LEASE_BATCH_MAX;
 use base::{GroupId, Index, Instant, LeaseId};
 use mvcc::{Lease, LeaseChange, LeaseInstance};
 
-use crate::lease::Ask;
-use crate::protocol::event::LeaseAsk;
+use crate::lease::LeaseRequest;
+use crate::protocol::LeaseAsk;
 
 /// See the head of this file.
 #[derive(Debug, Default)]
-pub(super) struct Home {
+pub(super) struct Registry {
     /// Leases for which partitions are noted.
     noted: BTreeMap<LeaseId, Lease>,
     /// Questions to look at.
-    arrived: Vec<Ask>,
+    arrived: Vec<LeaseRequest>,
     /// The entry that notes partitions, with the questions that wait for it.
-    noting: Option<(Index, Vec<Ask>)>,
+    noting: Option<(Index, Vec<LeaseRequest>)>,
     /// Questions for the end of leases that are closing.
-    waiting: Vec<Ask>,
+    waiting: Vec<LeaseRequest>,
 }
 
-impl Home {
+impl Registry {
     /// The table as it stands in the state machine.
     pub(super) fn load(&mut self, leases: &[Lease]) {
         let noted = leases.iter().filter(|lease| !lease.noted.is_empty());
@@ -42,7 +42,7 @@ impl Home {
             LeaseChange::Gone(id) => {
                 self.noted.remove(id);
                 // Those who wait for its end are looked at again.
-                self.arrived.extend(self.waiting.extract_if(.., |ask| ask.lease == *id));
+                self.arrived.extend(self.waiting.extract_if(.., |request| request.lease == *id));
             }
             LeaseChange::Granted(_) | LeaseChange::Checkpointed { .. } | LeaseChange::Ended(_) => {}
         }
@@ -69,48 +69,49 @@ impl Home {
         self.arrived.is_empty() && self.noting.is_none() && self.waiting.is_empty()
     }
 
-    pub(super) fn arrive(&mut self, ask: Ask) {
-        self.arrived.push(ask);
+    pub(super) fn arrive(&mut self, request: LeaseRequest) {
+        self.arrived.push(request);
     }
 
     /// Keeps a question until the lease is removed.
-    pub(super) fn wait_for_end(&mut self, ask: Ask) {
-        self.waiting.push(ask);
+    pub(super) fn wait_for_end(&mut self, request: LeaseRequest) {
+        self.waiting.push(request);
     }
 
     /// The questions to look at now, `applied` being how far the state machine is. None while an entry is on its way.
-    pub(super) fn take_arrived(&mut self, applied: Index) -> Vec<Ask> {
-        if let Some((_, asks)) = self.noting.take_if(|(index, _)| *index <= applied) {
+    pub(super) fn take_arrived(&mut self, applied: Index) -> Vec<LeaseRequest> {
+        if let Some((_, requests)) = self.noting.take_if(|(index, _)| *index <= applied) {
             // The number is new, so it is above every one that they can have meant.
-            self.arrived.extend(asks.into_iter().map(|ask| match ask.ask {
+            self.arrived.extend(requests.into_iter().map(|request| match request.kind {
                 LeaseAsk::EnsureCopy { partition, .. } => {
-                    Ask { ask: LeaseAsk::EnsureCopy { partition, newer_than: 0 }, ..ask }
+                    LeaseRequest { kind: LeaseAsk::EnsureCopy { partition, newer_than: 0 }, ..request }
                 }
-                LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => ask,
+                LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => request,
             }));
         }
         if self.noting.is_some() { Vec::new() } else { std::mem::take(&mut self.arrived) }
     }
 
     /// The entry that notes partitions for these questions is in the log.
-    pub(super) fn noting(&mut self, index: Index, asks: Vec<Ask>) {
-        assert!(self.noting.is_none(), "two entries with notes under way");
-        self.noting = Some((index, asks));
+    pub(super) fn noting(&mut self, index: Index, requests: Vec<LeaseRequest>) {
+        assert!(self.noting.is_none(), "two entries with notes under queue");
+        self.noting = Some((index, requests));
     }
 
     /// This node leads no more: all questions, for the next leader.
-    pub(super) fn take_all(&mut self) -> Vec<Ask> {
-        let noting = self.noting.take().into_iter().flat_map(|(_, asks)| asks);
-        let mut asks: Vec<Ask> = noting.chain(std::mem::take(&mut self.arrived)).collect();
-        asks.append(&mut self.waiting);
-        asks
+    pub(super) fn take_all(&mut self) -> Vec<LeaseRequest> {
+        let noting = self.noting.take().into_iter().flat_map(|(_, requests)| requests);
+        let mut requests: Vec<LeaseRequest> = noting.chain(std::mem::take(&mut self.arrived)).collect();
+        requests.append(&mut self.waiting);
+        requests
     }
 
     /// Removes and returns the questions whose time is up.
-    pub(super) fn expire(&mut self, now: Instant) -> Vec<Ask> {
-        let noting = self.noting.as_mut().map(|(_, asks)| asks);
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
+        let noting = self.noting.as_mut().map(|(_, requests)| requests);
         let all = [&mut self.arrived, &mut self.waiting].into_iter().chain(noting);
-        all.flat_map(|asks| asks.extract_if(.., |ask| ask.deadline <= now).collect::<Vec<_>>()).collect()
+        all.flat_map(|requests| requests.extract_if(.., |request| request.deadline <= now).collect::<Vec<_>>())
+            .collect()
     }
 }
 
@@ -118,18 +119,23 @@ impl Home {
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     notes: BTreeSet<(LeaseInstance, GroupId)>,
-    pub(super) asks: Vec<Ask>,
+    pub(super) requests: Vec<LeaseRequest>,
 }
 
 impl Notes {
     /// Takes a question in; gives it back if the entry is full.
-    pub(super) fn add(&mut self, lease: LeaseInstance, partition: GroupId, ask: Ask) -> Option<Ask> {
+    pub(super) fn add(
+        &mut self,
+        lease: LeaseInstance,
+        partition: GroupId,
+        request: LeaseRequest,
+    ) -> Option<LeaseRequest> {
         let note = (lease, partition);
         if self.notes.len() >= LEASE_BATCH_MAX && !self.notes.contains(&note) {
-            return Some(ask);
+            return Some(request);
         }
         self.notes.insert(note);
-        self.asks.push(ask);
+        self.requests.push(request);
         None
     }
 

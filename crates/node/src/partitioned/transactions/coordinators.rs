@@ -12,21 +12,18 @@ use mvcc::cross_partition::{Evaluation, judge};
 use txn::coordinator::Effect;
 use txn::{Answer, Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
 
-use super::Transact;
 use super::counts::TxnCounts;
-use super::view::TxnCourse;
-use crate::protocol::effect::{Response, Uncertainty};
-use crate::protocol::event::Ticket;
+use crate::protocol::{Response, Ticket, Transact, TxnCourse, Uncertainty};
 
 /// For how long something may go unanswered before it is said again. Doubled each time.
-const PATIENCE: Duration = Duration::from_millis(250);
-const PATIENCE_MAX: Duration = Duration::from_secs(2);
+const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
+const RESEND_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The same when a partition has a new leader, which hears nothing before it knows all locks.
-const TAKEOVER: Duration = Duration::from_millis(50);
+const TAKEOVER_RESEND_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a client waits for the end of a transaction that is being ended because its time is up.
-const ENDING: Duration = Duration::from_secs(2);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time the leaders of the partitions look after it.
-const FINISHING: Duration = Duration::from_secs(10);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Transactions whose course is remembered.
 pub(super) const COURSES_MAX: usize = 4096;
 
@@ -37,18 +34,18 @@ pub(super) struct Client {
     pub(super) ticket: Option<Ticket>,
     pub(super) deadline: Instant,
     pub(super) transact: Transact,
-    came: Instant,
+    received: Instant,
     tries: u32,
     rounds: u32,
 }
 
 impl Client {
     pub(super) const fn new(ticket: Option<Ticket>, now: Instant, deadline: Instant, transact: Transact) -> Self {
-        Self { ticket, deadline, transact, came: now, tries: 0, rounds: 0 }
+        Self { ticket, deadline, transact, received: now, tries: 0, rounds: 0 }
     }
 
     fn course(&self, now: Instant) -> TxnCourse {
-        TxnCourse { tries: self.tries, rounds: self.rounds, took: now.since(self.came) }
+        TxnCourse { tries: self.tries, rounds: self.rounds, took: now.since(self.received) }
     }
 }
 
@@ -59,19 +56,19 @@ struct Running {
     /// Its time is up.
     is_ending: bool,
     since: Instant,
-    patience: Duration,
-    repeat_at: Instant,
+    resend_timeout: Duration,
+    resend_at: Instant,
 }
 
 /// What the node has to do about a transaction.
 #[derive(Debug)]
-pub(super) enum Due {
+pub(super) enum Action {
     /// Send this.
     Send(txn::To, txn::Message),
     /// Answer the client.
     Reply(Option<Ticket>, Response),
     /// Begin it anew.
-    Again(Txn, Client),
+    Restart(Txn, Client),
 }
 
 /// By the names of the transactions.
@@ -104,7 +101,7 @@ impl Coordinators {
     }
 
     /// Begins a client's transaction.
-    pub(super) fn begin(&mut self, now: Instant, txn: Txn, mut client: Client, due: &mut Vec<Due>) {
+    pub(super) fn begin(&mut self, now: Instant, txn: Txn, mut client: Client, actions: &mut Vec<Action>) {
         client.tries += 1;
         let parts = client.transact.parts.iter().map(|(group, part)| {
             let (footprint, operations) = (part.footprint.clone(), part.operations.clone());
@@ -112,28 +109,35 @@ impl Coordinators {
         });
         let (parts, mut effects) = (parts.collect(), Vec::new());
         let coordinator = Coordinator::begin(txn, parts, &mut effects);
-        self.run(now, coordinator, Some(client), effects, due);
+        self.run(now, coordinator, Some(client), effects, actions);
     }
 
     /// Ends somebody else's transaction, unless it is looked after here.
-    pub(super) fn recover(&mut self, now: Instant, txn: &Txn, by: TxnId, due: &mut Vec<Due>) {
+    pub(super) fn recover(&mut self, now: Instant, txn: &Txn, by: TxnId, actions: &mut Vec<Action>) {
         if let Some(running) = self.running.get_mut(&txn.id) {
             let mut effects = Vec::new();
             running.coordinator.end(&mut effects);
-            return self.take(now, txn.id, effects, due);
+            return self.collect(now, txn.id, effects, actions);
         }
         self.counts.recovered += 1;
         let mut effects = Vec::new();
         let coordinator = Coordinator::recover(txn.clone(), by, &mut effects);
-        self.run(now, coordinator, None, effects, due);
+        self.run(now, coordinator, None, effects, actions);
     }
 
     /// Sees to it that all participants hear of the end of a transaction.
-    pub(super) fn finish(&mut self, now: Instant, txn: &Txn, by: TxnId, outcome: Option<Outcome>, due: &mut Vec<Due>) {
+    pub(super) fn finish(
+        &mut self,
+        now: Instant,
+        txn: &Txn,
+        by: TxnId,
+        outcome: Option<Outcome>,
+        actions: &mut Vec<Action>,
+    ) {
         if !self.has(txn.id) {
             let mut effects = Vec::new();
             let coordinator = Coordinator::finish(txn.clone(), by, outcome, &mut effects);
-            self.run(now, coordinator, None, effects, due);
+            self.run(now, coordinator, None, effects, actions);
         }
     }
 
@@ -143,39 +147,48 @@ impl Coordinators {
         coordinator: Coordinator,
         client: Option<Client>,
         effects: Vec<Effect>,
-        due: &mut Vec<Due>,
+        actions: &mut Vec<Action>,
     ) {
-        let (id, repeat_at) = (coordinator.txn().id, now + PATIENCE);
-        let running = Running { coordinator, client, is_ending: false, since: now, patience: PATIENCE, repeat_at };
+        let (id, resend_at) = (coordinator.txn().id, now + RESEND_TIMEOUT);
+        let running =
+            Running { coordinator, client, is_ending: false, since: now, resend_timeout: RESEND_TIMEOUT, resend_at };
         self.running.insert(id, running);
-        self.take(now, id, effects, due);
+        self.collect(now, id, effects, actions);
     }
 
     /// A group has answered.
-    pub(super) fn receive(&mut self, now: Instant, group: GroupId, id: TxnId, answer: Answer, due: &mut Vec<Due>) {
+    pub(super) fn receive(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        id: TxnId,
+        answer: Answer,
+        actions: &mut Vec<Action>,
+    ) {
         let Some(running) = self.running.get_mut(&id) else { return };
         let mut effects = Vec::new();
-        running.coordinator.receive(group, answer, judged, &mut effects);
-        self.take(now, id, effects, due);
+        running.coordinator.receive(group, answer, choose_branches, &mut effects);
+        self.collect(now, id, effects, actions);
     }
 
     /// Says again what may be lost.
-    pub(super) fn repeat(&mut self, now: Instant, is_lost: bool, due: &mut Vec<Due>) {
-        let is_due = |running: &Running| is_lost || running.repeat_at <= now;
+    pub(super) fn resend(&mut self, now: Instant, is_lost: bool, actions: &mut Vec<Action>) {
+        let is_due = |running: &Running| is_lost || running.resend_at <= now;
         let ids: Vec<_> = self.running.iter().filter(|(_, running)| is_due(running)).map(|(id, _)| *id).collect();
         for id in ids {
             let running = self.running.get_mut(&id).expect("listed above");
-            running.patience = if is_lost { TAKEOVER } else { (running.patience * 2).min(PATIENCE_MAX) };
+            running.resend_timeout =
+                if is_lost { TAKEOVER_RESEND_TIMEOUT } else { (running.resend_timeout * 2).min(RESEND_TIMEOUT_MAX) };
             // Of several who try to decide one transaction, one has to be faster.
-            running.repeat_at = now + running.patience + Duration::from_millis(id.number % 64);
+            running.resend_at = now + running.resend_timeout + Duration::from_millis(id.number % 64);
             let mut effects = Vec::new();
             running.coordinator.repeat(&mut effects);
-            self.take(now, id, effects, due);
+            self.collect(now, id, effects, actions);
         }
     }
 
     /// Ends transactions whose time is up, and answers clients who would wait for too long.
-    pub(super) fn expire(&mut self, now: Instant, due: &mut Vec<Due>) {
+    pub(super) fn expire(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let mut ending = Vec::new();
         self.running.retain(|id, running| {
             let deadline = running.client.as_ref().map(|client| client.deadline);
@@ -183,24 +196,24 @@ impl Coordinators {
                 running.is_ending = true;
                 ending.push(*id);
             }
-            if deadline.is_some_and(|deadline| deadline + ENDING <= now)
+            if deadline.is_some_and(|deadline| deadline + ABORT_TIMEOUT <= now)
                 && let Some(client) = running.client.take()
             {
                 self.counts.unknown += 1;
-                due.push(Due::Reply(client.ticket, Response::Unknown(Uncertainty::Timeout)));
+                actions.push(Action::Reply(client.ticket, Response::Unknown(Uncertainty::Timeout)));
             }
-            running.client.is_some() || now < running.since + FINISHING
+            running.client.is_some() || now < running.since + FINISH_TIMEOUT
         });
         for id in ending {
             let mut effects = Vec::new();
             if let Some(running) = self.running.get_mut(&id) {
                 running.coordinator.end(&mut effects);
             }
-            self.take(now, id, effects, due);
+            self.collect(now, id, effects, actions);
         }
     }
 
-    fn take(&mut self, now: Instant, id: TxnId, effects: Vec<Effect>, due: &mut Vec<Due>) {
+    fn collect(&mut self, now: Instant, id: TxnId, effects: Vec<Effect>, actions: &mut Vec<Action>) {
         let has_round = effects.iter().any(|effect| matches!(effect, Effect::Send(..)));
         self.counts.rounds += u64::from(has_round);
         // What is sent after the decision is no round that the client waits for.
@@ -212,7 +225,7 @@ impl Coordinators {
         }
         for effect in effects {
             match effect {
-                Effect::Send(to, message) => due.push(Due::Send(to, message)),
+                Effect::Send(to, message) => actions.push(Action::Send(to, message)),
                 Effect::Decided(verdict) => {
                     let running = self.running.get_mut(&id).expect("it has decided");
                     running.since = now;
@@ -227,7 +240,7 @@ impl Coordinators {
                         }
                         let next = decided(now, &running.coordinator, client, verdict);
                         self.counts.count(&next);
-                        due.push(next);
+                        actions.push(next);
                     }
                 }
                 Effect::Over => drop(self.running.remove(&id)),
@@ -237,7 +250,7 @@ impl Coordinators {
 }
 
 /// What becomes of the client.
-fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Verdict) -> Due {
+fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Verdict) -> Action {
     let votes = coordinator.votes();
     let evaluations = || votes.values().map(|vote| vote.evaluation.clone()).collect();
     let have_all_voted = votes.len() == coordinator.txn().participants().len();
@@ -245,21 +258,21 @@ fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Ver
         Verdict::Decided(Outcome::Committed { revision, .. }) if have_all_voted => {
             Response::Committed { revision, evaluations: evaluations() }
         }
-        Verdict::Decided(Outcome::Aborted) if have_all_voted && judged(votes).is_none() => {
+        Verdict::Decided(Outcome::Aborted) if have_all_voted && choose_branches(votes).is_none() => {
             Response::Aborted { evaluations: evaluations() }
         }
         Verdict::Decided(Outcome::Aborted) if now < client.deadline => {
-            return Due::Again(coordinator.txn().clone(), client);
+            return Action::Restart(coordinator.txn().clone(), client);
         }
         Verdict::Decided(Outcome::Aborted) => Response::TimedOut,
         // It was committed by others, who know what was found, or is forgotten.
         Verdict::Decided(Outcome::Committed { .. }) | Verdict::Unknown => Response::Unknown(Uncertainty::LeaderFailed),
     };
-    Due::Reply(client.ticket, response)
+    Action::Reply(client.ticket, response)
 }
 
 /// Which lists of operations run; nothing if the transaction cannot.
-fn judged(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
+fn choose_branches(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
     let evaluations = votes.values().map(|vote| Evaluation::decode(vote.evaluation.clone()));
     let evaluations: Vec<_> = evaluations.collect::<Result<_, _>>().ok()?;
     judge(&evaluations).ok().map(|chosen| chosen.encode())

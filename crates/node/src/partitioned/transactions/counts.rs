@@ -1,8 +1,8 @@
 //! What a node counts about transactions over several partitions, for its metrics.
 
-use super::coordinators::Due;
-use crate::node::Node;
-use crate::protocol::effect::Response;
+use super::Transactions;
+use super::coordinators::Action;
+use crate::protocol::Response;
 
 /// What this node has done since it started, and what is open where it leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -29,28 +29,24 @@ pub struct TxnCounts {
 
 impl TxnCounts {
     /// What becomes of a client's transaction.
-    pub(super) fn count(&mut self, next: &Due) {
+    pub(super) fn count(&mut self, next: &Action) {
         match next {
-            Due::Again(..) => self.restarted += 1,
-            Due::Reply(_, Response::Committed { .. }) => self.committed += 1,
-            Due::Reply(_, Response::Unknown(_)) => self.unknown += 1,
-            Due::Reply(..) => self.aborted += 1,
-            Due::Send(..) => {}
+            Action::Restart(..) => self.restarted += 1,
+            Action::Reply(_, Response::Committed { .. }) => self.committed += 1,
+            Action::Reply(_, Response::Unknown(_)) => self.unknown += 1,
+            Action::Reply(..) => self.aborted += 1,
+            Action::Send(..) => {}
         }
     }
 }
 
-impl Node {
-    /// The counts; nothing where there is one partition.
-    #[must_use]
-    pub fn transaction_counts(&self) -> Option<TxnCounts> {
-        let transactions = self.transactions.as_ref()?;
-        let lively = || transactions.lively.iter().map(|group| &transactions.sites[group]).filter(|site| site.leads());
-        Some(TxnCounts {
-            waits: transactions.waits,
-            open: lively().map(|site| site.open.len()).sum(),
-            waiting: lively().map(|site| site.participant.waiting()).sum(),
-            ..transactions.coordinators.counts
-        })
+impl Transactions {
+    pub(crate) fn counts(&self) -> TxnCounts {
+        TxnCounts {
+            waits: self.waits,
+            open: self.led_sites().map(|site| site.open.len()).sum(),
+            waiting: self.led_sites().map(|site| site.participant.waiting()).sum(),
+            ..self.coordinators.counts
+        }
     }
 }

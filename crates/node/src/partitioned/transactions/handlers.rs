@@ -1,351 +1,280 @@
-//! The node's part in transactions: takes their messages, gives their prepares revisions, and writes them into logs.
-//!
-//! Invariant: in one turn, what has its revision is appended first, then the ends of transactions, and only then new
-//! revisions are asked for. So no end is appended while revisions are under way for its partition.
+//! Drives coordinators and participants: delivers their messages, gets revisions for prepares, and appends entries.
 
 use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
-use base::{Fault, GroupId, Instant, NodeId, Revision};
+use base::{GroupId, Instant, NodeId, Revision};
 use kernel::Refusal;
 use mvcc::cross_partition::{Part, footprint};
 use mvcc::{Command, LeaseInstance, TxnRecords, TxnStep};
-use txn::participant::Effect as Wanted;
+use txn::participant::Effect as ParticipantEffect;
 use txn::{CommitProtocol, Entry, Message, Prepare, Role, To, Txn, Work};
 
-use super::coordinators::{Client, Due};
+use super::coordinators::{Action, Client};
 use super::site::Site;
 use super::unapplied::Unapplied;
-use super::{Transact, Transactions, TxnPart};
-use crate::node::Node;
-use crate::partitioned::oracle_driver::{ClockDriver, Write};
-use crate::protocol::effect::{Effect, Response};
-use crate::protocol::event::Ticket;
-use crate::protocol::wire::PeerMessage;
+use super::{Transactions, expect_readable};
+use crate::partitioned::oracle_driver::{OracleDriver, Write};
+use crate::protocol::{Effect, PeerMessage, Response, Ticket, Transact, TxnPart};
 use crate::revision_oracle::split_authorized;
-
-/// A state machine and its node contradict each other: both are of this program.
-fn sound<T>(result: Result<T, Fault>) -> T {
-    result.unwrap_or_else(|fault| panic!("what is known of transactions cannot be read: {fault}"))
-}
+use crate::turn::Turn;
 
 impl Transactions {
-    /// Begins a client's transaction.
-    fn begin(&mut self, now: Instant, client: Client, due: &mut Vec<Due>) {
-        let partitions: Vec<GroupId> = self.sites.keys().copied().collect();
-        let participants = client.transact.parts.keys().copied().collect::<Vec<_>>();
-        let (id, protocol) = (self.new_id(), client.transact.protocol);
-        match Txn::new(id, self.newest, participants, protocol, &partitions) {
-            Ok(txn) => self.coordinators.begin(now, txn, client, due),
-            Err(_) => due.push(Due::Reply(client.ticket, Response::Refused(Refusal::TooLarge))),
+    /// Accepts a client's transaction. It starts at the end of a turn in which the oracle is reachable.
+    pub(crate) fn on_request(&mut self, turn: &mut Turn, ticket: Ticket, transact: Transact) {
+        if transact.parts.keys().any(|group| turn.load.refuses_writes(*group)) {
+            return turn.reply(ticket, Response::Refused(Refusal::Overloaded));
         }
+        self.parked.push_back(Client::new(Some(ticket), turn.now, turn.request_deadline(), transact));
     }
 
-    /// Takes a message, which may be from this node.
-    fn receive(&mut self, now: Instant, from: NodeId, message: Message, due: &mut Vec<Due>) {
-        let group = match message {
-            Message::Answer(_, id, txn::Answer::Prepared(_)) if id.node == self.me && !self.coordinators.has(id) => {
-                self.orphans.insert(id, now);
-                return;
-            }
-            Message::Answer(group, id, answer) => return self.coordinators.receive(now, group, id, answer, due),
-            Message::Propose(group, _) | Message::Inquire(group, _) => group,
-        };
-        if let Some(site) = self.sites.get_mut(&group) {
-            let mut effects = Vec::new();
-            if let Message::Propose(_, Entry::Prepare(part)) = &message
-                && site.leads()
-                && !site.is_over(&part.txn)
-            {
-                site.begin(now, part.txn.id);
-            }
-            sound(site.participant.receive(from, message, &site.known, &mut effects));
-            self.wanted.extend(effects.into_iter().map(|effect| (group, effect)));
-            self.lively.insert(group);
-        }
-    }
-
-    /// Notes what is due, and begins anew what had to give way.
-    pub(super) fn take(&mut self, now: Instant, mut due: Vec<Due>, effects: &mut Vec<Effect>) {
-        while !due.is_empty() {
-            for next in std::mem::take(&mut due) {
-                match next {
-                    Due::Send(to, message) => self.messages.push_back((to, message)),
-                    Due::Reply(ticket, response) => {
-                        effects.extend(ticket.map(|ticket| Effect::Reply(ticket, response)));
-                    }
-                    Due::Again(txn, client) => {
-                        let again = txn.again(self.new_id(), self.newest);
-                        self.coordinators.begin(now, again, client, &mut due);
-                    }
-                }
-            }
-        }
-    }
-
-    /// A partition's leadership here. Returns the writes that this node cannot append any more.
-    pub(crate) fn lead(&mut self, group: GroupId, role: Role) -> Vec<Write> {
-        let Some(site) = self.sites.get_mut(&group).filter(|site| site.role != role) else { return Vec::new() };
-        site.role = role;
-        site.asked.clear();
-        site.unapplied = Unapplied::default();
-        self.lively.insert(group);
-        site.participant.lead(role)
-    }
-
-    /// Gives a write of one partition back if it need not wait for transactions there.
-    fn pass(&mut self, group: GroupId, write: Write) -> Option<Write> {
-        // A leader that was just elected does not know all locks.
-        let is_free = |site: &Site| site.leads() && site.participant.is_idle();
-        if self.sites.get(&group).is_none_or(is_free) {
-            return Some(write);
-        }
-        let payload = match &write {
-            Write::Client(queued) => &queued.payload,
-            Write::Own(payload) => payload,
-            Write::Prepare(_) => return Some(write),
-        };
-        let command = Command::decode(split_authorized(payload).1).ok();
-        let needs = match &command {
-            Some(command) if !command.needs_revision() => return Some(write),
-            Some(command) => footprint(command),
-            // The state machine says what is wrong with it.
-            None => return Some(write),
-        };
-        let age = self.new_age();
-        let site = self.sites.get_mut(&group).expect("looked at above");
-        site.participant.write(age, needs, write);
-        self.lively.insert(group);
-        None
-    }
-
-    /// Removes and returns the writes that match among those that wait for locks.
-    pub(crate) fn take_writes(&mut self, matches: impl Fn(&Write) -> bool) -> Vec<(GroupId, Write)> {
-        let mut taken = Vec::new();
-        for group in &self.lively {
-            let site = self.sites.get_mut(group).expect("a partition of this node");
-            taken.extend(site.participant.take_writes(&matches).into_iter().map(|write| (*group, write)));
-        }
-        taken
-    }
-
-    /// Something that was admitted cannot be appended: its locks go.
-    pub(crate) fn withdraw(&mut self, group: GroupId, part: &Prepare) {
-        if let Some(site) = self.sites.get_mut(&group) {
-            site.participant.withdraw(part);
-            self.lively.insert(group);
-        }
-    }
-}
-
-impl Node {
-    pub(crate) fn transact(&mut self, now: Instant, ticket: Ticket, transact: Transact) {
-        let deadline = now + self.config.request_timeout;
-        if transact.parts.keys().any(|group| self.load.refuses_writes(*group)) {
-            return self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::Overloaded)));
-        }
-        let Some(transactions) = &mut self.transactions else {
-            self.effects.push(Effect::Reply(ticket, Response::Refused(Refusal::NotLeader(None))));
-            return;
-        };
-        transactions.parked.push_back(Client::new(Some(ticket), now, deadline, transact));
-    }
-
-    /// Has several partitions end leases at one revision. Nobody is told: it is seen in the state machines. It locks
-    /// whole partitions, so none may hold up the others: its decision survives the loss of any group.
-    pub(crate) fn end_leases_together(
+    /// Ends leases in several partitions at one revision. There is no response: the state machines show the result.
+    /// The transaction locks whole partitions, so it uses the protocol whose decision survives the loss of any group.
+    pub(crate) fn end_leases(
         &mut self,
-        now: Instant,
+        turn: &mut Turn,
         deadline: Instant,
         ends: BTreeMap<GroupId, Vec<LeaseInstance>>,
     ) {
         let parts = ends.into_iter().map(|(group, ends)| (group, TxnPart::from(&Part::ending(ends)))).collect();
         let transact = Transact { protocol: CommitProtocol::ThreePhase, parts };
-        let client = Client::new(None, now, deadline, transact);
-        if let Some(transactions) = &mut self.transactions {
-            let mut due = Vec::new();
-            transactions.begin(now, client, &mut due);
-            transactions.take(now, due, &mut self.effects);
-        }
+        self.begin(turn, Client::new(None, turn.now, deadline, transact));
     }
 
-    /// Takes a write of a partition that this node leads: it gets its locks first, then its revision.
-    pub(crate) fn write_in_partition(&mut self, now: Instant, group: GroupId, write: Write) {
-        let clock = self.clock.as_mut().expect("a node with partitions has a clock");
-        clock.hold(&write);
-        let passed = match &mut self.transactions {
-            Some(transactions) => transactions.pass(group, write),
-            None => Some(write),
+    fn begin(&mut self, turn: &mut Turn, client: Client) {
+        let partitions: Vec<GroupId> = self.sites.keys().copied().collect();
+        let participants = client.transact.parts.keys().copied().collect::<Vec<_>>();
+        let (id, protocol) = (self.new_id(), client.transact.protocol);
+        let mut actions = Vec::new();
+        match Txn::new(id, self.newest, participants, protocol, &partitions) {
+            Ok(txn) => self.coordinators.begin(turn.now, txn, client, &mut actions),
+            Err(_) => actions.push(Action::Reply(client.ticket, Response::Refused(Refusal::TooLarge))),
+        }
+        self.run_actions(turn, actions);
+    }
+
+    pub(crate) fn on_message(&mut self, turn: &mut Turn, from: NodeId, message: Message) {
+        // A state machine that cannot keep up gets no new transactions; the coordinator resends them.
+        let is_behind = |id: GroupId| {
+            turn.load.refuses_writes(id)
+                || turn.groups.get(id).is_some_and(|group| group.is_behind(turn.config.apply_backlog_max))
         };
-        if let Some(write) = passed {
-            clock.write(now, group, write);
+        if !matches!(&message, Message::Propose(group, Entry::Prepare(_)) if is_behind(*group)) {
+            self.receive(turn, from, message);
         }
     }
 
-    pub(crate) fn on_transaction_message(&mut self, now: Instant, from: NodeId, message: Message) {
-        let Some(transactions) = &mut self.transactions else { return };
-        // A state machine that cannot keep up gets nothing more to do; whoever asks repeats it.
-        let behind = |group: &GroupId| {
-            self.load.refuses_writes(*group)
-                || self.groups.get(group).is_some_and(|group| group.is_behind(self.config.apply_backlog_max))
+    /// Delivers a message, which may come from this node, to its coordinator or participant.
+    fn receive(&mut self, turn: &mut Turn, from: NodeId, message: Message) {
+        let group = match message {
+            Message::Answer(_, id, txn::Answer::Prepared(_)) if id.node == self.me && !self.coordinators.has(id) => {
+                self.orphans.insert(id, turn.now);
+                return;
+            }
+            Message::Answer(group, id, answer) => {
+                let mut actions = Vec::new();
+                self.coordinators.receive(turn.now, group, id, answer, &mut actions);
+                return self.run_actions(turn, actions);
+            }
+            Message::Propose(group, _) | Message::Inquire(group, _) => group,
         };
-        if matches!(&message, Message::Propose(group, Entry::Prepare(_)) if behind(group)) {
-            return;
+        let Some(site) = self.sites.get_mut(&group) else { return };
+        if let Message::Propose(_, Entry::Prepare(part)) = &message
+            && site.leads()
+            && !site.is_finished(&part.txn)
+        {
+            site.begin(turn.now, part.txn.id);
         }
-        let mut due = Vec::new();
-        transactions.receive(now, from, message, &mut due);
-        transactions.take(now, due, &mut self.effects);
+        let mut effects = Vec::new();
+        expect_readable(site.participant.receive(from, message, &site.known, &mut effects));
+        self.participant_effects.extend(effects.into_iter().map(|effect| (group, effect)));
+        self.active.insert(group);
     }
 
-    pub(crate) fn on_transactions_loaded(&mut self, now: Instant, group: GroupId, kept: TxnRecords) {
-        let Some(transactions) = &mut self.transactions else { return };
-        if let Some(site) = transactions.sites.get_mut(&group) {
-            transactions.newest = transactions.newest.max(Revision(kept.floor.0 + 1));
-            let prepared = kept.records.iter().filter_map(|record| Some(record.vote.as_ref()?.revision)).max();
-            transactions.newest = transactions.newest.max(prepared.unwrap_or_default());
-            *site = Site::load(group, kept, now);
-            transactions.lively.insert(group);
-            self.tell_open(group);
+    /// Carries out the actions of coordinators, including those of the transactions that they restart.
+    pub(super) fn run_actions(&mut self, turn: &mut Turn, mut actions: Vec<Action>) {
+        while !actions.is_empty() {
+            for action in std::mem::take(&mut actions) {
+                match action {
+                    Action::Send(to, message) => self.outbox.push_back((to, message)),
+                    Action::Reply(ticket, response) => {
+                        turn.effects.extend(ticket.map(|ticket| Effect::Reply(ticket, response)));
+                    }
+                    Action::Restart(txn, client) => {
+                        let restarted = txn.again(self.new_id(), self.newest);
+                        self.coordinators.begin(turn.now, restarted, client, &mut actions);
+                    }
+                }
+            }
         }
     }
 
-    /// The state machine of a partition has taken steps in transactions.
-    pub(crate) fn on_transactions_changed(&mut self, now: Instant, group: GroupId, steps: &[TxnStep]) {
-        let Some(transactions) = &mut self.transactions else { return };
-        let Some(site) = transactions.sites.get_mut(&group) else { return };
+    /// Sets this node's role in a partition. Returns the waiting writes that it cannot append in that role.
+    pub(crate) fn lead(&mut self, group: GroupId, role: Role) -> Vec<Write> {
+        let Some(site) = self.sites.get_mut(&group).filter(|site| site.role != role) else { return Vec::new() };
+        site.role = role;
+        site.requested.clear();
+        site.unapplied = Unapplied::default();
+        self.active.insert(group);
+        site.participant.lead(role)
+    }
+
+    /// Admits a single-partition write on the partition's leader: it waits for conflicting locks, then for a revision.
+    pub(crate) fn admit_write(&mut self, now: Instant, oracle: &mut OracleDriver, group: GroupId, write: Write) {
+        assert!(group != GroupId::META, "a write to group 0 takes no locks and no revision from the oracle");
+        oracle.hold(&write);
+        // A newly elected leader does not know all locks yet.
+        let is_free = |site: &Site| site.leads() && site.participant.is_idle();
+        let command = match &write {
+            _ if self.sites.get(&group).is_none_or(is_free) => None,
+            // A command that does not decode needs no locks: the state machine rejects it.
+            Write::Client(queued) => Command::decode(split_authorized(&queued.payload).1).ok(),
+            Write::Internal(payload) => Command::decode(split_authorized(payload).1).ok(),
+            Write::Prepare(_) => None,
+        };
+        let Some(command) = command.filter(Command::needs_revision) else { return oracle.write(now, group, write) };
+        let age = self.new_age();
+        let site = self.sites.get_mut(&group).expect("only a partition with a site has locks");
+        site.participant.write(age, footprint(&command), write);
+        self.active.insert(group);
+    }
+
+    /// Removes and returns the matching writes among those that wait for locks.
+    pub(crate) fn take_writes(&mut self, matches: impl Fn(&Write) -> bool) -> Vec<(GroupId, Write)> {
+        let mut taken = Vec::new();
+        for group in &self.active {
+            let Some(site) = self.sites.get_mut(group) else { continue };
+            taken.extend(site.participant.take_writes(&matches).into_iter().map(|write| (*group, write)));
+        }
+        taken
+    }
+
+    /// Releases the locks of a prepare that cannot be appended.
+    pub(crate) fn withdraw(&mut self, group: GroupId, part: &Prepare) {
+        if let Some(site) = self.sites.get_mut(&group) {
+            site.participant.withdraw(part);
+            self.active.insert(group);
+        }
+    }
+
+    /// Replaces the records of a partition with those of its state machine.
+    pub(crate) fn on_loaded(&mut self, now: Instant, oracle: &mut OracleDriver, group: GroupId, kept: TxnRecords) {
+        let Some(site) = self.sites.get_mut(&group) else { return };
+        let prepared = kept.records.iter().filter_map(|record| Some(record.vote.as_ref()?.revision)).max();
+        self.newest = self.newest.max(Revision(kept.floor.0 + 1)).max(prepared.unwrap_or_default());
+        *site = Site::load(group, kept, now);
+        self.active.insert(group);
+        oracle.set_first_prepared(group, site.participant.first_prepared());
+    }
+
+    /// The state machine of a partition has applied steps of transactions.
+    pub(crate) fn on_changed(&mut self, now: Instant, oracle: &mut OracleDriver, group: GroupId, steps: &[TxnStep]) {
+        let Some(site) = self.sites.get_mut(&group) else { return };
         let mut effects = Vec::new();
         for step in steps {
             if let Some(txn::Answer::Prepared(vote)) = &step.answer {
-                transactions.newest = transactions.newest.max(vote.revision);
+                self.newest = self.newest.max(vote.revision);
             }
-            sound(site.applied(step, now));
-            sound(site.participant.applied(&step.entry, step.answer.as_ref(), &site.known, &mut effects));
+            expect_readable(site.applied(step, now));
+            expect_readable(site.participant.applied(&step.entry, step.answer.as_ref(), &site.known, &mut effects));
         }
-        // A partition refuses what began at or below its floor, also if nothing has prepared since.
-        transactions.newest = transactions.newest.max(Revision(site.known.floor.0 + 1));
-        transactions.lively.insert(group);
-        transactions.wanted.extend(effects.into_iter().map(|effect| (group, effect)));
-        self.tell_open(group);
+        // A partition refuses a transaction that began at or below its floor, even if nothing has prepared since.
+        self.newest = self.newest.max(Revision(site.known.floor.0 + 1));
+        self.active.insert(group);
+        self.participant_effects.extend(effects.into_iter().map(|effect| (group, effect)));
+        oracle.set_first_prepared(group, site.participant.first_prepared());
     }
 
-    /// Tells the clock since when transactions are open in a partition: reads wait for them.
-    fn tell_open(&mut self, group: GroupId) {
-        if let (Some(transactions), Some(clock)) = (&self.transactions, &mut self.clock) {
-            clock.prepared(group, transactions.sites[&group].participant.first_prepared());
+    /// Starts parked transactions, and runs coordinators and participants until none has work left.
+    pub(crate) fn advance(&mut self, turn: &mut Turn, oracle: &mut OracleDriver) {
+        if std::mem::take(&mut self.must_resend) {
+            let mut actions = Vec::new();
+            self.coordinators.resend(turn.now, true, &mut actions);
+            self.run_actions(turn, actions);
         }
-    }
-
-    /// Everything that this turn made possible for transactions. `clock` is the node's.
-    pub(crate) fn turn_transactions(&mut self, now: Instant, clock: &mut ClockDriver) {
-        let Some(mut transactions) = self.transactions.take() else { return };
-        if std::mem::take(&mut transactions.is_interrupted) {
-            let mut due = Vec::new();
-            transactions.coordinators.repeat(now, true, &mut due);
-            transactions.take(now, due, &mut self.effects);
-        }
-        while self.can_ask_clock()
-            && let Some(client) = transactions.parked.pop_front()
+        while turn.can_reach_oracle()
+            && let Some(client) = self.parked.pop_front()
         {
-            let mut due = Vec::new();
-            transactions.begin(now, client, &mut due);
-            transactions.take(now, due, &mut self.effects);
+            self.begin(turn, client);
         }
         loop {
-            for (group, effect) in std::mem::take(&mut transactions.wanted) {
-                self.do_for_participant(now, clock, &mut transactions, group, effect);
+            for (group, effect) in std::mem::take(&mut self.participant_effects) {
+                self.run_effect(turn, oracle, group, effect);
             }
-            while let Some((to, message)) = transactions.messages.pop_front() {
-                self.send_in_transaction(now, &mut transactions, to, message);
+            while let Some((to, message)) = self.outbox.pop_front() {
+                self.send(turn, to, message);
             }
-            let Transactions { lively, sites, wanted, waits, .. } = &mut *transactions;
-            lively.retain(|group| {
-                let site = sites.get_mut(group).expect("a partition of this node");
+            self.active.retain(|group| {
+                let Some(site) = self.sites.get_mut(group) else { return false };
                 let mut effects = Vec::new();
-                *waits += site.participant.advance(clock.is_asking_for(*group), &mut effects) as u64;
-                wanted.extend(effects.into_iter().map(|effect| (*group, effect)));
+                self.waits += site.participant.advance(oracle.is_requesting_for(*group), &mut effects) as u64;
+                self.participant_effects.extend(effects.into_iter().map(|effect| (*group, effect)));
                 !site.participant.is_at_rest()
             });
-            if wanted.is_empty() {
+            if self.participant_effects.is_empty() {
                 break;
             }
         }
-        self.transactions = Some(transactions);
     }
 
-    fn send_in_transaction(&mut self, now: Instant, transactions: &mut Transactions, to: To, message: Message) {
+    fn send(&mut self, turn: &mut Turn, to: To, message: Message) {
         let node = match to {
             To::Node(node) => Some(node),
-            To::Leader(group) => self.groups.get(&group).and_then(|group| group.replica.leader()),
+            To::Leader(group) => turn.groups.leader(group),
         };
         match node {
-            Some(node) if node == self.config.id => {
-                let mut due = Vec::new();
-                transactions.receive(now, node, message, &mut due);
-                transactions.take(now, due, &mut self.effects);
-            }
-            Some(node) if self.connected.contains_key(&node) => {
-                self.effects.push(Effect::Send(node, PeerMessage::Transaction(message)));
-            }
-            // It is said again.
+            Some(node) if node == self.me => self.receive(turn, node, message),
+            Some(node) if turn.peers.is_connected(node) => turn.send(node, PeerMessage::Transaction(message)),
+            // The coordinator resends it.
             _ => {}
         }
     }
 
-    /// Does one thing for a participant.
-    fn do_for_participant(
+    fn run_effect(
         &mut self,
-        now: Instant,
-        clock: &mut ClockDriver,
-        transactions: &mut Transactions,
-        group: GroupId,
-        effect: Wanted<Write>,
+        turn: &mut Turn,
+        oracle: &mut OracleDriver,
+        id: GroupId,
+        effect: ParticipantEffect<Write>,
     ) {
+        let now = turn.now;
         match effect {
-            Wanted::Stamp(Work::Prepare(part)) => {
-                let site = transactions.sites.get_mut(&group).expect("a partition of this node");
-                site.step(now, part.txn.id, |steps| &mut steps.locked);
+            ParticipantEffect::Stamp(Work::Prepare(part)) => {
+                if let Some(site) = self.sites.get_mut(&id) {
+                    site.step(now, part.txn.id, |steps| &mut steps.locked);
+                }
                 let write = Write::Prepare(Box::new(part));
-                clock.hold(&write);
-                clock.write(now, group, write);
+                oracle.hold(&write);
+                oracle.write(now, id, write);
             }
-            Wanted::Stamp(Work::Write(_, write)) => clock.write(now, group, write),
-            Wanted::Write(revision, work) => {
-                if let Work::Prepare(part) = work
-                    && !self.append_prepare(now, group, revision, &part)
-                {
-                    transactions.withdraw(group, &part);
+            ParticipantEffect::Stamp(Work::Write(_, write)) => oracle.write(now, id, write),
+            ParticipantEffect::Write(revision, Work::Prepare(part)) => self.append_prepare(turn, id, revision, &part),
+            ParticipantEffect::Write(_, Work::Write(..)) => {}
+            ParticipantEffect::Append(entry) => {
+                if let (Some(site), Some(group)) = (self.sites.get_mut(&id), turn.groups.touch(id)) {
+                    site.unapplied.propose_once(now, group, Command::Transaction(Box::new(entry)).encode());
                 }
             }
-            Wanted::Append(entry) => {
-                let site = transactions.sites.get_mut(&group).expect("a partition of this node");
-                let payload = Command::Transaction(Box::new(entry)).encode();
-                site.unapplied.propose_once(now, self.touch(group).expect("a partition of this node"), payload);
-            }
-            Wanted::Send(to, message) => transactions.messages.push_back((to, message)),
+            ParticipantEffect::Send(to, message) => self.outbox.push_back((to, message)),
         }
     }
 
-    /// A prepare has its revision.
-    pub(crate) fn stamped_prepare(&mut self, now: Instant, group: GroupId, revision: Revision, part: Prepare) {
-        if let Some(site) = self.transactions.as_mut().and_then(|transactions| transactions.sites.get_mut(&group)) {
-            site.step(now, part.txn.id, |steps| &mut steps.stamped);
+    /// A prepare has received its revision.
+    pub(crate) fn on_stamped(&mut self, turn: &mut Turn, group: GroupId, revision: Revision, part: Prepare) {
+        if let Some(site) = self.sites.get_mut(&group) {
+            site.step(turn.now, part.txn.id, |steps| &mut steps.stamped);
         }
         if planted(Defect::RevisionBeforeLocks) {
-            let Some(transactions) = &mut self.transactions else { return };
-            let site = transactions.sites.get_mut(&group).expect("a partition of this node");
-            let mut effects = Vec::new();
-            sound(site.participant.stamped(revision, Work::Prepare(part), &site.known, &mut effects));
-            transactions.wanted.extend(effects.into_iter().map(|effect| (group, effect)));
-        } else if !self.append_prepare(now, group, revision, &part)
-            && let Some(transactions) = &mut self.transactions
-        {
-            transactions.withdraw(group, &part);
+            return self.lock_after_stamping(group, revision, part);
         }
+        self.append_prepare(turn, group, revision, &part);
     }
 
-    fn append_prepare(&mut self, now: Instant, group: GroupId, revision: Revision, part: &Prepare) -> bool {
+    /// Appends a prepare, or releases its locks if the kernel refuses it.
+    fn append_prepare(&mut self, turn: &mut Turn, id: GroupId, revision: Revision, part: &Prepare) {
         let payload = Command::Transaction(Box::new(Entry::Prepare(part.clone()))).encode();
-        let group = self.touch(group).expect("a partition of this node");
-        group.propose(now, mvcc::stamp(&payload, revision)).is_some()
+        if turn.groups.touch(id).and_then(|group| group.propose(turn.now, mvcc::stamp(&payload, revision))).is_none() {
+            self.withdraw(id, part);
+        }
     }
 }

@@ -1,23 +1,24 @@
-//! Transactions over several partitions, as a node takes part in them. The protocol is that of the crate `txn`; here it
-//! gets its messages, its revisions and its time.
+//! Cross-partition transactions on a node. The crate `txn` has the protocol; this module supplies its messages, its
+//! revisions and its timers.
 //!
-//! - `site`: a partition on this node: locks, and what is known about its transactions.
-//! - `coordinators`: transactions that this node brings to their end, for its clients or in place of somebody else.
-//! - `handlers`: how a node drives both.
-//! - `recovery`: ends transactions that nobody looks after, and forgets those that are over.
+//! - `site`: one partition on this node, with its locks and transaction records.
+//! - `coordinators`: the transactions that this node coordinates, for its clients or in place of another node.
+//! - `handlers`: drives both.
+//! - `recovery`: ends abandoned transactions, and deletes the records of finished ones.
 //! - `unapplied`: keeps repeated requests out of the log.
-//! - `view`, `counts`: tell operators about them.
+//! - `view`, `counts`: reports and metrics for operators.
 //!
 //! ```text
-//!  client ─Transact─► coordinator ──prepare──► leader of each partition: locks ─► clock ─► log ─► state machine
-//!                          ◄───────────────────── votes ─────────────── Event::TransactionsChanged ◄──┘
+//!  client ─Transact─► coordinator ──prepare──► leader of each partition: locks ─► revision ─► log ─► state machine
+//!                          ◄───────────────────── votes ────────────────── Event::TransactionsChanged ◄──┘
 //! ```
 //!
-//! Invariant: nothing here has to last. What is lost with this node is taken up by the leaders of the partitions.
+//! Invariant: nothing here needs to be durable. If this node fails, the partition leaders recover its transactions.
 
 mod coordinators;
 mod counts;
 mod handlers;
+mod planted;
 mod recovery;
 mod site;
 mod unapplied;
@@ -25,112 +26,90 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use base::{GroupId, Instant, NodeId, Revision};
-use bytes::Bytes;
-use txn::participant::Effect as Wanted;
-use txn::{Age, CommitProtocol, Footprint, To, TxnId};
+use base::{Fault, GroupId, Instant, NodeId, Revision};
+use txn::{Age, To, TxnId};
 
+use super::oracle_driver::Write;
 use coordinators::{Client, Coordinators};
+pub use counts::TxnCounts;
 use site::Site;
 
-use crate::partitioned::oracle_driver::Write;
-pub use counts::TxnCounts;
-pub use view::{TxnAtLeader, TxnCourse, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView};
-
-/// One partition's part of a client's transaction.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TxnPart {
-    /// What it locks.
-    pub footprint: Footprint,
-    /// What it does, as [`mvcc::cross_partition::Part`] writes it.
-    pub operations: Bytes,
-}
-
-impl From<&mvcc::cross_partition::Part> for TxnPart {
-    fn from(part: &mvcc::cross_partition::Part) -> Self {
-        Self { footprint: part.footprint(), operations: part.encode() }
-    }
-}
-
-/// A transaction over several partitions.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Transact {
-    /// How its decision is written down.
-    pub protocol: CommitProtocol,
-    /// What each partition does.
-    pub parts: BTreeMap<GroupId, TxnPart>,
-}
-
-/// A node's part in transactions.
+/// The coordinators and participants on a node.
 #[derive(Debug)]
 pub(crate) struct Transactions {
     me: NodeId,
     sites: BTreeMap<GroupId, Site>,
-    /// The partitions in which somebody holds locks or waits.
-    lively: BTreeSet<GroupId>,
+    /// The partitions in which a request holds locks or waits for them.
+    active: BTreeSet<GroupId>,
     coordinators: Coordinators,
-    /// Transactions that begin as soon as the clock can be asked. Nothing is sent yet, so they are surely not done.
+    /// Transactions that start when the oracle is reachable. Nothing was sent yet, so they are certainly not applied.
     parked: VecDeque<Client>,
-    /// Transactions of this node that it does not look after any more, and that have just got locks.
+    /// Transactions of this node that acquired locks after it had stopped coordinating them.
     orphans: BTreeMap<TxnId, Instant>,
-    /// On their way.
-    messages: VecDeque<(To, txn::Message)>,
-    /// What participants want to have done, each in its partition.
-    wanted: Vec<(GroupId, Wanted<Write>)>,
-    /// Requests that had to wait for locks.
+    outbox: VecDeque<(To, txn::Message)>,
+    /// Effects of participants that are yet to be carried out, each with its partition.
+    participant_effects: Vec<(GroupId, txn::participant::Effect<Write>)>,
+    /// The number of requests that had to wait for locks.
     waits: u64,
     next_number: u64,
-    /// The newest revision at which anything prepared, as far as it is known here.
+    /// The highest revision at which a transaction is known to have prepared.
     newest: Revision,
-    /// A leader or a connection changed: what is under way may be lost.
-    is_interrupted: bool,
-    /// When it is looked for what may be forgotten.
+    /// A leader or a connection changed, so messages in flight may be lost.
+    must_resend: bool,
+    /// When to look next for records that can be deleted.
     forget_at: Instant,
 }
 
 impl Transactions {
-    /// `first_number`: the node never used one from there on.
-    pub(crate) fn new(me: NodeId, partitions: impl Iterator<Item = GroupId>, first_number: u64, now: Instant) -> Self {
+    /// The node has never used a transaction number from `first_number` on.
+    pub(super) fn new(me: NodeId, partitions: impl Iterator<Item = GroupId>, first_number: u64, now: Instant) -> Self {
         Self {
             me,
             sites: partitions.map(|group| (group, Site::new(group, now))).collect(),
-            lively: BTreeSet::new(),
+            active: BTreeSet::new(),
             coordinators: Coordinators::default(),
             parked: VecDeque::new(),
             orphans: BTreeMap::new(),
-            messages: VecDeque::new(),
-            wanted: Vec::new(),
+            outbox: VecDeque::new(),
+            participant_effects: Vec::new(),
             waits: 0,
             next_number: first_number,
             newest: Revision(1),
-            is_interrupted: false,
+            must_resend: false,
             forget_at: now,
         }
     }
 
-    /// A name that was never used before.
     fn new_id(&mut self) -> TxnId {
         self.next_number += 1;
         TxnId { node: self.me, number: self.next_number }
     }
 
-    /// The place of a new request among others.
+    /// The priority of a new request in lock conflicts.
     fn new_age(&mut self) -> Age {
         Age { begin: self.newest, id: self.new_id() }
     }
 
-    /// What is under way may be lost: the next turn says it again.
-    pub(crate) fn interrupt(&mut self) {
-        self.is_interrupted = true;
+    /// The active partitions that this node leads.
+    fn led_sites(&self) -> impl Iterator<Item = &Site> {
+        self.active.iter().filter_map(|group| self.sites.get(group)).filter(|site| site.leads())
     }
 
-    /// Whether something here has a deadline.
-    pub(crate) fn has_waiters(&self) -> bool {
-        !self.coordinators.is_empty() || !self.lively.is_empty() || !self.orphans.is_empty() || !self.parked.is_empty()
+    pub(super) fn resend(&mut self) {
+        self.must_resend = true;
     }
 
-    /// Whether somebody waits for more to be applied.
-    pub(crate) fn waits_for_apply(&self) -> bool {
-        !self.coordinators.is_empty() || self.lively.iter().any(|group| self.sites[group].leads())
+    /// Whether anything here has a deadline.
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.coordinators.is_empty() || !self.active.is_empty() || !self.orphans.is_empty() || !self.parked.is_empty()
     }
+
+    pub(super) fn waits_for_apply(&self) -> bool {
+        !self.coordinators.is_empty() || self.led_sites().next().is_some()
+    }
+}
+
+/// A site's records are an in-memory copy of the state machine's, so a fault in them is a bug.
+fn expect_readable<T>(result: Result<T, Fault>) -> T {
+    result.unwrap_or_else(|fault| panic!("cannot read the in-memory transaction records: {fault}"))
 }

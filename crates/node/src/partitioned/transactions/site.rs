@@ -12,22 +12,22 @@ use txn::{Data, Entry, Memory, Outcome, Participant, Progress, Record, Role, Sto
 
 use super::coordinators::COURSES_MAX;
 use super::unapplied::Unapplied;
-use super::view::TxnSteps;
 use crate::partitioned::oracle_driver::Write;
+use crate::protocol::TxnSteps;
 
 /// See the head of this file.
 #[derive(Debug)]
 pub(super) struct Site {
     pub(super) participant: Participant<Write>,
-    pub(super) known: Known,
+    pub(super) known: Records,
     pub(super) role: Role,
     pub(super) unapplied: Unapplied,
     /// Since when transactions are open here.
     pub(super) open: BTreeMap<TxnId, Instant>,
     /// When their coordinators last asked this leader to prepare transactions that are not over.
-    pub(super) asked: BTreeMap<TxnId, Instant>,
+    pub(super) requested: BTreeMap<TxnId, Instant>,
     /// Since when older requests wait for them.
-    pub(super) in_the_way: BTreeMap<TxnId, Instant>,
+    pub(super) blocking: BTreeMap<TxnId, Instant>,
     /// When a transaction took its steps here, while this node led the partition.
     pub(super) steps: BTreeMap<TxnId, (Instant, TxnSteps)>,
     /// What is over, or was decided here, in this order.
@@ -40,7 +40,7 @@ impl Site {
     }
 
     pub(super) fn load(group: GroupId, kept: TxnRecords, now: Instant) -> Self {
-        let known = Known {
+        let known = Records {
             records: kept.records.into_iter().map(|record| (record.txn.id, record)).collect(),
             decisions: kept.decisions.into_iter().map(|decision| (decision.txn.id, decision)).collect(),
             floor: kept.floor,
@@ -55,8 +55,8 @@ impl Site {
             role: Role::Follower,
             unapplied: Unapplied::default(),
             open: open().map(|record| (record.txn.id, now)).collect(),
-            asked: BTreeMap::new(),
-            in_the_way: BTreeMap::new(),
+            requested: BTreeMap::new(),
+            blocking: BTreeMap::new(),
             steps: BTreeMap::new(),
             over,
             known,
@@ -82,7 +82,7 @@ impl Site {
 
     /// This node is to prepare a transaction here.
     pub(super) fn begin(&mut self, now: Instant, id: TxnId) {
-        self.asked.insert(id, now);
+        self.requested.insert(id, now);
         self.steps.entry(id).or_insert_with(|| (now, TxnSteps::default()));
         // One that is never prepared anywhere is never forgotten either.
         if self.steps.len() > COURSES_MAX {
@@ -92,8 +92,8 @@ impl Site {
 
     /// A transaction has taken a step here.
     pub(super) fn step(&mut self, now: Instant, id: TxnId, step: impl FnOnce(&mut TxnSteps) -> &mut Option<Duration>) {
-        if let Some((asked, steps)) = self.steps.get_mut(&id) {
-            step(steps).get_or_insert(now.since(*asked));
+        if let Some((requested, steps)) = self.steps.get_mut(&id) {
+            step(steps).get_or_insert(now.since(*requested));
         }
     }
 
@@ -123,7 +123,7 @@ impl Site {
     }
 
     /// Whether the transaction is over in this partition, or is forgotten.
-    pub(super) fn is_over(&self, txn: &Txn) -> bool {
+    pub(super) fn is_finished(&self, txn: &Txn) -> bool {
         match self.known.records.get(&txn.id) {
             Some(record) => matches!(record.progress, Progress::Closed(_)),
             None => txn.begin <= self.known.floor,
@@ -142,8 +142,8 @@ impl Site {
             Some(Progress::Closed(_)) => {
                 self.step(now, txn.id, |steps| &mut steps.finished);
                 self.open.remove(&txn.id);
-                self.asked.remove(&txn.id);
-                self.in_the_way.remove(&txn.id);
+                self.requested.remove(&txn.id);
+                self.blocking.remove(&txn.id);
                 self.over.push_back((now, txn.id));
             }
             None if matches!(step.entry, Entry::Promise(..) | Entry::Accept(..)) => self.over.push_back((now, txn.id)),
@@ -154,7 +154,7 @@ impl Site {
 }
 
 /// What the state machine keeps about transactions.
-pub(super) type Known = Memory<Applied>;
+pub(super) type Records = Memory<Applied>;
 
 /// The data are in the state machine.
 #[derive(Debug, Default)]

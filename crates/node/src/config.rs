@@ -1,0 +1,46 @@
+//! The configuration of a node, and the durable state that it starts from.
+
+use std::time::Duration;
+
+use base::{ClusterVersion, NodeId, Revision};
+
+/// The identity and the limits of a node.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    /// This node.
+    pub id: NodeId,
+    /// A random number. Ids that are sent to other nodes start here, so that they are not reused after a restart.
+    pub seed: u64,
+    /// How long a request may wait for its response (etcd: 5 s + 2 election timeouts).
+    pub request_timeout: Duration,
+    /// The number of committed but unapplied entries per group above which proposals are refused.
+    pub apply_backlog_max: u64,
+    /// Log bytes retained behind the applied index, by all groups together.
+    pub log_retained_bytes: u64,
+    /// The highest cluster version that this node supports: [`ClusterVersion::LATEST`], unless it simulates an older
+    /// release.
+    pub version_max: ClusterVersion,
+    /// Set if the groups from 1 on are partitions of one store. Otherwise each group is a store of its own.
+    pub partitions: Option<PartitionConfig>,
+}
+
+/// The configuration of a node with several partitions, which get their revisions from the leader of group 0.
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionConfig {
+    /// The revision of group 0's store, which no client writes to. It is the same on all nodes and never changes.
+    pub start: Revision,
+    /// Revisions per window of the oracle, the same on all nodes. Tests use less than
+    /// [`WINDOW`](crate::revision_oracle::WINDOW), so that windows run out often.
+    pub window: u64,
+    /// Whether partitions follow the membership and the leader of group 0. If not, the host manages both.
+    pub is_colocated: bool,
+}
+
+/// A group as found on disk at startup.
+#[derive(Debug)]
+pub struct GroupStart {
+    /// The replica's configuration.
+    pub config: kernel::Config,
+    /// Its durable state.
+    pub recovered: kernel::Recovered,
+}

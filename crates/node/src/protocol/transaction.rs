@@ -1,0 +1,117 @@
+//! Cross-partition transactions: the request of a client, and the reports for operators.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::{GroupId, Revision};
+use bytes::Bytes;
+use txn::{CommitProtocol, Footprint, Txn, TxnId};
+
+/// A cross-partition transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Transact {
+    /// How its decision is recorded.
+    pub protocol: CommitProtocol,
+    /// What each partition executes.
+    pub parts: BTreeMap<GroupId, TxnPart>,
+}
+
+/// One partition's part of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TxnPart {
+    /// What it locks.
+    pub footprint: Footprint,
+    /// Its operations, encoded by [`mvcc::cross_partition::Part`].
+    pub operations: Bytes,
+}
+
+impl From<&mvcc::cross_partition::Part> for TxnPart {
+    fn from(part: &mvcc::cross_partition::Part) -> Self {
+        Self { footprint: part.footprint(), operations: part.encode() }
+    }
+}
+
+/// Selects the transactions to report.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TxnQuery {
+    /// All that are open or wait for their first locks.
+    Open,
+    /// The one with this id, even if it finished recently.
+    Named(TxnId),
+    /// The one that recently committed at this revision.
+    CommittedAt(Revision),
+}
+
+/// This node's view of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TxnView {
+    /// The transaction.
+    pub txn: Txn,
+    /// How long it has been open; `None` if it has finished on this node.
+    pub age: Option<Duration>,
+    /// Its state in each partition.
+    pub parts: Vec<TxnPartView>,
+    /// What its client waited for, if the client is or was on this node.
+    pub course: Option<TxnCourse>,
+}
+
+/// The state of a transaction in one partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TxnPartView {
+    /// The partition's group.
+    pub group: GroupId,
+    /// Its progress there.
+    pub progress: TxnProgress,
+    /// Set if this node leads the partition.
+    pub at_leader: Option<TxnAtLeader>,
+}
+
+/// The progress of a transaction in one partition, as applied on this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TxnProgress {
+    /// It has not prepared, or its record was deleted.
+    Unknown,
+    /// It has held its locks since this revision.
+    Prepared(Revision),
+    /// It committed at this revision.
+    Committed(Revision),
+    /// It had no effect.
+    Aborted,
+}
+
+/// What only the leader of a partition knows about a transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TxnAtLeader {
+    /// Transactions whose locks it waits for.
+    pub waits_for: Vec<TxnId>,
+    /// Transactions that wait for its locks.
+    pub waiting: Vec<TxnId>,
+    /// Single-partition writes that wait for its locks.
+    pub waiting_writes: usize,
+    /// When it completed each step.
+    pub steps: TxnSteps,
+}
+
+/// When a transaction completed its steps in a partition, measured from when the leader received it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TxnSteps {
+    /// It acquired all its locks.
+    pub locked: Option<Duration>,
+    /// It received its revision.
+    pub stamped: Option<Duration>,
+    /// Its prepare was applied: the partition has voted.
+    pub prepared: Option<Duration>,
+    /// Its outcome was applied, and its locks were released.
+    pub finished: Option<Duration>,
+}
+
+/// What the client of a transaction waited for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TxnCourse {
+    /// The number of attempts: one, plus one for each time that an older request aborted it.
+    pub tries: u32,
+    /// Rounds of messages to partitions before the decision.
+    pub rounds: u32,
+    /// The time from the request to the decision.
+    pub took: Duration,
+}
