@@ -1,7 +1,7 @@
-//! What a snapshot file records about its cluster besides the data, and what a restore or a recovery makes of it.
+//! The cluster metadata in a snapshot file, and how a restore or a recovery uses it.
 //!
-//! Invariant: a new cluster places its keys as the old one did unless it is told otherwise, and starts above every
-//! revision that the old clock could have given out when the state was read.
+//! Invariant: a restored cluster partitions its keys like the original unless flags override that, and starts above
+//! every revision that the original's oracle could have issued when the state was read.
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{DecodeError, Fault, GroupId, Reader, Revision};
@@ -17,7 +17,7 @@ use crate::routing::Routing;
 pub struct Layout {
     /// What the cluster was founded with. It is kept apart: the members' flags name it, and jobs are placed by it.
     founded: PartitionMap,
-    /// The same with the rules that were added at run time.
+    /// The founding map plus the rules that were added at run time.
     map: PartitionMap,
 }
 
@@ -25,7 +25,7 @@ impl Layout {
     /// The layout of a cluster that is founded with this map, and gets these rules later.
     ///
     /// # Errors
-    /// The rules cannot stand together.
+    /// The rules conflict.
     pub fn new(founded: PartitionMap, added: impl IntoIterator<Item = Rule>) -> Result<Self, BadRules> {
         Ok(Self { map: founded.with_added(added)?, founded })
     }
@@ -39,7 +39,7 @@ impl Layout {
     /// This layout with another number of partitions, if one is given, and with other rules, if any are given.
     ///
     /// # Errors
-    /// The given rules cannot stand together, or there is only one partition for them.
+    /// The given rules conflict, or there is only one partition for them.
     pub fn overridden(&self, count: Option<PartitionCount>, rules: &[Rule]) -> Result<Self, BadRules> {
         let count = count.unwrap_or_else(|| self.map.count());
         if count == PartitionCount::ONE || !rules.is_empty() {
@@ -80,7 +80,7 @@ impl Layout {
 pub struct Origin {
     /// The revision of the data.
     pub revision: Revision,
-    /// The highest revision that the cluster could give out without another entry in the log of group 0.
+    /// The highest revision that the cluster could issue without another entry in the log of group 0.
     pub horizon: Revision,
     /// How it placed its keys.
     pub layout: Layout,
@@ -92,8 +92,9 @@ impl Origin {
         let map = Routing::new(&founded.map, &AddedRules::load(cluster)?)?.map().clone();
         let mark = mvcc::mark(cluster)?.map(kernel::wire::decode_mark).transpose();
         let index = mark.map_err(|error| damaged("mmark", &error))?.unwrap_or_default().position.index;
-        let clock = mvcc::reserved_revisions(cluster)?.unwrap_or_else(|| end_of_window(founded.start, window, index));
-        Ok(Self { revision, horizon: clock.max(revision), layout: Layout { founded: founded.map.clone(), map } })
+        let issued_max =
+            mvcc::reserved_revisions(cluster)?.unwrap_or_else(|| end_of_window(founded.start, window, index));
+        Ok(Self { revision, horizon: issued_max.max(revision), layout: Layout { founded: founded.map.clone(), map } })
     }
 
     /// A cluster with one partition, at `revision`. This is also assumed of a snapshot without a description.
@@ -111,7 +112,7 @@ impl Origin {
     /// The description among the rows of a snapshot file, if this row is it.
     ///
     /// # Errors
-    /// Damage.
+    /// The stored data is corrupt.
     pub fn in_row(row_key: &[u8], row: &Bytes) -> Result<Option<Self>, Fault> {
         let decode = || Self::decode(row.clone()).map_err(|error| damaged("morigin", &error));
         mvcc::is_origin(row_key).then(decode).transpose()
@@ -141,7 +142,7 @@ impl Origin {
             added.push(read_text(&mut reader, "added rule")?);
         }
         let layout = PartitionMap::new(count, founded).and_then(|founded| Layout::new(founded, added));
-        Ok(Self { revision, horizon, layout: layout.map_err(|_| reader.error("rules that fit together"))? })
+        Ok(Self { revision, horizon, layout: layout.map_err(|_| reader.error("consistent partition rules"))? })
     }
 }
 
@@ -154,10 +155,11 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Saves a cluster by its store of group 0 and, if it has several, its partitions. `window` is that of its clock.
+    /// Saves a cluster by its store of group 0 and, if it has several, its partitions. `window` is that of its revision
+    /// oracle.
     ///
     /// # Errors
-    /// Damage.
+    /// The stored data is corrupt.
     pub fn new(
         cluster: Box<dyn View>,
         partitions: Option<Joined>,

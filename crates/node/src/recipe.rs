@@ -1,4 +1,4 @@
-//! The queue behind locks and elections: the requests that a contender sends to the store, and what the answers mean.
+//! The queue behind locks and elections: the requests that a contender sends to the store, and what the responses mean.
 //! It is etcd's recipe on the same keys, so clients that implement the recipe themselves join the same queue.
 //!
 //! ```text
@@ -18,35 +18,35 @@ use mvcc::{
     SortOrder, SortTarget, Txn, TxnResult, View,
 };
 
-/// A contender's place in the queue.
+/// A contender's entry in the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueEntry {
-    /// The keys of the queue begin so.
+    /// The prefix of the queue's keys.
     pub prefix: Bytes,
-    /// Its own.
+    /// The contender's key.
     pub key: Bytes,
     /// Its create revision: the token.
     pub created: Revision,
-    /// Whether this call made the key; it was there already if the lease stood in the queue before.
+    /// Whether this call created the key. It already existed if the lease was in the queue.
     pub is_new: bool,
     /// The value found, if the key was there.
     pub value: Option<Bytes>,
-    /// First at this revision, when the place was taken.
+    /// The revision at which the contender joined, if it was first in the queue then.
     pub first_at: Option<Revision>,
 }
 
-/// What a look at the queue says.
+/// A contender's position in the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueuePosition {
-    /// The place was first at this revision.
+    /// The contender was first at this revision.
     First(Revision),
     /// The key is gone: its lease ended, or a client deleted it.
     Gone,
-    /// This key, created then, is directly before it: look again when it is gone.
+    /// This key, with this create revision, is directly ahead. Check again when it is deleted.
     Behind(Bytes, Revision),
 }
 
-/// The keys of a queue begin so.
+/// The prefix of a queue's keys.
 #[must_use]
 pub fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
@@ -99,7 +99,7 @@ pub fn is_created_at(key: &Bytes, created: Revision) -> Compare {
     }
 }
 
-/// The first pair of the answer to one operation.
+/// The first pair of the response to one operation.
 fn pair(result: &TxnResult, at: usize) -> Option<&KeyValue> {
     match &result.responses.get(at)?.result {
         OpResult::Range(range) => range.kvs.first(),
@@ -107,7 +107,7 @@ fn pair(result: &TxnResult, at: usize) -> Option<&KeyValue> {
     }
 }
 
-/// Puts a contender at the end of the queue, unless its lease stands in it already.
+/// Puts a contender at the end of the queue, unless its lease is already in it.
 #[must_use]
 pub fn join(name: &[u8], lease: LeaseId, value: Bytes) -> Txn {
     let prefix = prefix_of(name);
@@ -136,7 +136,7 @@ pub fn is_gone(view: &dyn View, key: &Bytes, created: Revision) -> Result<bool, 
 }
 
 impl QueueEntry {
-    /// Reads the answer to [`join`].
+    /// Reads the response to [`join`].
     #[must_use]
     pub fn joined(name: &[u8], lease: LeaseId, revision: Revision, result: &TxnResult) -> Self {
         let prefix = prefix_of(name);
@@ -149,14 +149,14 @@ impl QueueEntry {
         Self { prefix, key, created, is_new: result.succeeded, value, first_at }
     }
 
-    /// Reads the contender before this place in the queue.
+    /// The transaction that reads this entry and the one ahead of it.
     #[must_use]
     pub fn position_query(&self) -> Txn {
         let ops = vec![Op::Range(get(&self.key)), Op::Range(before(&self.prefix, self.created))];
         Txn { success: ops, ..Txn::default() }
     }
 
-    /// Reads the answer to [`Self::position_query`]. `waited` says that it is not the first look.
+    /// Reads the response to [`Self::position_query`]. `waited` is false for the first query.
     #[must_use]
     pub fn position(&self, waited: bool, revision: Revision, result: &TxnResult) -> QueuePosition {
         if waited && planted(Defect::LockWithoutRecheck) {

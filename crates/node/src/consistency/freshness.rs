@@ -1,9 +1,10 @@
-//! How recent the local state is known to be, and so whether a read may use it without asking another node.
+//! Tracks how recent the local state is, and so whether a read may use it without contacting another node.
 //!
-//! Invariant: nothing will appear at or below a revision that [`Freshness::plan`] gives, in the partitions asked for.
+//! Invariant: no more writes will appear in the requested partitions at or below a revision that [`Freshness::plan`]
+//! returns.
 //!
-//! Age needs no synchronized clocks. A read barrier brings everything that was acknowledged before it was *asked for*,
-//! so the state is at most as old as that moment, by this node's own monotonic clock.
+//! Age needs no synchronized clocks. A read barrier delivers every write that was acknowledged before it was
+//! *requested*, so the state is no older than that moment on this node's monotonic clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,13 +39,13 @@ struct Partition {
     complete_to: Revision,
     /// The last write that this node has acknowledged. Reads may not show it yet.
     told: Revision,
-    /// When the latest read barrier was asked for that has been passed.
+    /// When the last completed read barrier was requested.
     confirmed: Option<Instant>,
     /// When the host was last told to refresh.
     refreshed: Option<Instant>,
 }
 
-/// See the module.
+/// How recent the state of each local partition is.
 #[derive(Debug)]
 pub struct Freshness {
     partitions: BTreeMap<GroupId, Partition>,
@@ -82,12 +83,12 @@ impl Freshness {
         }
     }
 
-    /// A read barrier of these groups that was asked for at `asked_at` has been passed.
+    /// A read barrier of these groups that was requested at `asked_at` has been passed.
     pub fn confirmed(&mut self, groups: &[GroupId], asked_at: Instant) {
         self.raise(groups, |partition| &mut partition.confirmed, Some(asked_at));
     }
 
-    /// A client is told of a write in these groups, at this revision.
+    /// A write to these groups at this revision was acknowledged to a client.
     pub fn told(&mut self, groups: &[GroupId], revision: Revision) {
         self.raise(groups, |partition| &mut partition.told, revision);
         if groups.len() > 1 {

@@ -1,4 +1,4 @@
-//! Consistency levels: how old the state may be that a read sees, and whether the local state will do.
+//! Consistency levels: how old the state may be that a read sees, and whether the local state qualifies.
 //!
 //! Every level reads one state that the store really had. They differ only in how recent it must be. A level is never
 //! weakened: if the local state is not known to meet it, the read passes a read barrier like a strong one, or fails.
@@ -20,7 +20,7 @@ pub enum Consistency {
     Strong,
     /// Every write that was acknowledged at least so long before.
     Bounded(Duration),
-    /// Every write up to this revision, which the client has from an earlier answer.
+    /// Every write up to this revision, which the client has from an earlier response.
     Session(Revision),
     /// The revision that the request names.
     Snapshot,
@@ -48,8 +48,8 @@ impl FromStr for Consistency {
             ("session", revision) => revision
                 .and_then(|revision| revision.parse().ok().filter(|revision| *revision >= 0))
                 .map(|revision| Self::Session(Revision(revision)))
-                .ok_or("session needs the revision of an earlier answer, as in session=42"),
-            _ => Err("write strong, bounded=AGE, session=REVISION, snapshot or eventual"),
+                .ok_or("session needs the revision of an earlier response, as in session=42"),
+            _ => Err("expected strong, bounded=AGE, session=REVISION, snapshot or eventual"),
         }
     }
 }
@@ -94,7 +94,7 @@ impl FromStr for Ack {
         match text {
             "majority" => Ok(Self::Majority),
             "all" => Ok(Self::All),
-            _ => Err("write majority or all"),
+            _ => Err("expected majority or all"),
         }
     }
 }
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn what_is_no_level_is_refused_with_advice() {
         for (advice, wrong) in [
-            ("write strong", &["", "weak", "Strong", "strong=1", "snapshot=5"][..]),
+            ("expected strong", &["", "weak", "Strong", "strong=1", "snapshot=5"][..]),
             ("bounded=500ms", &["bounded", "bounded=5", "bounded=s", "bounded=1.5s", "bounded=9999999999999999h"]),
             ("session=42", &["session", "session=", "session=-1", "session=x", "session=9223372036854775808"]),
         ] {

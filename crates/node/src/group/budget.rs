@@ -1,7 +1,7 @@
 //! The bounds on memory and on retained log that all groups of a node share.
 //!
-//! Invariant: all partitions together may hold about as much as one group alone. Group 0 is bounded by itself, so that
-//! the clock and leases go on under overload.
+//! Invariant: all partitions together may hold about as much as a single group. Group 0 has its own limit, so that the
+//! revision oracle and leases keep working under overload.
 
 use base::{GroupId, Instant, limits};
 
@@ -12,7 +12,7 @@ use super::Groups;
 pub(crate) struct Load {
     /// In their logs and not applied, or waiting for a leader.
     pending_bytes: usize,
-    /// Decided and not applied.
+    /// Committed and not applied.
     backlog_bytes: usize,
 }
 
@@ -30,7 +30,7 @@ impl Load {
         self.refuses_entries(group) || group != GroupId::META && self.pending_bytes > limits::UNCOMMITTED_BYTES_MAX
     }
 
-    /// Whether a follower has to drop the entries of its leader, who repeats them.
+    /// Whether a follower has to drop the entries of its leader, which resends them.
     pub(crate) fn refuses_entries(self, group: GroupId) -> bool {
         group != GroupId::META && self.backlog_bytes > limits::APPLY_BACKLOG_BYTES_MAX
     }
@@ -47,7 +47,7 @@ pub(crate) fn compact_logs(groups: &mut Groups, now: Instant, budget_bytes: u64)
         let most = sent.map(|mark| mark.position.index).fold(group.checkpointed.min(group.applied), Ord::min);
         let Some(to) = group.retention.compact_to(most, share) else { return false };
         if group.replica.is_quiesced() {
-            // Its clock stands, so the new record would look as if the disk had stalled on it.
+            // Its timer is stopped, so the new record would look like a disk stall.
             group.replica.tick(now);
         }
         group.replica.compact(to);

@@ -1,7 +1,7 @@
-//! Changes of a group's members, one node at a time.
+//! Membership changes, one node at a time, and the choice of the target of a leadership transfer.
 //!
-//! Invariant: a change is refused if the remaining members would have no live quorum: then it could not even be undone.
-//! A new node starts as a learner and gets a vote once it has caught up (the kernel checks that).
+//! Invariant: a change is refused if the remaining members would have no live quorum, because it could then not be
+//! undone. A new node starts as a learner and may be promoted once it has caught up, which the kernel checks.
 
 use std::collections::BTreeSet;
 
@@ -85,7 +85,7 @@ impl Group {
     }
 }
 
-/// Whether a majority of these voters was heard from lately.
+/// Whether a majority of these voters has responded recently.
 fn has_live_quorum(status: &Status, me: NodeId, voters: &BTreeSet<ReplicaId>) -> bool {
     let is_alive = |voter: &&ReplicaId| {
         status.membership.nodes.get(*voter) == Some(&me)

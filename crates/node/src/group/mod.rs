@@ -34,7 +34,7 @@ use reads::Reads;
 pub(crate) use set::Groups;
 pub(crate) use snapshot_transfer::{Incoming, Outgoing, SendAction};
 
-/// A write of a local client that is parked until a leader is known, or is with the leader.
+/// A local client's write that is parked until a leader is known, or was forwarded to the leader.
 #[derive(Debug)]
 pub(crate) struct LocalWrite {
     pub(crate) ticket: Ticket,
@@ -42,7 +42,7 @@ pub(crate) struct LocalWrite {
     pub(crate) deadline: Instant,
 }
 
-/// A write that waits for its round. Surely not done so far.
+/// A write that waits for its round. It is certainly not applied yet.
 #[derive(Debug)]
 pub(crate) struct Queued {
     pub(crate) reply: ReplyTo,
@@ -73,28 +73,28 @@ pub(crate) struct Group {
     parked: VecDeque<LocalWrite>,
     parked_bytes: usize,
     pub(crate) transfers: Vec<Transfer>,
-    /// The cluster level in force.
+    /// The cluster version in effect.
     pub(crate) version: ClusterVersion,
-    /// The last entry that was to raise it.
+    /// The last entry proposed here to raise the version.
     pub(crate) version_proposed_at: Option<Index>,
     retention: Retention,
     pub(crate) outgoing: BTreeMap<SnapshotId, Outgoing>,
     pub(crate) incoming: Option<Incoming>,
     /// Last index whose effects are in the state machine.
     pub(crate) applied: Index,
-    /// Last index whose effects are durable in the state machine, as far as the host has said so.
+    /// Last index whose effects are durable in the state machine, as far as the host has reported.
     pub(crate) checkpointed: Index,
-    /// The place of the membership in effect, as [`Node::finish_turn`](crate::Node::finish_turn) saw it last.
+    /// The index of the membership in effect when colocation last compared it.
     pub(crate) members_at: Index,
     /// Last index handed to the host for apply; `applied <= handed`.
     pub(crate) handed: Index,
-    /// Hand-outs not yet applied: their last index and payload bytes.
+    /// Batches handed to the host and not yet applied: their last index and payload bytes.
     backlog: VecDeque<(Index, usize)>,
     backlog_bytes: usize,
 }
 
-/// With more than this handed out and not applied, [`Event::Applied`](crate::Event::Applied) must not be late: it makes
-/// room.
+/// With more bytes than this unapplied, [`Event::Applied`](crate::Event::Applied) must not be delayed, because it frees
+/// capacity.
 const URGENT_BACKLOG_BYTES: usize = 256 * 1024;
 
 impl Group {
@@ -126,7 +126,7 @@ impl Group {
         }
     }
 
-    /// Takes a write in for the next round.
+    /// Queues a write for the next round.
     pub(crate) fn enqueue(&mut self, now: Instant, queued: Queued) {
         self.write_pace.wait(now);
         self.queue_bytes += queued.payload.len();
@@ -198,7 +198,7 @@ impl Group {
         Some(id)
     }
 
-    /// Whether everything that this leader proposed is decided.
+    /// Whether everything that this leader proposed is committed.
     pub(crate) fn is_committed(&self) -> bool {
         self.proposed <= self.replica.commit_index()
     }
@@ -264,12 +264,12 @@ impl Group {
             && self.incoming.is_none())
     }
 
-    /// Whether so much is decided and not yet applied that more would only pile up in memory.
+    /// Whether so much is committed and not yet applied that more would only pile up in memory.
     pub(crate) fn is_behind(&self, entries_max: u64) -> bool {
         self.handed.0 - self.applied.0 > entries_max || self.backlog_bytes > limits::APPLY_BACKLOG_BYTES_MAX
     }
 
-    /// Whether something waits for more to be applied: a request, a membership change, or room in the backlog.
+    /// Whether something waits for more to be applied: a request, a membership change, or capacity in the backlog.
     pub(crate) fn waits_for_apply(&self) -> bool {
         let changes = || self.replica.role() == Role::LeaderElect || self.replica.membership().is_joint();
         self.applied < self.handed
@@ -290,7 +290,7 @@ impl Group {
         effects.extend(self.reads.applied(index).into_iter().map(Reader::ready));
     }
 
-    /// Turns decided entries into one `Apply`, and settles the proposals that waited for their slots.
+    /// Turns committed entries into one `Apply`, and settles the proposals that waited for their slots.
     pub(crate) fn apply(&mut self, committed: &mut Vec<Committed>, mark: Mark, effects: &mut Vec<Effect>) {
         let mut commands = Vec::with_capacity(committed.iter().map(|committed| committed.entries.len()).sum());
         let mut bytes = 0;
@@ -309,28 +309,28 @@ impl Group {
                 (kernel::EntryKind::Command, true) => {
                     commands.push(CommittedCommand { payload: entry.payload.clone(), reply: settled.winner });
                 }
-                // A fenced command is a no-op on every replica: surely not done.
+                // A fenced command is a no-op on every replica: not applied.
                 (kernel::EntryKind::Command, false) => {
                     effects.extend(settled.winner.map(|winner| Effect::Reply(winner, Response::Superseded)));
                 }
                 (kernel::EntryKind::EpochStart | kernel::EntryKind::Config, _) => {
-                    // A peer told us a place that is no command's.
+                    // A peer reported a position that holds no command.
                     let unknown = Response::Unknown(Uncertainty::LeaderFailed);
                     effects.extend(settled.winner.map(|winner| Effect::Reply(winner, unknown)));
                 }
             }
         }
         committed.clear();
-        assert_eq!(mark.position.index, self.handed, "the mark names the last entry");
+        assert_eq!(mark.position.index, self.handed, "the mark must be at the last entry");
         self.backlog.push_back((self.handed, bytes));
         self.backlog_bytes += bytes;
         effects.push(Effect::Apply { group: self.id, commands, mark });
     }
 
-    /// A snapshot became the state. What became of proposals below its end is not known here.
+    /// A snapshot has replaced the state. The outcomes of the proposals that it covers are unknown.
     pub(crate) fn on_installed(&mut self, now: Instant, ballot: Ballot, mark: Mark, effects: &mut Vec<Effect>) {
         let index = mark.position.index;
-        assert!(index > self.handed, "a snapshot at {index} over a state at {}", self.handed);
+        assert!(index > self.handed, "snapshot at {index} is not past handed {}", self.handed);
         self.applied = index;
         self.handed = index;
         for ticket in self.proposals.drain_through(index) {
@@ -350,7 +350,7 @@ impl Group {
         (self.replica.role() == Role::Leader).then(|| self.replica.ballot())
     }
 
-    /// The node that leads, if it is another one than `me`.
+    /// The node that leads, unless it is `me`.
     pub(crate) fn remote_leader(&self, me: NodeId) -> Option<NodeId> {
         self.replica.leader().filter(|leader| *leader != me)
     }

@@ -1,17 +1,16 @@
 //! Self-clocked batching: decides when the next round of writes or reads may start.
 //!
-//! Every round (an append with its fsyncs and acknowledgements, or a confirmation of leadership) costs the cluster
-//! about the same, however many requests it carries. So while a round is under way, requests gather for the next one;
-//! and while rounds carry many requests, as much time as the last one took passes before the next one starts. On an
-//! idle machine that is short; on a busy one rounds take longer, so they get rarer and larger, and cost less. A client
-//! that is alone, or nearly so, never waits.
+//! A round (an append with its fsyncs and acknowledgements, or a leadership confirmation) costs the cluster about the
+//! same however many requests it carries. So requests accumulate while a round is in progress, and after a round with
+//! many requests the next one is delayed by as long as that one took. On an idle machine the delay is short; on a busy
+//! one, rounds take longer and so become fewer, larger and cheaper. A single client, or a few, never wait.
 //!
 //! A round of writes costs fsyncs, so the more writes the last round carried, the longer the next one waits to gather
 //! as many. A round of reads costs a few messages, so the next one waits no longer than the last one took.
 //!
-//! A client that got its answer often sends its next request at once. So when nearly as many writes wait as the last
+//! A client often sends its next request as soon as it gets a response. So when nearly as many writes wait as the last
 //! round carried, plus those that already waited at its end, no more are expected and the pause ends early. Reads do
-//! not do this: their pause is short, and ending it early costs more rounds than it saves waiting (measured).
+//! not do this: their pause is short, and in measurements ending it early cost more in rounds than it saved in waiting.
 
 use std::time::Duration;
 
@@ -20,14 +19,15 @@ use base::Instant;
 /// Requests in a round that count as many.
 const MANY: usize = 8;
 
-/// How long rounds of a kind may be put off.
+/// How long rounds of a kind may be delayed.
 #[derive(Debug)]
 struct Limits {
     /// The pause after a round that carried many requests, at most.
     pause_max: Duration,
     /// Whether that pause grows with what the round carried, and ends when enough have come.
     gathers: bool,
-    /// Requests waiting longer than this go whatever is under way: on a slow network rounds overlap.
+    /// Requests that have waited this long start a round even if one is in progress, so rounds overlap on a slow
+    /// network.
     wait_max: Duration,
 }
 
@@ -83,7 +83,7 @@ impl Pace {
         }
     }
 
-    /// Whether no round is under way, and nothing waits for one.
+    /// Whether no round is in progress, and nothing waits for one.
     pub(crate) const fn is_at_rest(&self) -> bool {
         self.finished.is_some() && self.waiting_since.is_none()
     }

@@ -1,8 +1,8 @@
-//! Commands of this node's clients that have a place in the log and wait to be committed; proposed by this node, or by
-//! the leader on its behalf.
+//! The commands of local clients that have a position in the log and wait to be committed, whether this node or the
+//! leader proposed them.
 //!
-//! A proposal is named by (index, origin): the origin ballot is unique to one leadership, so at most one proposal ever
-//! has that name. When the slot is applied it holds either that proposal (done) or another one (surely not done).
+//! A proposal is identified by (index, origin), which is unique because the origin ballot belongs to one leadership.
+//! When the slot is applied, it holds either that proposal (applied) or another one (certainly not applied).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -37,7 +37,7 @@ impl Proposals {
         self.by_index.is_empty()
     }
 
-    /// False if another command has that name already.
+    /// False if another command has that index and origin already.
     pub(crate) fn add(&mut self, index: Index, origin: Ballot, ticket: Ticket, deadline: Instant) -> bool {
         let waiting = self.by_index.entry(index).or_default();
         if waiting.iter().any(|pending| pending.origin == origin) {
@@ -48,12 +48,12 @@ impl Proposals {
         true
     }
 
-    /// The slot is decided and holds an entry of `origin`.
+    /// The slot is committed and holds an entry of `origin`.
     pub(crate) fn settle(&mut self, index: Index, origin: Ballot) -> Settled {
         let mut settled = Settled::default();
         for pending in self.by_index.remove(&index).into_iter().flatten() {
             if pending.origin == origin {
-                assert!(settled.winner.is_none(), "two proposals named {index}@{origin}");
+                assert!(settled.winner.is_none(), "two proposals at {index}@{origin}");
                 settled.winner = Some(pending.ticket);
             } else {
                 settled.losers.push(pending.ticket);
@@ -62,14 +62,14 @@ impl Proposals {
         settled
     }
 
-    /// Everything decided up to `index` by other means (a snapshot): the outcomes are not known here.
+    /// Everything committed up to `index` by other means (a snapshot): the outcomes are not known here.
     pub(crate) fn drain_through(&mut self, index: Index) -> Vec<Ticket> {
         let later = self.by_index.split_off(&index.next());
         let done = std::mem::replace(&mut self.by_index, later);
         done.into_values().flatten().map(|pending| pending.ticket).collect()
     }
 
-    /// Proposals that waited too long; they may still be decided later.
+    /// Proposals that waited too long; they may still be committed later.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<Ticket> {
         let mut expired = Vec::new();
         while let Some(&(deadline, index, origin)) = self.deadlines.front() {

@@ -1,8 +1,8 @@
-//! Linearizable reads: all reads that arrive in one turn share one confirmation of leadership.
+//! The linearizable reads that wait in a group. All reads of a round share one leadership confirmation.
 //!
-//! A read passes through three stages: `arrived` (until the end of the turn), `asked` (until leadership is confirmed),
-//! `waiting` (until the confirmed index is applied here). After a failed confirmation it goes back to `arrived` and
-//! gets a *new* id: an id is never used twice, so that a late or repeated answer cannot confirm a later read.
+//! A read passes through three stages: `arrived` (until its round starts), `confirming` (until leadership is confirmed)
+//! and `waiting` (until the confirmed index is applied here). After a failed confirmation it returns to `arrived` and
+//! gets a *new* id. Ids are never reused, so a late or duplicate response cannot confirm a later read.
 
 use std::collections::BTreeMap;
 
@@ -36,17 +36,17 @@ impl Reads {
         self.arrived.push(reader);
     }
 
-    /// Whether reads wait to be asked for.
+    /// Whether reads wait for a round.
     pub(crate) fn has_arrived(&self) -> bool {
         !self.arrived.is_empty()
     }
 
-    /// Whether a confirmation is under way.
+    /// Whether a confirmation is in progress.
     pub(crate) fn is_confirming(&self) -> bool {
         !self.confirming.is_empty()
     }
 
-    /// Whether any read is anywhere in here.
+    /// Whether no read is pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.arrived.is_empty() && self.confirming.is_empty() && self.waiting.is_empty()
     }
@@ -71,7 +71,7 @@ impl Reads {
         Vec::new()
     }
 
-    /// Leadership was not confirmed: the reads will be asked for again.
+    /// Leadership was not confirmed: the reads wait for another round.
     pub(crate) fn failed(&mut self, id: ReadId) {
         self.arrived.extend(self.confirming.remove(&id).unwrap_or_default());
     }
@@ -85,7 +85,7 @@ impl Reads {
         std::mem::replace(&mut self.waiting, later).into_values().flatten().collect()
     }
 
-    /// Removes and returns the reads whose time is up, wherever they are.
+    /// Removes and returns the reads whose deadline has passed, in any stage.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<Reader> {
         let mut expired = Vec::new();
         let mut take = |readers: &mut Vec<Reader>| {

@@ -1,8 +1,8 @@
 //! The two ends of a snapshot transfer: chunk by chunk, each acknowledged, resumed after a lost connection.
 //!
-//! The sender pins a view, keeps at most `WINDOW` unacknowledged chunks, repeats them when no acknowledgement comes,
-//! and reads no faster than its rate limit; the receiver stores chunks strictly in order and names the next one it
-//! needs. Chunks are opaque here.
+//! The sender pins a view, keeps at most `WINDOW` chunks unacknowledged, resends them if no acknowledgement arrives,
+//! and reads no faster than its rate limit. The receiver stores chunks strictly in order and acknowledges with the next
+//! one that it needs. Chunks are opaque here.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const WINDOW: usize = 4;
 const ALLOWANCE_MAX: i64 = limits::SNAPSHOT_BYTES_PER_SECOND as i64 / 5;
 /// Silence after which unacknowledged chunks are sent again.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Silence after which the sender gives up; the leader then starts a new snapshot if it is still needed.
+/// Silence after which a transfer is aborted. The leader starts a new one if it is still needed.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A snapshot this node sends.
@@ -36,7 +36,7 @@ pub(crate) struct Outgoing {
     read_all: bool,
     last_received: Instant,
     sent: Instant,
-    /// Bytes that may be read now; what is spent too much is missing from the next turn.
+    /// Bytes that may be read now. An overdraft is deducted from the next refill.
     allowance: i64,
     /// When the allowance was last raised.
     raised: Instant,
@@ -52,7 +52,7 @@ pub(crate) enum SendAction {
     Send(Vec<(u64, Bytes, bool)>),
     /// The receiver has all chunks: the view may be released. Whether the snapshot gets installed is not known yet.
     Close,
-    /// The receiver has not answered for too long.
+    /// The receiver has not responded for too long.
     Abort,
 }
 
@@ -89,7 +89,7 @@ impl Outgoing {
 
     /// A chunk was read: what to send, and whether to read on.
     pub(crate) fn chunk(&mut self, chunk: Bytes, last: bool, now: Instant) -> (u64, SendAction) {
-        assert!(self.reading, "a chunk nobody asked for");
+        assert!(self.reading, "the host read a chunk that was not requested");
         self.reading = false;
         self.read_all = last;
         self.allowance -= i64::try_from(chunk.len()).unwrap_or(i64::MAX);
@@ -103,7 +103,7 @@ impl Outgoing {
     /// The receiver has everything below `next`.
     pub(crate) fn acked(&mut self, next: u64, now: Instant) -> SendAction {
         if next > self.next_sequence {
-            return SendAction::Abort; // It answers to something we never sent.
+            return SendAction::Abort; // It acknowledges a chunk that was never sent.
         }
         self.last_received = now;
         let before = self.unacked.len();
@@ -168,7 +168,7 @@ impl Incoming {
     /// A chunk is stored; true when it was the last one.
     pub(crate) fn stored(&mut self, sequence: u64) -> bool {
         if sequence != self.stored {
-            return false; // Of an earlier try of the same snapshot.
+            return false; // From an earlier attempt at the same snapshot.
         }
         self.stored += 1;
         self.last == Some(sequence)

@@ -1,9 +1,9 @@
-//! Renewals, questions and expiries on the leader, in rounds: each round waits for one confirmation of leadership.
+//! Renewals, queries and expiries on the leader, in rounds that each wait for one leadership confirmation.
 //!
-//! Invariant: a renewal, an answer and the end of a lease all rest on a confirmation of leadership that was asked for
-//! *afterwards*, in the leadership whose clock is used, and on everything decided before it being applied here. One
-//! confirmation serves everything that waits when it is asked for, and at most one is under way. A leader that was
-//! paused or cut off gets no confirmation, so it ends and renews nothing.
+//! Invariant: every renewal, query and expiry rests on a leadership confirmation that was requested *after* it, in the
+//! leadership whose timers it uses, and on all earlier entries being applied here. One confirmation serves everything
+//! that waits when it is requested, and at most one is in progress. A leader that was paused or partitioned gets no
+//! confirmation, so it expires and renews nothing.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::LeaseRequest;
 use super::timers::{LeaseTimers, Renewal};
 use crate::protocol::{LeaseAsk, LeaseReply};
 
-/// A confirmation of leadership under way.
+/// A confirmation of leadership in progress.
 #[derive(Debug)]
 struct Round {
     read: ReadId,
@@ -29,21 +29,21 @@ struct Round {
     at: Option<Index>,
 }
 
-/// What a round has brought.
+/// The result of a round.
 #[derive(Debug, Default)]
 pub(crate) struct FinishedRound {
     pub(crate) replies: Vec<(LeaseRequest, LeaseReply)>,
-    /// Questions about partitions, which may be answered now.
+    /// Requests about lease copies, which may be served now.
     pub(crate) about_copies: Vec<LeaseRequest>,
     /// Leases whose end is to be proposed, by entry.
     pub(crate) expired: Vec<Vec<LeaseInstance>>,
 }
 
-/// One group's leases on this node.
+/// The leases of group 0 on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     pub(super) timers: LeaseTimers,
-    /// The leadership of this node that the clock runs for.
+    /// The leadership of this node that the timers run for.
     ballot: Option<Ballot>,
     arrived: Vec<LeaseRequest>,
     /// Requests for which no leader is known; retried regularly.
@@ -63,7 +63,7 @@ pub(crate) struct Leases {
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 impl Leases {
-    /// The table as it stands in the state machine.
+    /// Replaces the table with that of the state machine.
     pub(crate) fn load(&mut self, now: Instant, leases: Vec<mvcc::Lease>) {
         self.lead(now, None);
         self.timers.load(now, leases);
@@ -103,7 +103,7 @@ impl Leases {
         }
     }
 
-    /// Takes an ask in; false if there are too many.
+    /// Accepts a request, or returns false if too many are waiting.
     pub(crate) fn arrive(&mut self, request: LeaseRequest) -> bool {
         let has_capacity = self.arrived.len() + self.held.len() + self.parked.len() < LEASE_ASKS_MAX;
         if has_capacity {
@@ -112,7 +112,7 @@ impl Leases {
         has_capacity
     }
 
-    /// Takes back requests that were taken in before, for whoever leads now.
+    /// Requeues requests that were accepted earlier, for the current leader.
     pub(crate) fn resume(&mut self, requests: Vec<LeaseRequest>) {
         self.arrived.extend(requests);
     }
@@ -127,7 +127,7 @@ impl Leases {
         self.arrived.append(&mut self.parked);
     }
 
-    /// Whether this node's clock runs.
+    /// Whether this node's timers run.
     pub(crate) fn leads(&self) -> bool {
         self.ballot.is_some()
     }
@@ -141,41 +141,41 @@ impl Leases {
         !self.arrived.is_empty()
     }
 
-    /// Whether any request waits for an answer.
+    /// Whether any request waits for a response.
     pub(crate) fn has_waiters(&self) -> bool {
         let kept = self.has_arrived() || !self.held.is_empty() || !self.parked.is_empty();
         kept || self.round.as_ref().is_some_and(|round| !round.requests.is_empty())
     }
 
-    /// Whether something here goes on when more is applied.
+    /// Whether anything waits for more entries to be applied.
     pub(crate) fn waits_for_apply(&self) -> bool {
         self.round.is_some() || !self.held.is_empty() || !self.ending.is_empty() || self.writing.is_some()
     }
 
-    /// When the clock wants to be looked at.
+    /// When the timers need their next tick.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let retry = (self.ballot.is_some() && self.timers.has_due()).then_some(self.retry_at);
         self.timers.next_tick().into_iter().chain(retry).min()
     }
 
-    /// Finds what ran out.
+    /// Finds expired leases.
     pub(crate) fn tick(&mut self, now: Instant) {
         self.timers.tick(now);
     }
 
-    /// Whether a confirmation of leadership is to be asked for.
+    /// Whether a leadership confirmation should be requested.
     pub(crate) fn wants_round(&self, now: Instant) -> bool {
         let may_end = self.timers.has_due() && self.ending.len() < LEASE_BATCHES_MAX && now >= self.retry_at;
         self.ballot.is_some() && self.round.is_none() && (self.has_arrived() || may_end)
     }
 
-    /// A confirmation was asked for, now.
+    /// Starts a round with the confirmation that was just requested.
     pub(crate) fn start_round(&mut self, now: Instant, read: ReadId) {
-        assert!(self.round.is_none(), "two confirmations under way");
+        assert!(self.round.is_none(), "two lease confirmations are in progress");
         self.round = Some(Round { read, started: now, requests: self.take_arrived(), at: None });
     }
 
-    /// The kernel's word about a confirmation; false if it is not ours.
+    /// Takes the result of a confirmation. Returns false if it is not the round's.
     pub(crate) fn confirmed(&mut self, read: ReadId, at: Option<Index>) -> bool {
         if self.round.as_ref().is_none_or(|round| round.read != read) {
             return false;
@@ -187,7 +187,7 @@ impl Leases {
         true
     }
 
-    /// Ends the round if it is confirmed and applied: the answers, and the commands to propose now.
+    /// Ends the round if it is confirmed and applied: the responses, and the commands to propose now.
     pub(crate) fn finish_round(&mut self, now: Instant, applied: Index) -> FinishedRound {
         let done = self.round.take_if(|round| round.at.is_some_and(|at| at <= applied));
         let Some(round) = done.filter(|_| self.ballot.is_some()) else { return Default::default() };
@@ -214,12 +214,12 @@ impl Leases {
         finished
     }
 
-    /// What a lease has left.
+    /// The response to a query for a lease's remaining time.
     pub(crate) fn time_to_live(&self, now: Instant, lease: LeaseId) -> LeaseReply {
         self.timers.times(now, lease).map_or(LeaseReply::NotFound, LeaseReply::Times)
     }
 
-    /// Which grant of its id a lease is, unless it is over.
+    /// The instance number of a lease, unless it has ended.
     pub(crate) fn instance(&self, lease: LeaseId) -> Option<u64> {
         self.timers.instance(lease)
     }
@@ -235,7 +235,7 @@ impl Leases {
         }
     }
 
-    /// Times to be written down now.
+    /// The checkpoints to propose now.
     pub(crate) fn take_checkpoints(&mut self, now: Instant) -> Vec<(LeaseInstance, i64)> {
         if self.writing.is_some() || now < self.retry_at || !self.timers.wants_checkpoints(now) {
             return Vec::new();
@@ -254,7 +254,7 @@ impl Leases {
         }
     }
 
-    /// Removes and returns the asks whose time is up, wherever they are.
+    /// Removes and returns the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
         let mut expired = Vec::new();
         let requests = self.round.as_mut().map(|round| &mut round.requests);
@@ -264,7 +264,7 @@ impl Leases {
         expired
     }
 
-    /// When a lease's time is up by this node's clock.
+    /// When a lease expires by this node's timer.
     pub(crate) fn deadline(&self, lease: LeaseId) -> Option<Instant> {
         self.timers.deadline_of(lease)
     }
@@ -277,7 +277,7 @@ impl Leases {
     }
 }
 
-/// The command that writes down these times.
+/// The command that records these checkpoints.
 pub(crate) fn checkpoint(leases: &[(LeaseInstance, i64)]) -> Bytes {
     Command::LeaseCheckpoint(LeaseCheckpoint { leases: leases.to_vec() }).encode()
 }

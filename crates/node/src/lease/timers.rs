@@ -1,11 +1,11 @@
-//! The leader's clock, which decides when a lease is over. The log says which leases exist; how long each has left is
-//! known only here. Every node keeps the table, but only the leader's clock runs.
+//! The lease timers, which decide when a lease has expired. The log records which leases exist; their remaining time is
+//! known only here. Every node keeps the table, but timers run only on the leader.
 //!
-//! Invariant: every lease is in exactly one of three places: `queue` (not expired), `due` (expired, its end not
-//! proposed yet) and `expiring` (its end is proposed). The time in the queue is a *lower bound* of the lease's
-//! deadline, which is checked again when that time comes. So neither a renewal nor a change of leaders moves anything
-//! in the queue, and both cost the same however many leases there are. A new leader gives every lease its last
-//! checkpoint, or its full time if there is none.
+//! Invariant: every lease is in exactly one of three sets: `queue` (not expired), `due` (expired, deletion not yet
+//! proposed) and `expiring` (deletion proposed). The time in the queue is a *lower bound* of the lease's deadline,
+//! which is checked again at that time. So neither a renewal nor a leader change moves anything in the queue, and their
+//! cost does not depend on the number of leases. A new leader gives each lease the time of its last checkpoint, or its
+//! full TTL if there is none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,33 +17,33 @@ use mvcc::{Lease, LeaseChange, LeaseInstance};
 
 use crate::protocol::LeaseTimes;
 
-/// How often the queue is looked at: what runs out within this time ends together.
+/// How often the queue is checked. Leases that expire within one interval are deleted together.
 const TICK: Duration = Duration::from_millis(100);
 
-/// A lease with what the clock knows about it.
+/// The timer of one lease.
 #[derive(Debug, Clone, Copy)]
 struct Timer {
     instance: u64,
     ttl_s: i64,
-    /// Written down in the log; 0 if not.
+    /// The last checkpoint in the log; 0 if there is none.
     remaining_s: i64,
-    /// Valid in the leadership `reign`, and in no other.
+    /// Valid only during the leadership numbered `term`.
     deadline: Instant,
-    /// Its place in `queue`, if it is there.
+    /// Its key in `queue`, if it is there.
     queued: Instant,
-    /// Its place in `checkpoints`, if it is there.
+    /// Its key in `checkpoints`, if it is there.
     checkpoint: Instant,
     term: u32,
 }
 
-/// What became of a renewal.
+/// The result of a renewal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Renewal {
-    /// It has all its time again.
+    /// The lease has its full TTL again.
     Renewed(LeaseTimes),
     /// There is no such lease.
     NotFound,
-    /// Something about it is in the log and not applied: ask again then.
+    /// An entry about the lease is not applied yet; retry after it is.
     Wait,
 }
 
@@ -55,11 +55,11 @@ pub(crate) struct LeaseTimers {
     /// With the deadline that passed.
     due: BTreeSet<(Instant, LeaseId)>,
     expiring: BTreeSet<LeaseId>,
-    /// Leases that live long enough for their time to be written down, with when to think of it.
+    /// Leases that are long enough for checkpoints, each with the time of its next check.
     checkpoints: BTreeSet<(Instant, LeaseId)>,
     /// Proposed checkpoints that are not applied.
     checkpointing: BTreeSet<LeaseId>,
-    /// Renewed leases whose checkpoint must be cleared before anyone is told.
+    /// Renewed leases whose checkpoint must be cleared before the client gets its response.
     clears: BTreeSet<LeaseId>,
     /// Numbers this node's leaderships from 1.
     term: u32,
@@ -75,7 +75,7 @@ impl Timer {
     }
 }
 
-/// Takes the first of `places` that lies no later than `until`.
+/// Removes the first entry if its time is no later than `until`.
 fn pop_until(entries: &mut BTreeSet<(Instant, LeaseId)>, until: Instant) -> Option<LeaseId> {
     entries.first().filter(|(at, _)| *at <= until)?;
     entries.pop_first().map(|(_, id)| id)
@@ -85,13 +85,13 @@ fn seconds(count: i64) -> Duration {
     Duration::from_secs(count.max(0).unsigned_abs())
 }
 
-/// Whole seconds, rounded up: what is written down must not shorten a life.
+/// Whole seconds, rounded up: a checkpoint must not shorten a lease.
 fn seconds_up(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros().div_ceil(1_000_000)).unwrap_or(i64::MAX)
 }
 
 impl LeaseTimers {
-    /// The table as it stands in the state machine, in place of whatever was known.
+    /// Replaces the table with that of the state machine.
     pub(crate) fn load(&mut self, now: Instant, leases: Vec<Lease>) {
         *self = Self { term: self.term, ticked: now, ..Self::default() };
         let open = leases.into_iter().filter(|lease| !lease.is_closing);
@@ -107,7 +107,7 @@ impl LeaseTimers {
         self.checkpoints = long.map(|(id, lease)| (lease.checkpoint, *id)).collect();
     }
 
-    /// Something about leases was applied.
+    /// A change to a lease was applied.
     pub(crate) fn change(&mut self, now: Instant, change: LeaseChange) {
         match change {
             LeaseChange::Granted(Lease { id, instance, ttl_s, remaining_s, .. }) => {
@@ -124,7 +124,7 @@ impl LeaseTimers {
             }
             LeaseChange::Checkpointed { id, remaining_s } => {
                 self.checkpointing.remove(&id);
-                // The leader goes on as it was: this is its own note coming back.
+                // The leader proposed this checkpoint itself, so its deadline must not move.
                 self.pin(id);
                 let Some(lease) = self.leases.get_mut(&id) else { return };
                 lease.remaining_s = remaining_s;
@@ -145,7 +145,7 @@ impl LeaseTimers {
         }
     }
 
-    /// Takes a lease that was as `lease` out of all places but the table.
+    /// Removes a lease from every set but the table. `lease` is its last timer.
     fn unschedule(&mut self, id: LeaseId, lease: Timer) {
         let waited = self.queue.remove(&(lease.queued, id)) || self.expiring.remove(&id);
         if !waited {
@@ -156,7 +156,7 @@ impl LeaseTimers {
         self.clears.remove(&id);
     }
 
-    /// This node leads from now on: every lease has the time that was written down for it, or all of it.
+    /// This node has become leader: each lease has the time of its checkpoint, or its full TTL.
     pub(crate) fn promote(&mut self, now: Instant) {
         assert!(self.leads_since.is_none(), "promoted twice");
         self.term += 1;
@@ -164,7 +164,7 @@ impl LeaseTimers {
         self.ticked = now;
     }
 
-    /// This node leads no more: nothing is due any more, and what was proposed is for the next leader to see.
+    /// This node has lost leadership: no lease is due, and proposed expiries are left to the next leader.
     pub(crate) fn demote(&mut self, now: Instant) {
         self.leads_since = None;
         let due = std::mem::take(&mut self.due).into_iter().map(|(_, id)| id);
@@ -176,12 +176,12 @@ impl LeaseTimers {
         self.clears.clear();
     }
 
-    /// Which grant of its id a lease is.
+    /// The instance number of a lease.
     pub(crate) fn instance(&self, id: LeaseId) -> Option<u64> {
         self.leases.get(&id).map(|lease| lease.instance)
     }
 
-    /// When its time is up, as far as this node knows.
+    /// When a lease expires, as far as this node knows.
     pub(crate) fn deadline_of(&self, id: LeaseId) -> Option<Instant> {
         self.leases.get(&id).map(|lease| self.deadline(lease))
     }
@@ -211,7 +211,7 @@ impl LeaseTimers {
         Some(first.max(self.ticked + TICK))
     }
 
-    /// Finds the leases whose time is up, a bounded number at a time.
+    /// Finds expired leases, a bounded number at a time.
     pub(crate) fn tick(&mut self, now: Instant) {
         if self.next_tick().is_none_or(|due| now < due) {
             return;
@@ -231,17 +231,17 @@ impl LeaseTimers {
                 self.queue.insert((deadline, id));
             }
         }
-        // There is more: go on at the next turn.
+        // There is more: continue in the next turn.
         Threshold::LeasesPerTick.record(true);
         self.ticked = now - TICK;
     }
 
-    /// Whether any lease's time is up and its end not proposed.
+    /// Whether any lease has expired whose deletion is not yet proposed.
     pub(crate) fn has_due(&self) -> bool {
         !self.due.is_empty()
     }
 
-    /// Takes leases whose time was up at `confirmed`, when leadership was still to be confirmed; at most `max`.
+    /// Takes at most `max` leases that had expired by `confirmed`, when the leadership confirmation was requested.
     pub(crate) fn take_due(&mut self, confirmed: Instant, max: usize) -> Vec<LeaseInstance> {
         let mut taken = Vec::new();
         while taken.len() < max
@@ -263,7 +263,7 @@ impl LeaseTimers {
         }
     }
 
-    /// Gives a lease all its time again. Leadership has been confirmed since the client asked.
+    /// Restores a lease's full TTL. Leadership has been confirmed since the request arrived.
     pub(crate) fn renew(&mut self, now: Instant, id: LeaseId) -> Renewal {
         let Some(lease) = self.leases.get(&id) else { return Renewal::NotFound };
         if self.expiring.contains(&id) {
@@ -277,7 +277,7 @@ impl LeaseTimers {
         let lease = self.leases.get_mut(&id).expect("found above");
         lease.deadline = now + seconds(lease.ttl_s);
         lease.term = term;
-        // What was written down is shorter than what the client is about to be told.
+        // The checkpoint is shorter than the time that the client is about to receive.
         if lease.remaining_s > 0 || self.checkpointing.contains(&id) {
             self.clears.insert(id);
             return Renewal::Wait;
@@ -285,14 +285,14 @@ impl LeaseTimers {
         Renewal::Renewed(LeaseTimes { ttl_s: lease.ttl_s, remaining_s: lease.ttl_s })
     }
 
-    /// What a lease has left.
+    /// The granted and the remaining time of a lease.
     pub(crate) fn times(&self, now: Instant, id: LeaseId) -> Option<LeaseTimes> {
         let lease = self.leases.get(&id)?;
         let left = self.deadline(lease).since(now).as_secs();
         Some(LeaseTimes { ttl_s: lease.ttl_s, remaining_s: i64::try_from(left).unwrap_or(i64::MAX) })
     }
 
-    /// Leases whose time left must be written down now, or cleared; at most `max`.
+    /// Takes at most `max` leases whose checkpoint must be written or cleared now.
     pub(crate) fn take_checkpoints(&mut self, now: Instant, max: usize) -> Vec<(LeaseInstance, i64)> {
         let mut taken = Vec::new();
         if self.leads_since.is_none() {
@@ -341,12 +341,12 @@ impl LeaseTimers {
     /// Checks the invariant; panics with what is broken.
     pub(crate) fn check(&self) {
         let entries = self.queue.len() + self.due.len() + self.expiring.len();
-        assert_eq!(entries, self.leases.len(), "leases and entries of leases");
+        assert_eq!(entries, self.leases.len(), "each lease must be in exactly one set");
         assert!(self.leads_since.is_some() || self.due.is_empty(), "a follower has leases due");
     }
 }
 
-/// Whether a lease lives so long that its time left is written down at all.
+/// Whether a lease is long enough to get checkpoints.
 fn is_long(ttl_s: i64) -> bool {
     seconds(ttl_s) > LEASE_CHECKPOINT_INTERVAL
 }

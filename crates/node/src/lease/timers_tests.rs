@@ -21,7 +21,7 @@ fn leader() -> LeaseTimers {
     clock
 }
 
-/// What is over at `ms`, with leadership confirmed.
+/// The leases that have expired at `ms`, with leadership confirmed.
 fn over(clock: &mut LeaseTimers, ms: u64) -> Vec<i64> {
     clock.tick(at(ms));
     clock.check();
@@ -135,7 +135,7 @@ fn a_tick_looks_at_a_bounded_number_of_leases_and_comes_back_for_the_rest() {
     let mut clock = LeaseTimers::default();
     let lease = |id| Lease { id: LeaseId(id), instance: 1, ttl_s: 5, ..Lease::default() };
     clock.load(at(0), (1..=20_000).map(lease).collect());
-    // After its places in the queue are long past a node comes to lead: all of them are looked at, none is over.
+    // A node becomes leader long after the times in its queue: all leases are checked, and none expires.
     clock.promote(at(60_000));
     let mut ticks = 0;
     let mut now = at(60_200);
@@ -169,7 +169,7 @@ enum Action {
     Revoke(i64),
     /// The other node leads from now on.
     ChangeLeader,
-    /// Both look at the time; what the leader decides is applied by both.
+    /// Both nodes tick, and both apply what the leader decides.
     Work,
     /// What the leader proposes is lost with its leadership.
     LoseWork,
@@ -198,7 +198,7 @@ struct World {
     leader: usize,
     true_us: u64,
     next_instance: u64,
-    /// The table, with the true time of the last renewal a client was told of.
+    /// The table, with the true time of the last renewal a client saw acknowledged.
     truth: BTreeMap<LeaseId, (u64, i64, u64)>,
     early: Option<String>,
 }

@@ -43,8 +43,9 @@ pub(crate) struct Partitioned {
 }
 
 impl Partitioned {
-    /// Builds the parts from the node's current groups, at startup or between two turns. The host must then send the
-    /// leases, the transactions and the reservation of each group, as it does after installing a snapshot.
+    /// Builds the parts from the node's current groups; nothing here depends on the node being new. The next turn must
+    /// visit every group to learn its leadership, and the host must send the leases, the transactions and the
+    /// reservation of each group, as it does after installing a snapshot.
     pub(crate) fn new(turn: &Turn, config: PartitionConfig) -> Self {
         let partitions = || turn.groups.partitions().map(|group| group.id);
         let first_number = turn.config.seed >> 1;

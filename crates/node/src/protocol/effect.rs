@@ -1,9 +1,9 @@
-//! Everything a node can ask of its host.
+//! The outputs of a node, which its host carries out.
 //!
-//! The host carries out the effects of a turn in order, with two exceptions. `Persist` may still be under way while
-//! later effects run: no effect that depends on it is handed out before [`crate::Event::Persisted`]. The `Apply`s of a
-//! group run in order, but concurrently with everything else. If an effect fails with a [`Fault`](base::Fault), the
-//! host stops the node.
+//! The host carries out the effects of a turn in order, with two exceptions. `Persist` may still be in progress while
+//! later effects run, because no effect that depends on it is issued before [`crate::Event::Persisted`]. The `Apply`s
+//! of a group run in order, but concurrently with everything else. If an effect fails with a [`Fault`](base::Fault),
+//! the host stops the node.
 
 use base::{GroupId, Lsn, NodeId, Revision};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use kernel::{LoadRequest, Mark, Record, Refusal};
 
 use super::{ForwardAnswer, PeerMessage, SnapshotId, Ticket, TxnView};
 
-/// Where the answer to a request goes.
+/// Where the response to a request goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReplyTo {
     /// A client of this node.
@@ -65,29 +65,29 @@ pub enum Uncertainty {
     /// The write was forwarded to the leader, and the connection broke.
     ConnectionLost,
     /// The write was proposed, but this node missed the decision: a snapshot replaced the log there, or the leader's
-    /// answer came too late.
+    /// response came too late.
     LeaderFailed,
 }
 
-/// An answer to a [`crate::Request`]. The outcome of a successful write is not among them: the host gets it when it
-/// applies the command on the node that holds the client, see [`CommittedCommand::reply`].
+/// The response to a [`crate::Request`]. A successful write has none: the host gets its outcome by applying the command
+/// on the client's node; see [`CommittedCommand::reply`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
     /// The local state is recent enough for the read: read it now.
     ReadReady,
-    /// The local state of all groups asked for is recent enough: read them now, at this revision.
+    /// The local state of all requested groups is recent enough: read them now, at this revision.
     ReadReadyAt(Revision),
-    /// The transaction over several partitions is done, at this revision.
+    /// The cross-partition transaction has committed.
     Committed {
         /// The revision of all its writes.
         revision: Revision,
         /// What each partition read and compared, see [`mvcc::cross_partition`].
         evaluations: Vec<Bytes>,
     },
-    /// The transaction over several partitions is surely not done: what the partitions read and compared does not allow
+    /// The cross-partition transaction was not applied, because what the partitions read and compared does not allow
     /// it.
     Aborted {
-        /// See [`Response::Committed`].
+        /// What each partition read and compared.
         evaluations: Vec<Bytes>,
     },
     /// What this node knows of transactions over several partitions.
@@ -96,19 +96,20 @@ pub enum Response {
     Done,
     /// The lease's times as the leader has them; `None` if there is no such lease.
     Lease(Option<LeaseTimes>),
-    /// Surely not done.
+    /// Not applied.
     Refused(Refusal),
-    /// Surely not done: no leader was found in time.
+    /// Not applied: no leader was found in time.
     TimedOut,
-    /// Surely not done: the entry was replaced by another leader's.
+    /// Not applied: the entry was replaced by another leader's.
     Superseded,
-    /// Surely not done: users or roles may have changed since the write was [authorized](crate::revision_oracle::authorized_at).
+    /// Not applied: users or roles may have changed since the write was
+    /// [authorized](crate::revision_oracle::authorized_at).
     UsersChanged,
-    /// May or may not have been done; never to be retried silently.
+    /// The request may have been applied, so it must never be retried silently.
     Unknown(Uncertainty),
 }
 
-/// Everything a node can ask of its host.
+/// The outputs of a node, which its host carries out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Make these records durable as one batch, then report [`crate::Event::Persisted`].
@@ -125,9 +126,9 @@ pub enum Effect {
         /// The log position after the last of them.
         mark: Mark,
     },
-    /// Read entries from the log for a follower that lags, and answer with [`crate::Event::Loaded`].
+    /// Read entries from the log for a follower that lags, and report [`crate::Event::Loaded`].
     Load(GroupId, LoadRequest),
-    /// Answer a client.
+    /// Respond to a client.
     Reply(Ticket, Response),
     /// Pin a consistent view of the group's state, to be sent as a snapshot.
     SnapshotOpen(GroupId, SnapshotId),

@@ -1,4 +1,4 @@
-//! Everything that can happen to a node: [`Event`] is its only input.
+//! The inputs of a node: [`Event`], and the client [`Request`]s that it carries.
 
 use base::{ClusterVersion, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Synced};
 use bytes::Bytes;
@@ -8,15 +8,15 @@ use txn::TxnId;
 
 use super::{PeerMessage, Transact, TxnQuery};
 
-/// The number of a client request in progress on this node. The host chooses it; the request is answered exactly once.
+/// Identifies a client request on this node. The host chooses it; the request gets exactly one response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
-/// The number of a snapshot transfer between two nodes; the sending process never uses one twice.
+/// Identifies a snapshot transfer between two nodes. The sending process never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SnapshotId(pub u64);
 
-/// What a client wants from a group.
+/// A client request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
     /// Replicate and apply this command.
@@ -26,26 +26,26 @@ pub enum Request {
         /// The encoded command.
         payload: Bytes,
     },
-    /// Report when the local state contains everything acknowledged before now. Answered with
+    /// Report when the local state contains everything acknowledged before now. The response is
     /// [`crate::Response::ReadReady`].
     Read {
         /// The group.
         group: GroupId,
     },
-    /// Report a revision at which the local state of all these groups contains everything acknowledged before now, and
-    /// at or below which nothing will appear any more. Answered with [`crate::Response::ReadReadyAt`]. Only with
-    /// several partitions, see [`crate::NodeConfig::partitions`].
+    /// Report a revision at which the local state of these groups contains every write acknowledged so far, and at or
+    /// below which no more writes will appear. The response is [`crate::Response::ReadReadyAt`]. Requires
+    /// [`crate::NodeConfig::partitions`].
     ReadPartitions {
-        /// The groups, none of them group 0. Without any, the answer is the clock's present revision alone.
+        /// The groups, excluding group 0. If there are none, the response is the oracle's current revision.
         groups: Vec<GroupId>,
     },
-    /// Carry out a transaction over several partitions. Answered with [`crate::Response::Committed`], or with
-    /// [`crate::Response::Aborted`] if it cannot run. Only with several partitions.
+    /// Run a cross-partition transaction. The response is [`crate::Response::Committed`], or
+    /// [`crate::Response::Aborted`] if it cannot run. Requires several partitions.
     Transact(Box<Transact>),
-    /// Report on a transaction over several partitions, or on all that are open. Answered with
+    /// Report on a transaction over several partitions, or on all that are open. The response is
     /// [`crate::Response::Transactions`].
     Transactions(TxnQuery),
-    /// End a transaction over several partitions that may have lost its coordinator. Answered with
+    /// End a transaction over several partitions that may have lost its coordinator. The response is
     /// [`crate::Response::Done`] when that has begun, or with an empty [`crate::Response::Transactions`] if this node
     /// does not know the id.
     EndTransaction(TxnId),
@@ -56,21 +56,21 @@ pub enum Request {
         /// The new leader; `None` for the best follower.
         to: Option<NodeId>,
     },
-    /// Change the members of a group. Only the group's leader can; answered as soon as the change has begun.
+    /// Change the members of a group. Only its leader accepts this, and responds as soon as the change has started.
     Reconfigure {
         /// The group.
         group: GroupId,
         /// What changes.
         change: Reconfiguration,
     },
-    /// A request about a lease, served by the leader, whose timers decide when leases end. Answered with
+    /// A request about a lease, served by the leader, whose timers decide when leases end. The response is
     /// [`crate::Response::Lease`], see [`LeaseAsk`].
     Lease {
         /// Group 0, which has all leases.
         group: GroupId,
         /// The lease.
         lease: LeaseId,
-        /// What is wanted.
+        /// The kind of request.
         ask: LeaseAsk,
     },
 }
@@ -93,30 +93,30 @@ pub enum LeaseAsk {
     KeepAlive,
     /// Report the time that the lease has left.
     TimeToLive,
-    /// Copy the lease to a partition before a key there is attached to it. Answered with [`crate::Response::Done`] when
-    /// this node has applied that, and with no lease if there is none of that id.
+    /// Copy the lease to a partition before a key there is attached to it. The response is [`crate::Response::Done`]
+    /// once this node has applied the copy, or no lease if the id does not exist.
     ///
-    /// The host asks this for each lease that a write names and the partition does not know, and then proposes the
-    /// write. If the write is rejected because of an unknown lease, the host asks again and proposes it again.
+    /// The host requests this for each lease that a write names and the partition lacks, and then proposes the write.
+    /// If the write is rejected for an unknown lease, the host repeats both steps.
     EnsureCopy {
         /// The partition.
         partition: GroupId,
-        /// Hosts pass 0. The node asks again with the number of a copy that has ended.
+        /// Hosts pass 0. The node retries with the number of a copy that has ended.
         newer_than: u64,
     },
-    /// Answered once the keys of the lease are deleted in every partition. The host waits for this before it answers a
-    /// revocation, also one that failed. If the answer has times, they are those of a newer lease with the same id.
+    /// Wait until the lease's keys are deleted in every partition. The host does this before it responds to a
+    /// revocation, even a failed one. If the response has times, they belong to a newer lease with the same id.
     WaitUntilEnded,
 }
 
-/// Everything that can happen to a node.
+/// An input of a node.
 #[derive(Debug)]
 pub enum Event {
     /// Time has passed. The host sends this at [`crate::Node::next_deadline`] or earlier.
     Tick,
     /// The connection to this peer is established: messages to it may arrive.
     PeerConnected(NodeId),
-    /// The connection to this peer is lost, possibly with messages that were under way.
+    /// The connection to this peer is lost, possibly with messages in flight.
     PeerLost(NodeId),
     /// A message from a peer, whose identity the connection has authenticated.
     Peer(NodeId, PeerMessage),
@@ -147,7 +147,7 @@ pub enum Event {
         /// The changes.
         changes: Vec<LeaseChange>,
     },
-    /// What the state machine of a partition keeps about transactions over several partitions. The host sends this like
+    /// The transaction records in a partition's state machine. The host sends this at the same times as
     /// [`Event::LeasesLoaded`], but only with several partitions.
     TransactionsLoaded {
         /// The group.
@@ -163,7 +163,7 @@ pub enum Event {
         /// The steps.
         steps: Vec<TxnStep>,
     },
-    /// The revisions that are reserved for the clock in the group's state machine. The host sends this like
+    /// The oracle's reservation in the group's state machine. The host sends this at the same times as
     /// [`Event::LeasesLoaded`].
     ReservationLoaded {
         /// The group.
@@ -171,7 +171,7 @@ pub enum Event {
         /// See [`mvcc::reserved_revisions`].
         reserved: Option<base::Revision>,
     },
-    /// The cluster level that the group's state machine has reached. The host sends this at start, after the
+    /// The cluster version that the group's state machine has reached. The host sends this at start, after the
     /// installation of a snapshot, and when an [`crate::Effect::Apply`] has raised it.
     ClusterVersionReached {
         /// The group.
@@ -179,7 +179,7 @@ pub enum Event {
         /// The version.
         version: ClusterVersion,
     },
-    /// Answer to [`crate::Effect::Load`]: entries of the log for a follower that lags.
+    /// The response to [`crate::Effect::Load`]: entries of the log for a follower that lags.
     Loaded {
         /// The group.
         group: GroupId,
@@ -195,14 +195,14 @@ pub enum Event {
         /// The index.
         index: Index,
     },
-    /// Answer to [`crate::Effect::SnapshotOpen`]: a consistent view is pinned.
+    /// The response to [`crate::Effect::SnapshotOpen`]: a consistent view is pinned.
     SnapshotOpened {
         /// The snapshot transfer.
         id: SnapshotId,
         /// What the view contains.
         mark: Mark,
     },
-    /// Answer to [`crate::Effect::SnapshotRead`].
+    /// The response to [`crate::Effect::SnapshotRead`].
     SnapshotChunk {
         /// The snapshot transfer.
         id: SnapshotId,
@@ -211,19 +211,19 @@ pub enum Event {
         /// Nothing comes after this chunk.
         last: bool,
     },
-    /// Answer to [`crate::Effect::SnapshotWrite`].
+    /// The response to [`crate::Effect::SnapshotWrite`].
     SnapshotWritten {
         /// The snapshot transfer.
         id: SnapshotId,
         /// Number of the chunk, from 0.
         sequence: u64,
     },
-    /// Answer to [`crate::Effect::SnapshotInstall`]: the engine now serves the snapshot's state, durably.
+    /// The response to [`crate::Effect::SnapshotInstall`]: the engine now serves the snapshot's state, durably.
     SnapshotInstalled {
         /// The snapshot transfer.
         id: SnapshotId,
     },
-    /// The host gave up on a snapshot, outgoing or incoming, for example because of a damaged chunk. The node starts
+    /// The host has abandoned an outgoing or incoming snapshot, for example because of a corrupt chunk. The node starts
     /// over.
     SnapshotFailed {
         /// The snapshot transfer.

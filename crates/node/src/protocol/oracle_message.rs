@@ -1,4 +1,4 @@
-//! What nodes say to each other about the clock. A cluster with one partition never sends any of it.
+//! The messages of the revision oracle, and their encoding. A cluster with one partition sends none.
 
 use base::codec::{put_varint, put_varint_signed};
 use base::{Ballot, DecodeError, GroupId, Index, NodeId, Reader, Revision};
@@ -12,38 +12,39 @@ pub struct End {
     pub index: Index,
 }
 
-/// A word about the clock. All may be lost, repeated or late.
+/// A message of the revision oracle. Any may be lost, duplicated or delayed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Message {
-    /// To the leader of group 0: give me so many revisions. None: tell me the time.
+    /// Requests revisions from the leader of group 0.
     Ask {
-        /// Names the question; the sender never uses a number twice.
+        /// Identifies the request. The sender never reuses a number.
         number: u64,
-        /// How many.
+        /// The number of revisions; 0 requests only the current revision.
         count: u64,
     },
-    /// The answer.
+    /// The response to the preceding kind of message.
     Time {
-        /// Echo.
+        /// Copied from the request.
         number: u64,
-        /// The revisions behind this one, as many as were asked for. All writes that were complete when the question
-        /// was sent are at or below it.
+        /// The granted revisions follow this one. Every write that was complete when the request was sent is at or
+        /// below it.
         before: Revision,
     },
-    /// To the leader of a partition: how far does the log go that has everything up to a revision that I know?
+    /// Asks a partition's leader for the end of the log that contains every write up to a revision that the sender
+    /// holds.
     Settle {
-        /// Names the revision; never the same number for two.
+        /// Identifies the revision. Two revisions never share a number.
         number: u64,
         /// The partition's group.
         group: GroupId,
     },
-    /// The answer.
+    /// The response to the preceding kind of message.
     Settled {
-        /// Echo.
+        /// Copied from the request.
         number: u64,
-        /// Echo.
+        /// Copied from the request.
         group: GroupId,
-        /// So far.
+        /// The end of the log.
         end: End,
     },
 }
@@ -54,7 +55,7 @@ const SETTLE: u8 = 3;
 const SETTLED: u8 = 4;
 
 impl Message {
-    /// The group whose leader is asked, or answers.
+    /// The group whose leader receives the request or sends the response.
     #[must_use]
     pub const fn group(&self) -> GroupId {
         match self {
@@ -92,10 +93,10 @@ impl Message {
     }
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let kind = reader.u8("clock message kind")?;
-        let number = reader.varint("clock message number")?;
+        let kind = reader.u8("oracle message kind")?;
+        let number = reader.varint("oracle message number")?;
         Ok(match kind {
-            ASK => Self::Ask { number, count: reader.varint("revisions asked for")? },
+            ASK => Self::Ask { number, count: reader.varint("number of revisions")? },
             TIME => Self::Time { number, before: Revision(reader.varint_signed("revision")?) },
             SETTLE => Self::Settle { number, group: GroupId(reader.varint("group")?) },
             SETTLED => {
@@ -103,7 +104,7 @@ impl Message {
                 let ballot = Ballot::new(reader.varint("ballot")?, NodeId(reader.varint("ballot")?));
                 Self::Settled { number, group, end: End { ballot, index: Index(reader.varint("end of the log")?) } }
             }
-            _ => return Err(reader.error("clock message kind")),
+            _ => return Err(reader.error("oracle message kind")),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Messages between nodes, and their encoding (`docs/formats/peer.md`).
 //!
-//! Decoding accepts any input and never panics; a message that does not decode ends the connection it came on.
-//! So a new kind of message needs a cluster [`ClusterVersion`]: older members would end the connection.
+//! Decoding accepts any input and never panics. A message that does not decode closes its connection, so a new kind of
+//! message needs a new [`ClusterVersion`]: older members would disconnect.
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{Ballot, ClusterVersion, DecodeError, GroupId, Index, LeaseId, NodeId, Reader};
@@ -18,7 +18,7 @@ pub(crate) const NO_REPLY: u64 = u64::MAX;
 pub enum PeerMessage {
     /// Between two replicas of a group.
     Group(Message),
-    /// A client's command, handed to the leader's node.
+    /// A client's command, forwarded to the leader's node.
     Forward {
         /// Unique for the sender's lifetime (and, being seeded at random, in practice over its restarts).
         id: u64,
@@ -27,11 +27,11 @@ pub enum PeerMessage {
         /// The encoded command.
         payload: Bytes,
     },
-    /// Answer to [`PeerMessage::Forward`].
+    /// The response to [`PeerMessage::Forward`].
     ForwardReply {
-        /// Echo.
+        /// The id of the request.
         id: u64,
-        /// What became of the command.
+        /// The result.
         answer: ForwardAnswer,
     },
     /// A piece of a snapshot for a follower that is too far behind for the log.
@@ -40,7 +40,7 @@ pub enum PeerMessage {
         group: GroupId,
         /// The sending leader's ballot.
         ballot: Ballot,
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
         /// Number of the chunk, from 0.
         sequence: u64,
@@ -53,46 +53,46 @@ pub enum PeerMessage {
     },
     /// The receiver of a snapshot stored everything below `next`.
     SnapshotAck {
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
         /// The chunk it wants now.
         next: u64,
     },
     /// The receiver does not want the snapshot (any more).
     SnapshotRefused {
-        /// Which.
+        /// The snapshot transfer.
         id: SnapshotId,
     },
-    /// A client's renewal of a lease or question about one, handed to the leader's node.
+    /// A client's lease request, forwarded to the leader's node.
     LeaseAsk {
-        /// Like that of [`PeerMessage::Forward`].
+        /// Unique for the sender's lifetime, like the id of a [`PeerMessage::Forward`].
         id: u64,
         /// The group.
         group: GroupId,
         /// The lease.
         lease: LeaseId,
-        /// What is wanted.
+        /// The kind of request.
         ask: LeaseAsk,
     },
-    /// Answer to [`PeerMessage::LeaseAsk`].
+    /// The response to [`PeerMessage::LeaseAsk`].
     LeaseReply {
-        /// Echo.
+        /// The id of the request.
         id: u64,
-        /// The answer.
+        /// The result.
         answer: LeaseReply,
     },
-    /// The sender understands cluster levels up to this one. The first message on every connection, see [`VERSIONS`].
+    /// The sender supports cluster versions up to this one. It is the first message on every connection; see
+    /// `VERSIONS`.
     Understands(ClusterVersion),
-    /// A word between the hosts of the two nodes, of 62 bits; the nodes pass over it, and so do hosts of the first
-    /// release.
+    /// A 62-bit value for the other node's host. Nodes ignore it, and so do hosts of the first release.
     Host(u64),
-    /// About the clock of several partitions. A cluster with one partition sends none.
+    /// A message of the revision oracle. A cluster with one partition sends none.
     Oracle {
-        /// The sender's promise in [`OracleMessage::group`], by which a question can confirm its leader.
+        /// The sender's promise in [`OracleMessage::group`], with which a request can confirm its leader.
         promised: Ballot,
-        /// A decided index of group 0; with the clock's answer, one at or above the last change of users.
+        /// A committed index of group 0. In the oracle's response, it is at or above the last change to users.
         auth_index: Index,
-        /// What it says.
+        /// The message.
         message: OracleMessage,
     },
     /// About a transaction over several partitions. A cluster with one partition sends none.
@@ -100,7 +100,7 @@ pub enum PeerMessage {
     /// The sender leads these groups and group 0, and the receiver has their whole logs: it may stop their election
     /// timers. A cluster with one partition sends none.
     Quiesce(Vec<Idle>),
-    /// Answer to [`PeerMessage::Quiesce`]; also sent unasked, for followers that woke without their leader.
+    /// The response to [`PeerMessage::Quiesce`]; also sent unsolicited, for followers that woke without their leader.
     Quiesced {
         /// The offers that the sender accepts.
         accepted: Vec<Idle>,
@@ -123,30 +123,30 @@ pub struct Idle {
 /// The leader's response to a lease request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseReply {
-    /// What it has left.
+    /// The granted and the remaining time.
     Times(LeaseTimes),
     /// There is no such lease.
     NotFound,
-    /// It is noted for the partition asked about, with this number for its copy there.
+    /// The lease is noted for the requested partition, with this number for its copy there.
     Noted(u64),
-    /// This node cannot answer; ask again, or ask another node.
+    /// This node cannot serve the request; retry here or on another node.
     Refused(Refusal),
 }
 
-/// What became of a forwarded command.
+/// The leader's response to a forwarded command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ForwardAnswer {
-    /// It has this place in the leader's log. The forwarding node learns the outcome when it applies that index itself:
-    /// if the entry there has this origin, it is the command; else the command surely has no effect.
+    /// The command has this position in the leader's log. The forwarding node learns the outcome when it applies that
+    /// index: if the entry has this origin it is the command, and otherwise the command has no effect.
     Accepted {
         /// The index.
         index: Index,
         /// The leader's ballot.
         origin: Ballot,
     },
-    /// Surely not done.
+    /// Not applied.
     Refused(Refusal),
-    /// Surely not done: it has to be authorized again. A cluster with one partition never says so.
+    /// Not applied: it must be authorized again. A cluster with one partition never sends this.
     UsersChanged,
 }
 
@@ -156,11 +156,11 @@ const FORWARD_REPLY: u8 = 3;
 const SNAPSHOT_CHUNK: u8 = 4;
 const SNAPSHOT_ACK: u8 = 5;
 const SNAPSHOT_REFUSED: u8 = 6;
-/// Refused snapshots from this number on are none: they say which level the sender understands. A member of the first
-/// release ends a connection on which it hears a kind of message that it does not know, and passes over the refusal of
-/// a snapshot that it never sent. No snapshot has such a number.
+/// A snapshot refusal with an id from here on announces the sender's cluster version. The first release closes a
+/// connection that carries an unknown kind of message, but ignores the refusal of a snapshot that it never sent. No
+/// snapshot has such an id.
 const VERSIONS: u64 = 1 << 63;
-/// Those from this number on carry a word for the other host.
+/// A snapshot refusal with an id from here on carries a value for the other host.
 const HOSTS: u64 = VERSIONS | 1 << 62;
 const LEASE_ASK: u8 = 7;
 const LEASE_REPLY: u8 = 8;
@@ -264,7 +264,7 @@ impl PeerMessage {
             }
             TRANSACTION => {
                 let rest = reader.remaining();
-                return txn::Message::decode(reader.take(rest, "message about a transaction")?).map(Self::Transaction);
+                return txn::Message::decode(reader.take(rest, "transaction message")?).map(Self::Transaction);
             }
             FORWARD => Self::Forward {
                 id: reader.varint("forward id")?,
@@ -288,13 +288,13 @@ impl PeerMessage {
             }
             SNAPSHOT_REFUSED => refused_snapshot(reader.varint("snapshot id")?),
             LEASE_ASK => Self::LeaseAsk {
-                id: reader.varint("lease ask id")?,
+                id: reader.varint("lease request id")?,
                 group: GroupId(reader.varint("group")?),
                 lease: LeaseId(reader.varint_signed("lease")?),
                 ask: decode_lease_ask(&mut reader)?,
             },
             LEASE_REPLY => {
-                Self::LeaseReply { id: reader.varint("lease ask id")?, answer: LeaseReply::decode(&mut reader)? }
+                Self::LeaseReply { id: reader.varint("lease request id")?, answer: LeaseReply::decode(&mut reader)? }
             }
             ORACLE => Self::Oracle {
                 promised: Ballot::new(reader.varint("promise")?, NodeId(reader.varint("promise")?)),
@@ -328,14 +328,14 @@ impl ForwardAnswer {
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match reader.u8("forward answer")? {
+        Ok(match reader.u8("forward response")? {
             1 => Self::Accepted {
                 index: Index(reader.varint("index")?),
                 origin: Ballot::new(reader.varint("origin")?, NodeId(reader.varint("origin")?)),
             },
             2 => Self::Refused(refusal(reader)?),
             3 => Self::UsersChanged,
-            _ => return Err(reader.error("forward answer")),
+            _ => return Err(reader.error("forward response")),
         })
     }
 }
@@ -361,7 +361,7 @@ impl LeaseReply {
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match reader.u8("lease answer")? {
+        Ok(match reader.u8("lease response")? {
             1 => Self::Times(LeaseTimes {
                 ttl_s: reader.varint_signed("lease ttl")?,
                 remaining_s: reader.varint_signed("lease remaining")?,
@@ -369,7 +369,7 @@ impl LeaseReply {
             2 => Self::NotFound,
             3 => Self::Refused(refusal(reader)?),
             4 => Self::Noted(reader.varint("number of a copy")?),
-            _ => return Err(reader.error("lease answer")),
+            _ => return Err(reader.error("lease response")),
         })
     }
 }
@@ -389,7 +389,7 @@ fn decode_groups(reader: &mut Reader) -> Result<Vec<GroupId>, DecodeError> {
 
 fn decode_idle(reader: &mut Reader) -> Result<Vec<Idle>, DecodeError> {
     let groups = reader.varint("number of groups")?;
-    // Each takes bytes, so a wrong number ends with them.
+    // Each item consumes input, so a wrong count fails at the end of the message.
     let idle = |_| {
         let (group, round) = (GroupId(reader.varint("group")?), reader.varint("round of a ballot")?);
         Ok(Idle { group, round, commit: Index(reader.varint("commit index")?) })
@@ -411,7 +411,7 @@ fn encode_lease_ask(ask: LeaseAsk, out: &mut Vec<u8>) {
 }
 
 fn decode_lease_ask(reader: &mut Reader) -> Result<LeaseAsk, DecodeError> {
-    Ok(match reader.u8("lease ask")? {
+    Ok(match reader.u8("lease request")? {
         1 => LeaseAsk::KeepAlive,
         2 => LeaseAsk::TimeToLive,
         3 => LeaseAsk::EnsureCopy {
@@ -419,7 +419,7 @@ fn decode_lease_ask(reader: &mut Reader) -> Result<LeaseAsk, DecodeError> {
             newer_than: reader.varint("number of a copy")?,
         },
         4 => LeaseAsk::WaitUntilEnded,
-        _ => return Err(reader.error("lease ask")),
+        _ => return Err(reader.error("lease request")),
     })
 }
 
@@ -428,13 +428,13 @@ fn refused_snapshot(number: u64) -> PeerMessage {
         return PeerMessage::Host(number & !HOSTS);
     }
     match number.checked_sub(VERSIONS) {
-        // A number beyond all levels is above whatever this program knows.
+        // A number too large for a version is above any that this release supports.
         Some(version) => PeerMessage::Understands(ClusterVersion(u32::try_from(version).unwrap_or(u32::MAX))),
         None => PeerMessage::SnapshotRefused { id: SnapshotId(number) },
     }
 }
 
-/// The leader's idea of who leads instead does not travel: the asking node has its own.
+/// The leader hint is not sent, because the requesting node has its own.
 fn refusal_code(refusal: Refusal) -> u8 {
     match refusal {
         Refusal::NotLeader(_) => 1,

@@ -1,10 +1,10 @@
-//! Requests of local clients that were handed to the leader's node, by the id that its answer names.
+//! The requests of local clients that were forwarded to a leader, by the id that its response carries.
 
 use std::collections::BTreeMap;
 
 use base::{GroupId, Instant, NodeId};
 
-/// A request under way to, or at, the leader's node.
+/// A request that was forwarded to the leader's node.
 #[derive(Debug)]
 pub(crate) struct Forwarded<R> {
     pub(crate) group: GroupId,
@@ -24,7 +24,7 @@ pub(crate) struct Forwards<R> {
 }
 
 impl<R> Forwards<R> {
-    /// `seed` is random, so that an answer to a request from before a restart matches no request from after it.
+    /// `seed` is random, so that a response to a request from before a restart matches no request from after it.
     pub(crate) fn new(seed: u64) -> Self {
         Self { next_id: seed >> 1, open: BTreeMap::new(), bytes: 0 }
     }
@@ -37,8 +37,8 @@ impl<R> Forwards<R> {
         id
     }
 
-    /// Removes and returns the request that an answer from `node` belongs to; `None` if the answer is late, or comes
-    /// from a node that was not asked.
+    /// Removes and returns the request that a response from `node` belongs to; `None` if the response is late, or comes
+    /// from a node that it was not sent to.
     pub(crate) fn take(&mut self, id: u64, node: NodeId) -> Option<Forwarded<R>> {
         if self.open.get(&id)?.node != node {
             return None;
@@ -62,7 +62,7 @@ impl<R> Forwards<R> {
         self.take_where(|forwarded| forwarded.node == node)
     }
 
-    /// Removes and returns the requests of a group that are with another node than its leader.
+    /// Removes and returns the requests of a group that are at a node other than its leader.
     pub(crate) fn misdirected(&mut self, group: GroupId, leader: Option<NodeId>) -> Vec<Forwarded<R>> {
         self.take_where(|forwarded| forwarded.group == group && Some(forwarded.node) != leader)
     }

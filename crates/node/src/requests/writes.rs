@@ -50,7 +50,7 @@ impl Writes {
         transactions.admit_write(turn.now, oracle, id, Write::Client(write));
     }
 
-    /// Forwards a write that cannot be proposed here to the leader, or parks it. No write is forwarded twice in a row.
+    /// Forwards a local client's write to the leader, or parks it. A write that another node forwarded is refused.
     pub(crate) fn forward(&mut self, turn: &mut Turn, id: GroupId, write: Queued) {
         let Queued { reply, payload, deadline } = write;
         let group = turn.groups.get_mut(id);

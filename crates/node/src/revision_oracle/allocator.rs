@@ -1,30 +1,30 @@
-//! The clock itself: gives out revisions, on the node that leads group 0.
+//! Issues revisions, on the node that leads group 0.
 //!
-//! Invariant: no revision is given twice, and one that is given is above all whose writes were complete when it was
-//! asked for.
+//! Invariant: no revision is issued twice, and each is above those of all writes that were complete when it was
+//! requested.
 //!
-//! How far the clock may count follows from the log of group 0. A leader *reserves* revisions with an entry that names
-//! the last of them. It starts after the last reservation of its predecessors, and counts through its own decided ones.
+//! The log of group 0 bounds what may be issued. A leader *reserves* revisions with an entry that names the last of
+//! them. It starts after the last reservation of its predecessors, and continues through its own committed ones.
 //!
 //! ```text
 //!   log of group 0     5=a:epoch start   6=a:reserve 100   7=a:a lease   8=b:epoch start   9=b:reserve 200
 //!   revisions                            [ 1 to 100 ]                                      [ 101 to 200 ]
 //! ```
 //!
-//! Below [`base::ClusterVersion::RESERVED_REVISIONS`] some members do not know that entry. Until the first reservation each
-//! index therefore stands for a *window* of revisions, whatever its entry does.
+//! Below [`base::ClusterVersion::RESERVED_REVISIONS`], some members cannot decode that entry. Until the first
+//! reservation, each index therefore stands for a *window* of revisions, whatever its entry does.
 //!
 //! ```text
 //!   log of group 0     5=a:epoch start   6=a   7=b:epoch start   8=b        (index=leader)
 //!   revisions          [ window 5 ]  [ window 6 ]  [ window 7 ]  [ window 8 ]
-//!   given out by       a             a             b             b
+//!   issued by           a             a             b             b
 //! ```
 //!
-//! A leader counts from the window of its epoch start on, through those of its own decided entries. An entry of an
-//! older leader has no effect behind a newer epoch start, so no window ever belongs to two. When it needs more, it
-//! appends an entry that does nothing. What a leader leaves of its last window is never used: revisions may have gaps.
+//! A leader issues from the window of its epoch start through those of its own committed entries. An older leader's
+//! entry has no effect after a newer epoch start, so no window belongs to two leaders. A leader that needs more appends
+//! a no-op. The rest of its last window is never used, so revisions may have gaps.
 //!
-//! The first reservation may end below the windows of its leader. The next leader starts after it if it was decided,
+//! The first reservation may end below the windows of its leader. The next leader starts after it if it was committed,
 //! and after the windows if not. So from the moment it is proposed, its leader stays within both.
 
 mod planted;
@@ -38,10 +38,10 @@ use super::{Leadership, Message};
 
 /// Revisions in one window, and how many are reserved ahead.
 pub const WINDOW: u64 = 1 << 16;
-/// The most revisions that are given to one question.
+/// The most revisions in one response.
 pub const ASK_MAX: u64 = WINDOW;
 
-/// An entry of group 0 that lets the clock count further.
+/// An entry of group 0 that lets the oracle issue more revisions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Extension {
     /// An entry without effect, for the window of its index.
@@ -50,16 +50,16 @@ pub enum Extension {
     Reserve(Revision),
 }
 
-/// A question for revisions.
+/// A request for revisions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Request {
     from: NodeId,
     number: u64,
-    /// How many are wanted; none asks for the time.
+    /// The number of revisions; 0 requests only the current revision.
     count: u64,
 }
 
-/// Decided entries of one leader in group 0: from its first one, which is its epoch start if it ever counts, to the
+/// Committed entries of one leader in group 0: from its first one, which is its epoch start if it ever counts, to the
 /// last one known here.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Windows {
@@ -72,7 +72,7 @@ struct Windows {
     reserved: Option<Revision>,
 }
 
-/// Gives out revisions.
+/// Issues revisions.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Allocator {
     /// The revision before the first window.
@@ -85,17 +85,17 @@ pub struct Allocator {
     /// The last revision that this leadership has proposed to reserve.
     proposed: Option<Revision>,
     leads: Option<Leadership>,
-    /// The last revision given out in this leadership, or the one before its first window.
+    /// The last revision issued in this leadership, or the one before its first window.
     given: Option<i64>,
     requests: Confirmations<Request>,
-    /// May be answered as soon as there is room.
+    /// Served as soon as enough revisions are available.
     confirmed: Vec<Request>,
-    /// An entry under way that will make room.
+    /// The proposed entry that will provide more revisions.
     extension: Option<Index>,
 }
 
 impl Allocator {
-    /// A clock that counts from behind `start`, a revision that is in no window.
+    /// An allocator that issues the revisions after `start`, which is in no window.
     #[must_use]
     pub fn new(start: Revision, window: u64) -> Self {
         Self {
@@ -112,12 +112,12 @@ impl Allocator {
         }
     }
 
-    /// The state of group 0 has this reservation, from entries that [`Allocator::decided`] will not hear of.
+    /// The state of group 0 has this reservation, from entries that [`Allocator::decided`] will not see.
     pub fn loaded(&mut self, reserved: Option<Revision>) {
         self.reserved = self.reserved.max(reserved);
     }
 
-    /// An entry of group 0 is decided, and has effect. It may reserve revisions.
+    /// An entry of group 0 is committed and has effect. It may reserve revisions.
     pub fn decided(&mut self, index: Index, origin: Ballot, reserved: Option<Revision>) {
         let own = planted(Defect::WindowOfAnother) && self.leads.is_some() && self.given.is_some();
         let first = Windows { origin, first: index, last: index, inherited: self.reserved, reserved: None };
@@ -150,7 +150,7 @@ impl Allocator {
         self.windows.filter(|windows| leads.is_active && is_own(windows))
     }
 
-    /// The last revision that is used up, and the last one that this leader may give out.
+    /// The last revision that is used up, and the last one that this leader may issue.
     fn range(&self, windows: Windows) -> (i64, i64) {
         let end_of = |index| end_of_window(self.start, self.window, index);
         let before = windows.inherited.unwrap_or_else(|| end_of(windows.first.prev()));
@@ -161,9 +161,9 @@ impl Allocator {
         (self.given.unwrap_or(before.0), end.0)
     }
 
-    /// Takes a question. `confirms`: that it was sent is a confirmation of this leader by itself.
+    /// Accepts a request. `confirms` is true if its sender's promise alone confirms this leader.
     pub(super) fn ask(&mut self, from: NodeId, number: u64, count: u64, confirms: bool) {
-        // Nobody asks a node that does not lead, or for so many, but by mistake.
+        // A request to a non-leader, or for too many revisions, is ignored.
         if self.leads.is_none() || count > ASK_MAX {
             return;
         }
@@ -175,7 +175,7 @@ impl Allocator {
         }
     }
 
-    /// Whether a confirmation of leadership is to be asked for.
+    /// Whether a confirmation of leadership should be requested.
     pub(super) fn wants_confirmation(&self) -> bool {
         self.own_windows().is_some() && self.requests.is_due()
     }
@@ -188,7 +188,7 @@ impl Allocator {
         self.confirmed.extend(self.requests.confirmed(id, is_leader));
     }
 
-    /// The answers that can be given now.
+    /// The responses that can be sent now.
     pub(super) fn answers(&mut self) -> Vec<(NodeId, Message)> {
         let Some(windows) = self.own_windows() else { return Vec::new() };
         let (mut given, end) = self.range(windows);
@@ -234,7 +234,7 @@ impl Allocator {
     }
 }
 
-/// The last revision of the window of `index`, for a clock that counts from behind `start`.
+/// The last revision of the window of `index`, for an oracle that starts after `start`.
 pub(crate) fn end_of_window(start: Revision, window: u64, index: Index) -> Revision {
     Revision(start.0.saturating_add_unsigned(index.0.saturating_mul(window)))
 }
@@ -254,7 +254,7 @@ mod tests {
         clock
     }
 
-    /// Asks with a question that confirms; the revision before the first one given.
+    /// Sends a request that confirms the leader. Returns the revision before the first one issued.
     fn ask(clock: &mut Allocator, count: u64) -> Option<i64> {
         clock.ask(NodeId(3), 7, count, true);
         match clock.answers()[..] {
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(ask(&mut old, 4), Some(5));
         let mut new = leading(1, 4, B, 3);
         assert_eq!(ask(&mut new, 1), Some(9));
-        // The old one hears of the new one's entries before it hears that it was replaced.
+        // The old leader commits the new one's entries before it learns that it was replaced.
         old.decided(Index(3), B, None);
         assert_eq!(ask(&mut old, 0), None);
     }
@@ -304,7 +304,7 @@ mod tests {
         old.extending(Index(1000), Extension::Reserve(Revision(5)));
         assert_eq!([ask(&mut old, 4), ask(&mut old, 1)], [Some(1), None], "its windows end with the reservation");
 
-        // The next leader knows the reservation from its state, and has not heard of the level yet.
+        // The next leader knows the reservation from its state, and has not reached the cluster version yet.
         let mut new = Allocator::new(Revision(1), 4);
         new.loaded(Some(Revision(5)));
         new.decided(Index(2000), B, None);

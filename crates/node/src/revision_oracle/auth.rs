@@ -1,11 +1,11 @@
-//! Keeps partitions from acting on permissions that were changed meanwhile.
+//! Keeps partitions from acting on outdated permissions.
 //!
-//! Users and roles are rows of group 0, so a partition cannot judge a write when it applies it. Instead the write says
-//! up to which index of group 0 it was authorized, and the clock's answer carries the *auth index*: a decided index of
-//! group 0 at or above the last change of users.
+//! Users and roles are rows of group 0, so a partition cannot authorize a write when it applies it. Instead the write
+//! carries the index of group 0 at which it was authorized, and the oracle's response carries the *auth index*: a
+//! committed index of group 0 at or above the last change to users.
 //!
 //! Invariant: a write that was authorized below the auth index that came with its revision is refused, and a read is
-//! answered only once group 0 is applied here up to that index.
+//! served only once group 0 is applied here up to that index.
 
 use base::codec::put_varint;
 use base::{Ballot, Index, Reader};
@@ -17,7 +17,7 @@ use crate::group::Group;
 const AUTHORIZED: u8 = 0;
 
 /// Marks a command for a partition, or a part of a transaction, as authorized by the state of group 0 at `index`. The
-/// leader of the partition takes the mark off: it is never in a log.
+/// leader of the partition strips the mark, so it never enters a log.
 #[must_use]
 pub fn authorized_at(index: Index, payload: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(payload.len() + 11);
@@ -50,7 +50,7 @@ impl AuthIndex {
         self.known
     }
 
-    /// Another node has told what it knows.
+    /// Raises the index to one that this or another node has observed.
     pub(crate) fn observe(&mut self, index: Index) {
         self.known = self.known.max(index);
     }

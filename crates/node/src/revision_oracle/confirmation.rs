@@ -1,12 +1,12 @@
-//! Questions that only a confirmed leader may answer.
+//! Requests that only a confirmed leader may serve.
 //!
-//! Invariant: a question is answered only after a quorum has confirmed the leader on being asked *after* the question
-//! came. One confirmation serves all questions that wait when it is asked for; at most one is under way.
+//! Invariant: a request is served only after a leadership confirmation that started *after* the request arrived. One
+//! confirmation serves all requests that wait when it starts, and at most one is in progress.
 
 use base::planted::{Defect, planted};
 use kernel::ReadId;
 
-/// The questions of one kind at one leader.
+/// The requests of one kind on one leader.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Confirmations<Q> {
     arrived: Vec<Q>,
@@ -31,19 +31,19 @@ impl<Q> Confirmations<Q> {
         self.asked.is_none() && self.arrived.is_empty()
     }
 
-    /// Whether a confirmation is to be asked for.
+    /// Whether a confirmation should be requested.
     pub(super) fn is_due(&self) -> bool {
         self.asked.is_none() && !self.arrived.is_empty()
     }
 
-    /// A confirmation is asked for, now.
+    /// A confirmation was just requested.
     pub(super) fn ask(&mut self, id: ReadId) {
-        assert!(self.asked.is_none(), "two confirmations under way");
+        assert!(self.asked.is_none(), "two oracle confirmations are in progress");
         self.asked = Some((id, std::mem::take(&mut self.arrived)));
     }
 
-    /// The word about a confirmation: the questions that may be answered. Those of a failed one are dropped, since this
-    /// node leads no more: whoever asked repeats them.
+    /// Takes the result of a confirmation, and returns the requests that may be served. If it failed, this node has
+    /// lost leadership: the requests are dropped, and their senders resend them.
     pub(super) fn confirmed(&mut self, id: ReadId, is_leader: bool) -> Vec<Q> {
         let requests = self.asked.take_if(|(asked, _)| *asked == id).map_or_else(Vec::new, |(_, requests)| requests);
         if is_leader { requests } else { Vec::new() }

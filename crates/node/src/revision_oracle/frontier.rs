@@ -1,20 +1,20 @@
-//! The revision up to which all partitions are complete on this node, found without asking anybody.
+//! The revision up to which all partitions are complete on this node, found without contacting a leader.
 //!
-//! The clock gives each revision to one command. So once a command was applied for every revision up to some one, only
-//! an open transaction can still write there, even in a partition that has been idle for days. A revision that was
-//! never used, as after a change of leader, leaves a gap, which takes a read barrier to pass.
+//! The oracle gives each revision to one command. So once a command has been applied for every revision up to some
+//! point, only an open transaction can still write at or below it, even in a partition that has been idle for days. An
+//! unused revision, as after a leader change, leaves a gap that only a read barrier can pass.
 
 use std::collections::BTreeMap;
 
 use base::{GroupId, Revision, Threshold};
 use mvcc::State;
 
-/// See the module.
+/// Tracks the revision up to which all local partitions are complete.
 #[derive(Debug, Default)]
 pub struct Frontier {
     /// Every revision up to this one is applied, or will never be used.
     reached: i64,
-    /// The highest revision that any partition has heard of.
+    /// The highest revision that any partition has seen.
     highest: i64,
     /// Consecutive applied revisions behind the first gap: the last one of each run, by its first.
     runs: BTreeMap<i64, i64>,

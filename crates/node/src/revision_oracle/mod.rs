@@ -1,27 +1,25 @@
-//! One clock for many partitions: revisions that all of them share, so that the cluster looks like one store.
+//! The revision oracle: one sequence of revisions for all partitions, so that the cluster looks like one store.
 //!
-//! With more than one partition, the writes of each are ordered by the log of its own group, and all revisions come
-//! from the leader of group 0. [`RevisionOracle`] is a node's part in that: a state machine without time or IO. The node drives
-//! it, and so does the model check of the crate `explore`.
+//! With several partitions, each group's log orders its writes, and all revisions come from the leader of group 0.
+//! [`RevisionOracle`] is one node's part in this: a state machine without time or IO. `partitioned::oracle_driver`
+//! drives it, and so does the model checker in the crate `explore`.
 //!
-//! - `allocator`: gives revisions out, where group 0 is led.
-//! - `partition`: where a partition is led, its commands wait for their revisions, then go into the log.
+//! - `allocator`: issues revisions on the leader of group 0.
+//! - `partition`: on a partition's leader, commands wait for their revisions and are then appended.
 //! - `reads`: reads over several partitions at one revision.
 //! - `frontier`: the revision at which they can be read without a leader.
-//! - `auth`: no partition acts on permissions that were changed meanwhile.
-//! - `confirmation`: leaders answer only after a quorum has confirmed them.
-//! - `message`: what nodes say to each other.
-//! - `handlers`: how a node drives all this.
+//! - `auth`: keeps partitions from acting on outdated permissions.
+//! - `confirmation`: leaders respond only after a quorum has confirmed them.
 //!
 //! ```text
-//!  a write        leader of its partition ──ask──► leader of group 0 ──time──► append with the revision
-//!  a read         node of the client ──ask──► leader of group 0 ──time──► node of the client
-//!                 ──settle──► leader of each partition ──settled──► wait until so much is applied, then read
+//!  a write        leader of its partition ──Ask──► leader of group 0 ──Time──► append with the revision
+//!  a read         node of the client ──Ask──► leader of group 0 ──Time──► node of the client
+//!                 ──Settle──► leader of each partition ──Settled──► wait until that is applied, then read
 //! ```
 //!
-//! Everything may be asked again at any time: an answer to a question that was given up is not used.
+//! Any request may be resent at any time; the response to an abandoned request is ignored.
 //!
-//! A cluster with one partition has no clock but its store.
+//! A cluster with one partition has no oracle: its store counts the revisions.
 
 mod allocator;
 mod auth;
@@ -59,22 +57,22 @@ pub struct Leadership {
 pub enum To {
     /// To this node.
     Node(NodeId),
-    /// To whoever leads this group. If nobody is known to, it is lost.
+    /// To the leader of this group. If none is known, the message is dropped.
     Leader(GroupId),
 }
 
-/// What the clock asks of its host, in this order.
+/// What the oracle's host must do, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action<W, R> {
     /// Send this.
     Send(To, Message),
     /// Append the command to the log of the group that this node leads, with its revision.
     Append(GroupId, Revision, W),
-    /// Answer with [`End::of_log`], after everything before it is appended.
+    /// Respond with [`End::of_log`], after all earlier actions are appended.
     ReportEnd {
-        /// Who asked.
+        /// The requesting node.
         to: NodeId,
-        /// Names the question.
+        /// The number of the request.
         number: u64,
         /// The group.
         group: GroupId,
@@ -83,24 +81,24 @@ pub enum Action<W, R> {
     Readable(R, Revision),
 }
 
-/// A node's part in the clock. `W` is a command that waits for its revision, `R` a read that waits for its own.
+/// A node's part in the oracle. `W` is a command that waits for its revision, `R` a read that waits for its own.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct RevisionOracle<W, R> {
     allocator: Allocator,
     partitions: BTreeMap<GroupId, Partition<W>>,
-    /// The partitions in which something waits. Nobody looks at the others.
+    /// The partitions in which something waits. The others are skipped.
     busy: BTreeSet<GroupId>,
     next_number: u64,
-    /// Questions for revisions under way: how many are for which partition.
+    /// The requests for revisions in flight, each with its count per partition.
     in_flight: BTreeMap<u64, Vec<(GroupId, u64)>>,
-    /// Reads that wait for the next question.
+    /// Reads that wait for the next request.
     waiting: Vec<Read<R>>,
-    /// Reads by the number of the question for their revision.
+    /// Reads by the number of the request for their revision.
     rounds: BTreeMap<u64, Round<R>>,
 }
 
 impl<W, R> RevisionOracle<W, R> {
-    /// The clock of a node that holds these partitions. The node never used a number from `first_number` on.
+    /// The oracle of a node that holds these partitions. The node has never used a number from `first_number` on.
     #[must_use]
     pub fn new(allocator: Allocator, partitions: impl IntoIterator<Item = GroupId>, first_number: u64) -> Self {
         Self {
@@ -114,8 +112,8 @@ impl<W, R> RevisionOracle<W, R> {
         }
     }
 
-    /// This node leads a group, or does not. Returns the commands that it cannot append any more: they are surely not
-    /// in the log.
+    /// This node leads a group, or does not. Returns the commands that it cannot append any more: they are certainly
+    /// not in the log.
     pub fn lead(&mut self, group: GroupId, leads: Option<Leadership>) -> Vec<W> {
         if group == GroupId::META {
             self.allocator.lead(leads);
@@ -128,7 +126,7 @@ impl<W, R> RevisionOracle<W, R> {
         self.allocator.loaded(reserved);
     }
 
-    /// An entry of group 0 is decided, and has effect. It may reserve revisions.
+    /// An entry of group 0 is committed and has effect. It may reserve revisions.
     pub fn decided(&mut self, index: Index, origin: Ballot, reserved: Option<Revision>) {
         self.allocator.decided(index, origin, reserved);
     }
@@ -147,24 +145,24 @@ impl<W, R> RevisionOracle<W, R> {
         self.busy.insert(group);
     }
 
-    /// Takes a read over these partitions in.
+    /// Queues a read of these partitions.
     pub fn read(&mut self, reader: R, groups: Vec<GroupId>) {
         self.waiting.push(Read { reader, groups });
     }
 
-    /// Whether [`RevisionOracle::request_revisions`] has something to ask for.
+    /// Whether [`RevisionOracle::request_revisions`] has anything to request.
     #[must_use]
     pub fn wants_revisions(&self) -> bool {
         !self.waiting.is_empty() || self.busy().any(|(_, partition)| partition.wants_revisions())
     }
 
-    /// Whether revisions are asked for and have not come.
+    /// Whether a request for revisions is in flight.
     #[must_use]
     pub fn is_requesting(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// Whether revisions are asked for, for this partition, and have not come.
+    /// Whether a request for revisions is in flight for this partition.
     #[must_use]
     pub fn is_requesting_for(&self, group: GroupId) -> bool {
         self.partitions.get(&group).is_some_and(Partition::is_requesting)
@@ -184,7 +182,7 @@ impl<W, R> RevisionOracle<W, R> {
         !self.rounds.is_empty()
     }
 
-    /// Whether nothing is on its way through here.
+    /// Whether no command or read is pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
@@ -197,7 +195,7 @@ impl<W, R> RevisionOracle<W, R> {
         self.busy.iter().map(|group| (*group, &self.partitions[group]))
     }
 
-    /// Asks for the revisions of everything that waits, with one question. How many commands and reads it carries.
+    /// Sends one request for all waiting commands and reads. Returns their number.
     pub fn request_revisions(&mut self, actions: &mut Vec<Action<W, R>>) -> usize {
         let number = self.next_number;
         let mut count = 0;
@@ -228,7 +226,8 @@ impl<W, R> RevisionOracle<W, R> {
         carried
     }
 
-    /// Gives up the questions under way, since their answers may be lost. What they were for waits for the next one.
+    /// Abandons the requests in flight, whose responses may be lost. Their commands and reads wait for the next
+    /// request.
     pub fn resend(&mut self, actions: &mut Vec<Action<W, R>>) {
         for number in std::mem::take(&mut self.in_flight).into_keys() {
             self.waiting.extend(self.rounds.remove(&number).into_iter().flat_map(|round| round.reads));
@@ -282,7 +281,7 @@ impl<W, R> RevisionOracle<W, R> {
         meta.into_iter().chain(partitions.map(|(group, _)| group))
     }
 
-    /// A quorum is asked now whether this node leads the group.
+    /// A confirmation of this node's leadership of the group was just requested.
     pub fn confirming(&mut self, group: GroupId, id: ReadId) {
         match self.partitions.get_mut(&group) {
             Some(partition) => partition.confirming(id),
@@ -290,7 +289,7 @@ impl<W, R> RevisionOracle<W, R> {
         }
     }
 
-    /// The quorum's word, which may not be for the clock.
+    /// The result of a confirmation. An unknown id is ignored.
     pub fn confirmed(&mut self, group: GroupId, id: ReadId, is_leader: bool) {
         match self.partitions.get_mut(&group) {
             Some(partition) => partition.confirmed(id, is_leader),
@@ -298,8 +297,8 @@ impl<W, R> RevisionOracle<W, R> {
         }
     }
 
-    /// The entry that is to be appended to group 0, if any, for [`RevisionOracle::extending`]. `may_reserve`: the cluster has
-    /// reached [`base::ClusterVersion::RESERVED_REVISIONS`].
+    /// The entry that is to be appended to group 0, if any, for [`RevisionOracle::extending`]. `may_reserve`: the
+    /// cluster has reached [`base::ClusterVersion::RESERVED_REVISIONS`].
     #[must_use]
     pub fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
         self.allocator.wants_extension(may_reserve)
@@ -310,7 +309,7 @@ impl<W, R> RevisionOracle<W, R> {
         self.allocator.extending(index, extension);
     }
 
-    /// Everything that the events before made possible.
+    /// Emits the actions that the preceding calls made possible.
     pub fn advance(&mut self, actions: &mut Vec<Action<W, R>>) {
         let times = self.allocator.answers();
         actions.extend(times.into_iter().map(|(to, time)| Action::Send(To::Node(to), time)));
@@ -335,7 +334,7 @@ impl<W, R> RevisionOracle<W, R> {
         });
     }
 
-    /// Removes and returns the commands that match. They are surely not in the log.
+    /// Removes and returns the commands that match. They are certainly not in the log.
     pub fn take_writes(&mut self, mut matches: impl FnMut(&W) -> bool) -> Vec<(GroupId, W)> {
         let mut taken = Vec::new();
         for group in &self.busy {
@@ -354,7 +353,7 @@ impl<W, R> RevisionOracle<W, R> {
     }
 }
 
-/// Asks the leaders of a round's partitions that have not answered.
+/// Asks the leaders of a round's partitions that have not responded.
 fn settle<W, R>(number: u64, round: &Round<R>, actions: &mut Vec<Action<W, R>>) {
     let requests = round.unanswered().map(|group| (To::Leader(group), Message::Settle { number, group }));
     actions.extend(requests.map(|(to, request)| Action::Send(to, request)));

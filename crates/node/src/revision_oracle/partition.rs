@@ -1,9 +1,9 @@
-//! One partition on this node: commands that wait for their revisions, and questions for the end of the log.
+//! One partition on this node: commands that wait for their revisions, and requests for the end of the log.
 //!
 //! Invariant: the commands of a partition have ascending revisions in its log. So its leader
-//! - asks only after its own epoch start is applied: before, its first entries may still give way to those of a leader
-//!   that was replaced and does not know it;
-//! - has one question under way, and uses the answer only in the ballot that it was asked in;
+//! - requests revisions only after its epoch start is applied, because until then its first entries may still be
+//!   replaced by those of a deposed leader;
+//! - has one request in flight, and uses the response only in the ballot of the request;
 //! - gives each command a revision of its own: one entry can be lost and the next one survive.
 
 use std::collections::VecDeque;
@@ -15,25 +15,25 @@ use kernel::ReadId;
 use super::confirmation::Confirmations;
 use super::{End, Leadership};
 
-/// A question for the end of the log, in which everything up to some revision is.
+/// A request for the end of the log that contains every write up to some revision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Settle {
     pub(super) from: NodeId,
     pub(super) number: u64,
-    /// The question for revisions that was under way when this one came: its answer may be below the revision that this
-    /// one is about.
+    /// The request for revisions that was in flight when this one arrived. Its revisions may be below the one to
+    /// settle.
     after: Option<u64>,
 }
 
 impl End {
-    /// The end of a leader's log: `last` is what it has appended, `commit` what of that is decided.
+    /// The end of a leader's log: `last` is what it has appended, `commit` its commit index.
     #[must_use]
     pub fn of_log(ballot: Ballot, last: Index, commit: Index) -> Self {
         Self { ballot, index: if planted(Defect::SettleAtCommit) { commit } else { last } }
     }
 }
 
-/// Commands for which revisions are asked.
+/// The commands of the request in flight.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Requested<W> {
     number: u64,
@@ -46,7 +46,7 @@ pub(super) struct Partition<W> {
     waiting: VecDeque<W>,
     asked: Option<Requested<W>>,
     requests: Confirmations<Settle>,
-    /// Confirmed; wait for the question for revisions that was under way.
+    /// Confirmed requests that wait for the request for revisions that was in flight.
     confirmed: Vec<Settle>,
     /// How far this replica is: last index applied, and the highest origin up to there.
     applied: End,
@@ -88,13 +88,13 @@ impl<W> Partition<W> {
         self.waiting.push_back(command);
     }
 
-    /// Whether commands wait for which revisions can be asked now.
+    /// Whether commands wait for which revisions can be requested now.
     pub(super) fn wants_revisions(&self) -> bool {
         let is_active = |leads: Leadership| leads.is_active || planted(Defect::AskBeforeEpochStart);
         self.leads.is_some_and(is_active) && self.asked.is_none() && !self.waiting.is_empty()
     }
 
-    /// The commands that revisions are now asked for, at most `room`: their number.
+    /// Moves at most `count_max` commands into a request, and returns their number.
     pub(super) fn ask(&mut self, number: u64, count_max: u64) -> u64 {
         if !self.wants_revisions() || count_max == 0 {
             return 0;
@@ -105,8 +105,8 @@ impl<W> Partition<W> {
         count as u64
     }
 
-    /// The answer has come: the commands to append now, in this order. An answer to a question that was given up, or
-    /// was asked in another ballot, finds nothing here.
+    /// Takes the response, and returns the commands to append in order. There are none if the request was abandoned or
+    /// belongs to another ballot.
     pub(super) fn answered(&mut self, number: u64, before: Revision) -> Vec<(Revision, W)> {
         let asked = self.asked.take_if(|asked| asked.number == number);
         let commands = asked.map_or_else(Vec::new, |asked| asked.commands);
@@ -119,7 +119,7 @@ impl<W> Partition<W> {
         commands.into_iter().zip(0..).map(|(command, nth)| (revision(nth), command)).collect()
     }
 
-    /// The question under way counts no more: its commands go into the next one.
+    /// Abandons the request in flight. Its commands go into the next one.
     pub(super) fn abandon_request(&mut self) {
         for command in self.asked.take().into_iter().flat_map(|asked| asked.commands).rev() {
             self.waiting.push_front(command);
@@ -151,7 +151,7 @@ impl<W> Partition<W> {
         self.waiting.is_empty() && self.asked.is_none()
     }
 
-    /// Whether neither a command nor a question is.
+    /// Whether neither a command nor a request is pending.
     pub(super) fn is_at_rest(&self) -> bool {
         self.is_empty() && self.requests.is_empty() && self.confirmed.is_empty()
     }
@@ -160,7 +160,7 @@ impl<W> Partition<W> {
         self.leads.is_some_and(|leads| leads.is_active)
     }
 
-    /// Takes a question for the end of the log.
+    /// Accepts a request for the end of the log.
     pub(super) fn settle(&mut self, from: NodeId, number: u64, confirms: bool) {
         if self.leads.is_none() {
             return;
@@ -187,7 +187,7 @@ impl<W> Partition<W> {
         self.confirmed.extend(self.requests.confirmed(id, is_leader));
     }
 
-    /// The questions to answer now with the end of the log.
+    /// The requests to serve now with the end of the log.
     pub(super) fn settled(&mut self) -> Vec<Settle> {
         if !self.is_active() {
             return Vec::new();

@@ -1,8 +1,8 @@
-//! Reads over several partitions: one revision at which all of them are read.
+//! Cross-partition reads, which read all their partitions at one revision.
 //!
-//! Invariant: the revision is known first, and then each partition's leader is asked for the end of its log, under a
-//! number that belongs to this revision alone. When this node's replicas have applied as much, no write at or below the
-//! revision is still to come, in any of them.
+//! Invariant: the revision is obtained first. Then the end of each partition's log is requested from its leader, under
+//! a number that belongs to this revision alone. Once the local replicas have applied that much, no more writes at or
+//! below the revision can appear in any of them.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) struct Read<R> {
 /// Reads that share a revision.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Round<R> {
-    /// The clock's answer.
+    /// The oracle's response.
     pub(super) revision: Option<Revision>,
     /// Partitions that are not settled here, with the end of their logs if that is known.
     pub(super) unsettled: BTreeMap<GroupId, Option<End>>,
@@ -33,12 +33,12 @@ impl<R> Round<R> {
         Self { revision: None, unsettled, reads }
     }
 
-    /// The partitions whose leaders have not answered.
+    /// The partitions whose leaders have not responded.
     pub(super) fn unanswered(&self) -> impl Iterator<Item = GroupId> {
         self.unsettled.iter().filter(|(_, end)| end.is_none()).map(|(group, _)| *group)
     }
 
-    /// A leader's answer. The first one counts.
+    /// Takes a leader's response. Only the first one counts.
     pub(super) fn answered(&mut self, group: GroupId, end: End) {
         if let Some(known) = self.unsettled.get_mut(&group) {
             known.get_or_insert(end);

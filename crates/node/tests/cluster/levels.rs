@@ -1,4 +1,4 @@
-//! The cluster level, on whole nodes of two releases.
+//! The cluster version, on whole nodes of two releases.
 
 use node::Reconfiguration;
 

@@ -1,4 +1,4 @@
-//! Members that come and go, on whole nodes.
+//! Adding and removing members, on whole nodes.
 
 use base::ReplicaId;
 use kernel::Refusal;

@@ -1,6 +1,6 @@
-//! Several partitions with one clock, on whole nodes: writes and reads look like those of one store.
+//! Several partitions with one revision oracle, on whole nodes: writes and reads look like those of one store.
 //!
-//! Each write has a key of its own, so that every answer can be judged at the end: see `world`.
+//! Each write has a key of its own, so that every response can be checked at the end: see `world`.
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 

@@ -1,4 +1,4 @@
-//! Clients that write and read several partitions, and a check of everything that they were told.
+//! Clients that write and read several partitions, and a check of all their responses.
 
 use std::collections::BTreeMap;
 

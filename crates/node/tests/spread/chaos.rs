@@ -1,5 +1,5 @@
-//! Clients that grant leases under few ids, hang keys on them in all partitions and revoke them, while nodes are cut
-//! off, leaders change, and old messages come again.
+//! Clients that grant leases under a few ids, attach keys to them in all partitions and revoke them, while nodes are
+//! partitioned, leaders change and old messages are duplicated.
 
 use std::time::Duration;
 

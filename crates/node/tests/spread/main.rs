@@ -1,4 +1,4 @@
-//! Leases with keys in several partitions, on whole nodes: no key outlives its lease, and none goes before.
+//! Leases with keys in several partitions, on whole nodes: no key outlives its lease, and none is deleted early.
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 

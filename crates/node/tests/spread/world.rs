@@ -1,4 +1,4 @@
-//! Clients that use leases over several partitions as a gateway does, and what the partitions hold then.
+//! Clients that use leases over several partitions as the server does, and what the partitions hold then.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ impl Cluster {
         self.done(ticket)
     }
 
-    /// Puts a key with a lease, as a gateway does: asks for the lease when the partition does not know it.
+    /// Puts a key with a lease, as the server does: asks for the lease when the partition does not know it.
     pub(crate) fn put(&mut self, on: NodeId, partition: GroupId, key: &str, lease: LeaseId) -> Result<(), Reject> {
         for is_last in [false, true] {
             let ticket = self.propose(on, partition, &put(key, lease));
@@ -71,7 +71,7 @@ impl Cluster {
         panic!("two tries and no answer")
     }
 
-    /// Revokes a lease, as a gateway does: the client hears of it when it is over everywhere.
+    /// Revokes a lease, as the server does: the client hears of it when it is over everywhere.
     pub(crate) fn revoke(&mut self, on: NodeId, id: LeaseId) -> OutcomeResult {
         let ticket = self.propose(on, GroupId::META, &Command::LeaseRevoke(LeaseRevoke { id }));
         let result = self.done(ticket);

@@ -1,7 +1,7 @@
-//! The leases that one partition knows, as this node's replica has them, and the clients that wait for one.
+//! The lease copies in one partition, as applied on this node, and the requests that wait for one.
 //!
-//! Invariant: what is known here is a prefix of the partition's log. That a copy is there, or that it will never be
-//! made, is read off this table alone.
+//! Invariant: the table reflects a prefix of the partition's log. It alone shows that a copy exists or will never be
+//! made.
 
 use std::collections::BTreeMap;
 
@@ -19,19 +19,19 @@ struct Waiters {
     timer: ResendTimer,
 }
 
-/// See the head of this file.
+/// The copies in one partition.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     /// By lease, the number of its copy.
     numbers: BTreeMap<LeaseId, u64>,
-    /// The partition has seen leases end up to this number, or a higher one: it is not known after a start.
+    /// The partition has applied ends up to at least this number. The exact value is unknown after a restart.
     ended: u64,
     /// An end was applied since [`Copies::clear_new_ends`].
     has_new_ends: bool,
     wanted: BTreeMap<LeaseInstance, Waiters>,
 }
 
-/// What became of those who wait for copies.
+/// The requests that need not wait for their copies any longer.
 #[derive(Debug, Default)]
 pub(super) struct Settled {
     /// The copy is here.
@@ -41,13 +41,13 @@ pub(super) struct Settled {
 }
 
 impl Copies {
-    /// The table as it stands in the state machine.
+    /// Replaces the table with that of the state machine.
     pub(super) fn load(&mut self, copies: &[Lease]) {
         self.numbers = copies.iter().map(|copy| (copy.id, copy.instance)).collect();
         self.has_new_ends = true;
     }
 
-    /// Something about leases was applied.
+    /// A change to a lease was applied.
     pub(super) fn change(&mut self, change: &LeaseChange) {
         match change {
             LeaseChange::Granted(copy) => {
@@ -70,7 +70,7 @@ impl Copies {
         self.ended >= copy.instance && self.numbers.get(&copy.id).is_none_or(|number| *number > copy.instance)
     }
 
-    /// Whether an end was applied since this was last asked for.
+    /// Whether an end was applied since [`Copies::clear_new_ends`].
     pub(super) fn has_new_ends(&self) -> bool {
         self.has_new_ends
     }
@@ -85,7 +85,7 @@ impl Copies {
         self.wanted.entry(copy).or_default().requests.push(request);
     }
 
-    /// Whether nobody waits.
+    /// Whether no request waits.
     pub(super) fn is_idle(&self) -> bool {
         self.wanted.is_empty()
     }
@@ -106,7 +106,7 @@ impl Copies {
         settled
     }
 
-    /// The copies to ask the partition for now.
+    /// The copies to submit to the partition now.
     pub(super) fn due(&mut self, now: Instant) -> Vec<LeaseInstance> {
         let due = self.wanted.iter_mut().filter(|(_, wanted)| wanted.timer.is_due(now)).take(LEASE_BATCH_MAX);
         due.map(|(copy, wanted)| {
@@ -120,7 +120,7 @@ impl Copies {
         self.wanted.values_mut().for_each(|wanted| wanted.timer = ResendTimer::default());
     }
 
-    /// Removes and returns those whose time is up.
+    /// Removes and returns the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
         let requests = self.wanted.values_mut();
         let expired = requests

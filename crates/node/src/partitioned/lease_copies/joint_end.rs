@@ -1,7 +1,7 @@
-//! Closing leases with keys in several partitions: a transaction deletes all their keys at one revision.
+//! Ends a lease with keys in several partitions by a transaction, which deletes all its keys at one revision.
 //!
-//! Invariant: the transaction is tried again until it commits, however busy the partitions are. Only a partition that
-//! stays without a leader ends that, because the keys elsewhere, which may be locks, must not wait for it.
+//! Invariant: the transaction is retried until it commits, however busy the partitions are. It is abandoned only if a
+//! partition stays without a leader, because the keys elsewhere, which may be locks, must not wait for that one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,7 +12,8 @@ use mvcc::{Lease, LeaseInstance};
 
 use super::copies::Copies;
 
-/// The time that the first try gets: it locks whole partitions. Each further one gets twice as much, up to the maximum.
+/// The timeout of the first attempt, which locks whole partitions. It doubles with each further attempt, up to the
+/// maximum.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(16);
 
@@ -26,9 +27,9 @@ pub(super) struct JointEnd {
 #[derive(Debug, Default)]
 pub(super) struct JointEnds {
     waiting: VecDeque<Lease>,
-    /// Under way with one transaction.
+    /// The leases of the current transaction.
     sent: Vec<Lease>,
-    /// When the last try began, and the time that it got.
+    /// The start and the timeout of the last attempt.
     last_attempt: Option<(Instant, Duration)>,
     leaderless_since: BTreeMap<GroupId, Instant>,
 }
@@ -52,7 +53,7 @@ impl JointEnds {
         self.sent.extract_if(.., has_ended).collect()
     }
 
-    /// Removes and returns the leases with keys in a partition that has had no leader for `patience`.
+    /// Removes and returns the leases with keys in a partition that has had no leader for `timeout`.
     pub(super) fn take_stranded(
         &mut self,
         now: Instant,
@@ -77,7 +78,7 @@ impl JointEnds {
         self.sent.extract_if(.., |lease| is_stranded(lease)).chain(stranded).collect()
     }
 
-    /// The next try, if the last one is over and all its partitions have leaders.
+    /// The next attempt, if the last one has timed out and all its partitions have leaders.
     pub(super) fn due(&mut self, now: Instant) -> Option<JointEnd> {
         if self.sent.is_empty() {
             self.sent = self.waiting.drain(..Threshold::LeasesPerTransaction.cap(self.waiting.len())).collect();

@@ -1,8 +1,8 @@
-//! Brings the end of leases to the partitions that have keys of them. Runs where group 0 is led.
+//! Delivers the end of a lease to the partitions that have its keys. Runs on the leader of group 0.
 //!
-//! Invariant: a lease is complete, and may be removed in group 0, only when every partition that was noted has applied
-//! its end. Nothing more is noted for a lease that is closing, so the list is whole. A new leader starts over from the
-//! rows. Each partition has a queue of its own: one that stands still holds up no other.
+//! Invariant: a lease is complete, and may be removed from group 0, only after every noted partition has applied its
+//! end. No partition is noted for a closing lease, so the list is final. A new leader starts over from the rows. Each
+//! partition has its own queue, so a stalled one does not block the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::joint_end::{JointEnd, JointEnds};
 #[derive(Debug, Default)]
 struct EndQueue {
     waiting: BTreeSet<LeaseInstance>,
-    /// Under way together.
+    /// In flight as one entry.
     sent: Vec<LeaseInstance>,
     timer: ResendTimer,
 }
@@ -29,11 +29,11 @@ struct EndQueue {
 #[derive(Debug)]
 struct Closing {
     instance: u64,
-    /// Partitions that have not seen its end.
+    /// Partitions that have not applied its end.
     missing: usize,
 }
 
-/// See the head of this file.
+/// The closing leases, and the progress of their ends.
 #[derive(Debug, Default)]
 pub(super) struct Propagation {
     joint: JointEnds,
@@ -49,12 +49,12 @@ impl Propagation {
         self.queues.is_empty() && self.complete.is_empty() && self.joint.is_empty()
     }
 
-    /// The partitions to which ends are on their way.
+    /// The partitions to which ends are pending.
     pub(super) fn partitions(&self) -> Vec<GroupId> {
         self.queues.keys().copied().collect()
     }
 
-    /// Takes a lease that group 0 has decided to be over.
+    /// Takes a lease that group 0 has decided to end.
     pub(super) fn begin(&mut self, lease: &Lease) {
         let closing = Closing { instance: lease.instance, missing: lease.noted.len() };
         self.closing.insert(lease.id, closing);
@@ -65,7 +65,7 @@ impl Propagation {
     }
 
     /// The transaction that is to end leases now, if one is due. `leaderless` are the partitions without a leader; one
-    /// that stays so for `patience` is taken for lost.
+    /// that stays so for `timeout` is considered lost.
     pub(super) fn due_jointly(
         &mut self,
         now: Instant,
@@ -127,7 +127,7 @@ impl Propagation {
         }
     }
 
-    /// The leases to be removed in group 0 now, if nothing else is on its way there.
+    /// The leases to be removed in group 0 now, if nothing else is unapplied there.
     pub(super) fn take_complete(&mut self, applied: Index) -> Vec<LeaseInstance> {
         self.removing = self.removing.filter(|index| *index > applied);
         if self.removing.is_some() {

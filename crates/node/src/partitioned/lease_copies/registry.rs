@@ -1,8 +1,7 @@
-//! Group 0's side of leases with keys in partitions: which partitions are noted with which lease, and the questions
-//! that its leader has not answered yet.
+//! Group 0's record of the partitions noted for each lease, and the requests that wait on its leader.
 //!
-//! Invariant: a number is told only when the entry that notes it is applied here. Every node keeps the table; questions
-//! wait only at the leader, which was confirmed after they came.
+//! Invariant: the number of a copy is returned only after the entry that notes it is applied here. Every node keeps the
+//! table, but requests wait only on a leader that was confirmed after they arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,27 +12,27 @@ use mvcc::{Lease, LeaseChange, LeaseInstance};
 use crate::lease::LeaseRequest;
 use crate::protocol::LeaseAsk;
 
-/// See the head of this file.
+/// The noted leases, and the requests about them.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
     /// Leases for which partitions are noted.
     noted: BTreeMap<LeaseId, Lease>,
-    /// Questions to look at.
+    /// Requests to serve next.
     arrived: Vec<LeaseRequest>,
-    /// The entry that notes partitions, with the questions that wait for it.
+    /// The entry that notes partitions, with the requests that wait for it.
     noting: Option<(Index, Vec<LeaseRequest>)>,
-    /// Questions for the end of leases that are closing.
+    /// Requests that wait for the end of a closing lease.
     waiting: Vec<LeaseRequest>,
 }
 
 impl Registry {
-    /// The table as it stands in the state machine.
+    /// Replaces the table with that of the state machine.
     pub(super) fn load(&mut self, leases: &[Lease]) {
         let noted = leases.iter().filter(|lease| !lease.noted.is_empty());
         self.noted = noted.map(|lease| (lease.id, lease.clone())).collect();
     }
 
-    /// Something about leases was applied.
+    /// A change to a lease was applied.
     pub(super) fn change(&mut self, change: &LeaseChange) {
         match change {
             LeaseChange::Noted(lease) | LeaseChange::Closing(lease) => {
@@ -41,7 +40,7 @@ impl Registry {
             }
             LeaseChange::Gone(id) => {
                 self.noted.remove(id);
-                // Those who wait for its end are looked at again.
+                // The requests that wait for its end can be served.
                 self.arrived.extend(self.waiting.extract_if(.., |request| request.lease == *id));
             }
             LeaseChange::Granted(_) | LeaseChange::Checkpointed { .. } | LeaseChange::Ended(_) => {}
@@ -64,7 +63,7 @@ impl Registry {
         Some(lease.noted[at].1)
     }
 
-    /// Whether nobody waits.
+    /// Whether no request waits.
     pub(super) fn is_idle(&self) -> bool {
         self.arrived.is_empty() && self.noting.is_none() && self.waiting.is_empty()
     }
@@ -73,12 +72,12 @@ impl Registry {
         self.arrived.push(request);
     }
 
-    /// Keeps a question until the lease is removed.
+    /// Keeps a request until the lease is removed.
     pub(super) fn wait_for_end(&mut self, request: LeaseRequest) {
         self.waiting.push(request);
     }
 
-    /// The questions to look at now, `applied` being how far the state machine is. None while an entry is on its way.
+    /// The requests to serve now; none while an entry with notes is unapplied.
     pub(super) fn take_arrived(&mut self, applied: Index) -> Vec<LeaseRequest> {
         if let Some((_, requests)) = self.noting.take_if(|(index, _)| *index <= applied) {
             // The number is new, so it is above every one that they can have meant.
@@ -92,13 +91,13 @@ impl Registry {
         if self.noting.is_some() { Vec::new() } else { std::mem::take(&mut self.arrived) }
     }
 
-    /// The entry that notes partitions for these questions is in the log.
+    /// The entry that notes partitions for these requests is in the log.
     pub(super) fn noting(&mut self, index: Index, requests: Vec<LeaseRequest>) {
         assert!(self.noting.is_none(), "two entries with notes under queue");
         self.noting = Some((index, requests));
     }
 
-    /// This node leads no more: all questions, for the next leader.
+    /// Removes and returns all requests, for the next leader.
     pub(super) fn take_all(&mut self) -> Vec<LeaseRequest> {
         let noting = self.noting.take().into_iter().flat_map(|(_, requests)| requests);
         let mut requests: Vec<LeaseRequest> = noting.chain(std::mem::take(&mut self.arrived)).collect();
@@ -106,7 +105,7 @@ impl Registry {
         requests
     }
 
-    /// Removes and returns the questions whose time is up.
+    /// Removes and returns the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
         let noting = self.noting.as_mut().map(|(_, requests)| requests);
         let all = [&mut self.arrived, &mut self.waiting].into_iter().chain(noting);
@@ -115,7 +114,7 @@ impl Registry {
     }
 }
 
-/// Questions that need notes, and those notes, each once.
+/// Requests that need notes, and those notes, each once.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     notes: BTreeSet<(LeaseInstance, GroupId)>,
@@ -123,7 +122,7 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// Takes a question in; gives it back if the entry is full.
+    /// Adds a request, or returns it if the entry is full.
     pub(super) fn add(
         &mut self,
         lease: LeaseInstance,

@@ -1,7 +1,7 @@
-//! The transactions that this node brings to their end.
+//! The transactions that this node coordinates.
 //!
-//! Invariant: a client is answered once. It hears "surely not done" only of what was decided so. A transaction that was
-//! ended by others, because it was in the way of an older one, begins anew with the age that it had.
+//! Invariant: a client gets one response, and "not applied" only if that was the decision. A transaction that was
+//! aborted because it blocked an older one restarts with its original age.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,22 +15,22 @@ use txn::{Answer, Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
 use super::counts::TxnCounts;
 use crate::protocol::{Response, Ticket, Transact, TxnCourse, Uncertainty};
 
-/// For how long something may go unanswered before it is said again. Doubled each time.
+/// How long a message waits for its response before it is resent. It doubles each time.
 const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
 const RESEND_TIMEOUT_MAX: Duration = Duration::from_secs(2);
-/// The same when a partition has a new leader, which hears nothing before it knows all locks.
+/// The resend timeout after a leader change. A new leader ignores messages until it knows all locks.
 const TAKEOVER_RESEND_TIMEOUT: Duration = Duration::from_millis(50);
-/// How long a client waits for the end of a transaction that is being ended because its time is up.
+/// How long a client waits past its deadline for the outcome of the abort.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this time the leaders of the partitions look after it.
+/// After this time without a client, the transaction is left to the partition leaders.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Transactions whose course is remembered.
+/// The number of transactions whose timings are kept.
 pub(super) const COURSES_MAX: usize = 4096;
 
-/// Whoever waits for the outcome.
+/// The client that waits for the outcome.
 #[derive(Debug)]
 pub(super) struct Client {
-    /// Nobody, if the node itself wants it done.
+    /// `None` for a transaction of the node itself.
     pub(super) ticket: Option<Ticket>,
     pub(super) deadline: Instant,
     pub(super) transact: Transact,
@@ -53,7 +53,7 @@ impl Client {
 struct Running {
     coordinator: Coordinator,
     client: Option<Client>,
-    /// Its time is up.
+    /// Its deadline has passed.
     is_ending: bool,
     since: Instant,
     resend_timeout: Duration,
@@ -65,17 +65,17 @@ struct Running {
 pub(super) enum Action {
     /// Send this.
     Send(txn::To, txn::Message),
-    /// Answer the client.
+    /// Respond to the client.
     Reply(Option<Ticket>, Response),
-    /// Begin it anew.
+    /// Restart the transaction.
     Restart(Txn, Client),
 }
 
-/// By the names of the transactions.
+/// The running coordinators, by transaction id.
 #[derive(Debug, Default)]
 pub(super) struct Coordinators {
     running: BTreeMap<TxnId, Running>,
-    /// How clients were served, the last ones, and at which revision.
+    /// The timings and commit revisions of the most recent client transactions.
     courses: BTreeMap<TxnId, (TxnCourse, Option<Revision>)>,
     pub(super) counts: TxnCounts,
 }
@@ -112,7 +112,7 @@ impl Coordinators {
         self.run(now, coordinator, Some(client), effects, actions);
     }
 
-    /// Ends somebody else's transaction, unless it is looked after here.
+    /// Ends a transaction in place of its coordinator, or tells the local coordinator to end it.
     pub(super) fn recover(&mut self, now: Instant, txn: &Txn, by: TxnId, actions: &mut Vec<Action>) {
         if let Some(running) = self.running.get_mut(&txn.id) {
             let mut effects = Vec::new();
@@ -125,7 +125,7 @@ impl Coordinators {
         self.run(now, coordinator, None, effects, actions);
     }
 
-    /// Sees to it that all participants hear of the end of a transaction.
+    /// Ensures that all participants learn the outcome of a transaction.
     pub(super) fn finish(
         &mut self,
         now: Instant,
@@ -156,7 +156,7 @@ impl Coordinators {
         self.collect(now, id, effects, actions);
     }
 
-    /// A group has answered.
+    /// Handles a group's response.
     pub(super) fn receive(
         &mut self,
         now: Instant,
@@ -171,7 +171,7 @@ impl Coordinators {
         self.collect(now, id, effects, actions);
     }
 
-    /// Says again what may be lost.
+    /// Resends overdue messages, or all if `is_lost`.
     pub(super) fn resend(&mut self, now: Instant, is_lost: bool, actions: &mut Vec<Action>) {
         let is_due = |running: &Running| is_lost || running.resend_at <= now;
         let ids: Vec<_> = self.running.iter().filter(|(_, running)| is_due(running)).map(|(id, _)| *id).collect();
@@ -179,7 +179,7 @@ impl Coordinators {
             let running = self.running.get_mut(&id).expect("listed above");
             running.resend_timeout =
                 if is_lost { TAKEOVER_RESEND_TIMEOUT } else { (running.resend_timeout * 2).min(RESEND_TIMEOUT_MAX) };
-            // Of several who try to decide one transaction, one has to be faster.
+            // Jitter, so that one of several competing coordinators wins.
             running.resend_at = now + running.resend_timeout + Duration::from_millis(id.number % 64);
             let mut effects = Vec::new();
             running.coordinator.repeat(&mut effects);
@@ -187,7 +187,7 @@ impl Coordinators {
         }
     }
 
-    /// Ends transactions whose time is up, and answers clients who would wait for too long.
+    /// Ends the transactions whose deadline has passed, and responds to clients that would wait too long.
     pub(super) fn expire(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let mut ending = Vec::new();
         self.running.retain(|id, running| {
@@ -227,7 +227,7 @@ impl Coordinators {
             match effect {
                 Effect::Send(to, message) => actions.push(Action::Send(to, message)),
                 Effect::Decided(verdict) => {
-                    let running = self.running.get_mut(&id).expect("it has decided");
+                    let running = self.running.get_mut(&id).expect("a coordinator decides before it is removed");
                     running.since = now;
                     if let Some(client) = running.client.take() {
                         let revision = match &verdict {
@@ -249,7 +249,7 @@ impl Coordinators {
     }
 }
 
-/// What becomes of the client.
+/// The response to the client, or a restart.
 fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Verdict) -> Action {
     let votes = coordinator.votes();
     let evaluations = || votes.values().map(|vote| vote.evaluation.clone()).collect();
@@ -265,7 +265,7 @@ fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Ver
             return Action::Restart(coordinator.txn().clone(), client);
         }
         Verdict::Decided(Outcome::Aborted) => Response::TimedOut,
-        // It was committed by others, who know what was found, or is forgotten.
+        // Another node committed it and has the evaluations, or its record was deleted.
         Verdict::Decided(Outcome::Committed { .. }) | Verdict::Unknown => Response::Unknown(Uncertainty::LeaderFailed),
     };
     Action::Reply(client.ticket, response)

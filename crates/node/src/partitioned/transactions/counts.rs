@@ -1,19 +1,19 @@
-//! What a node counts about transactions over several partitions, for its metrics.
+//! The counters of cross-partition transactions, for metrics.
 
 use super::Transactions;
 use super::coordinators::Action;
 use crate::protocol::Response;
 
-/// What this node has done since it started, and what is open where it leads.
+/// Totals since this node started, and gauges for the partitions that it leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TxnCounts {
     /// Committed for clients of this node.
     pub committed: u64,
-    /// Surely without effect.
+    /// Certainly not applied.
     pub aborted: u64,
-    /// Of an outcome that the client was not told.
+    /// Reported to the client with an unknown outcome.
     pub unknown: u64,
-    /// Begun anew, because they had to give way to an older request.
+    /// Restarted after an older request aborted them.
     pub restarted: u64,
     /// Ended here in place of their coordinators.
     pub recovered: u64,
@@ -28,7 +28,7 @@ pub struct TxnCounts {
 }
 
 impl TxnCounts {
-    /// What becomes of a client's transaction.
+    /// Counts the result of a client's transaction.
     pub(super) fn count(&mut self, next: &Action) {
         match next {
             Action::Restart(..) => self.restarted += 1,

@@ -1,7 +1,7 @@
-//! What the leaders of partitions do about transactions without being asked: they end those that nobody looks after or
-//! that older requests wait for, and forget what is over everywhere.
+//! Recovery on partition leaders: they end transactions that are abandoned or block older requests, and delete the
+//! records of those that have finished everywhere.
 //!
-//! Invariant: time says when somebody looks, never how a transaction ends.
+//! Invariant: timers decide only when recovery starts, never the outcome of a transaction.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use super::coordinators::Action;
 use crate::protocol::Response;
 use crate::turn::Turn;
 
-/// For how long a leader trusts a coordinator that has asked it to prepare: longer than its client waits.
+/// How long a leader trusts a coordinator after its prepare request. It exceeds the client's timeout.
 const TRUST_TIMEOUT: Duration = Duration::from_secs(12);
-/// For how long a transaction may be open whose coordinator's node is gone or silent, or has not asked this leader on
-/// its present connection: it may have restarted and forgotten the transaction. At most half an election timeout.
+/// How long a transaction may stay open if its coordinator's node is gone or silent, or has sent no prepare on the
+/// current connection and so may have restarted. It is capped at half an election timeout.
 const ABANDON_TIMEOUT: Duration = Duration::from_millis(500);
-/// For how long older requests wait before a transaction has to give way: most are over by then.
+/// How long older requests wait before the transaction that blocks them is aborted. Most finish by then.
 const WOUND_DELAY: Duration = Duration::from_millis(40);
-/// For how long it is remembered how a transaction ended: longer than anything about it may be on its way.
+/// How long an outcome is kept: longer than any message about the transaction can be in flight.
 const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
 const FORGET_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -58,7 +58,7 @@ impl Transactions {
         }
     }
 
-    /// What has to be ended, and what a partition may forget.
+    /// Starts to end the transactions that need it. Returns the entries that delete old records.
     fn recover(
         &mut self,
         now: Instant,
@@ -102,8 +102,8 @@ impl Transactions {
         self.forget(now, actions)
     }
 
-    /// A transaction that had to wait for its locks for longer than its client and its coordinator did. Its leaders
-    /// would wait for the coordinator, since its node is there.
+    /// Returns the open transactions that got their locks after their client and coordinator had timed out. Their
+    /// leaders would keep waiting for the coordinator, because its node is alive.
     fn take_orphans(&mut self, now: Instant) -> Vec<Txn> {
         let (sites, mut found) = (&self.sites, Vec::new());
         self.orphans.retain(|id, since| match sites.values().find_map(|site| site.known.records.get(id)) {

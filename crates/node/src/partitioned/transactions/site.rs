@@ -1,6 +1,6 @@
-//! A partition on this node: who holds its locks, and the records of its transactions as they are applied here.
+//! One partition on this node: its locks, and its transaction records as applied here.
 //!
-//! Invariant: what is known here is what the partition's state machine has, as far as the node was told of it.
+//! Invariant: the records equal those of the partition's state machine, as far as the host has reported them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::unapplied::Unapplied;
 use crate::partitioned::oracle_driver::Write;
 use crate::protocol::TxnSteps;
 
-/// See the head of this file.
+/// The transaction state of one partition.
 #[derive(Debug)]
 pub(super) struct Site {
     pub(super) participant: Participant<Write>,
@@ -24,13 +24,13 @@ pub(super) struct Site {
     pub(super) unapplied: Unapplied,
     /// Since when transactions are open here.
     pub(super) open: BTreeMap<TxnId, Instant>,
-    /// When their coordinators last asked this leader to prepare transactions that are not over.
+    /// When the coordinator of each unfinished transaction last sent this leader a prepare.
     pub(super) requested: BTreeMap<TxnId, Instant>,
     /// Since when older requests wait for them.
     pub(super) blocking: BTreeMap<TxnId, Instant>,
     /// When a transaction took its steps here, while this node led the partition.
     pub(super) steps: BTreeMap<TxnId, (Instant, TxnSteps)>,
-    /// What is over, or was decided here, in this order.
+    /// The transactions that finished or were decided here, in that order.
     pub(super) over: VecDeque<(Instant, TxnId)>,
 }
 
@@ -68,7 +68,7 @@ impl Site {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// What has been over for so long and is not forgotten. It is looked at again after the same time.
+    /// The transactions that finished at least `age` ago and still have records. Each is returned again after `age`.
     pub(super) fn take_old(&mut self, now: Instant, age: Duration) -> Vec<(Txn, Option<Outcome>)> {
         let mut old = Vec::new();
         while let Some((_, id)) = self.over.pop_front_if(|(since, _)| now >= *since + age) {
@@ -122,7 +122,7 @@ impl Site {
         }
     }
 
-    /// Whether the transaction is over in this partition, or is forgotten.
+    /// Whether the transaction has finished in this partition, or is forgotten.
     pub(super) fn is_finished(&self, txn: &Txn) -> bool {
         match self.known.records.get(&txn.id) {
             Some(record) => matches!(record.progress, Progress::Closed(_)),
@@ -162,10 +162,10 @@ pub(super) struct Applied;
 
 impl Data for Applied {
     fn evaluate(&self, _: &Bytes) -> Result<Bytes, Fault> {
-        unreachable!("the state machine says what it found")
+        unreachable!("only the state machine evaluates operations")
     }
 
     fn write(&mut self, _: &Bytes, _: &Bytes, _: Revision) -> Result<(), Fault> {
-        unreachable!("the state machine has written it")
+        unreachable!("only the state machine writes data")
     }
 }

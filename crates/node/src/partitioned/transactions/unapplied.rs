@@ -1,7 +1,7 @@
 //! The steps of transactions that a partition's leader has appended and not yet applied.
 //!
-//! Invariant: a repeated request adds nothing to the log while its first copy is there. Coordinators repeat what gets
-//! no response in time, so a slow state machine would otherwise get more work the slower it is.
+//! Invariant: a repeated request adds nothing to the log while its first copy is unapplied. Coordinators resend after a
+//! timeout, so a state machine would otherwise get more work the slower it is.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Transactions over several partitions, for operators: who takes part, how far each is, and who waits for it.
+//! Reports on cross-partition transactions for operators: their participants, their progress, and what waits for them.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::site::Site;
 use crate::protocol::{Response, Ticket, TxnAtLeader, TxnPartView, TxnProgress, TxnQuery, TxnView};
 use crate::turn::Turn;
 
-/// Transactions told at a time.
+/// The most transactions in one response.
 const REPORTED_MAX: usize = 1000;
 
 fn progress(record: &Record) -> TxnProgress {
