@@ -162,6 +162,8 @@ defects! {
     EndById = "K8",
     /// A lease is removed in group 0 while some of its partitions have not seen its end.
     RemovedTooSoon = "K9",
+    /// A partition rule is decided without being announced to the partitions.
+    RuleNotAnnounced = "R1",
     /// A read with bounded staleness uses the local state, however old.
     AgeIgnored = "L1",
     /// A read of a session uses the local state, whatever revision the client has seen.

@@ -18,9 +18,10 @@
 //! | `group` | one replica and the requests that wait for it; the set of all groups and their shared limits |
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //!
-//! Four modules are independent of [`Node`], because they need only the applied state: [`recipe`] is the queue behind
-//! locks and elections, [`routing`] finds the partitions of a request, [`consistency`] decides whether a read may use
-//! the local state, and [`backup`] carries the partition layout and the revisions over to a restored cluster.
+//! Five modules are independent of [`Node`], and the hosts call them directly: [`procedure`] runs requests that take
+//! several steps, [`routing`] finds the partitions of a request, [`consistency`] decides whether a read may use the
+//! local state, [`recipe`] is the queue behind locks and elections, and [`backup`] carries the partition layout and the
+//! revisions over to a restored cluster.
 
 pub mod backup;
 mod cluster_version;
@@ -30,6 +31,7 @@ mod group;
 mod lease;
 mod node;
 mod partitioned;
+pub mod procedure;
 pub mod protocol;
 pub mod recipe;
 mod requests;

@@ -146,6 +146,12 @@ counters! {
     EndsConfirmed = "ends of leases confirmed",
     /// Partitions that got to know a lease for a write.
     LeasesSpread = "leases made known to partitions",
+    /// Partition rules that took effect.
+    RulesAdded = "partition rules added",
+    /// Partition rules that were refused or dropped.
+    RulesRefused = "partition rules refused",
+    /// Writes that a partition rejected because they were routed by outdated rules.
+    WritesRerouted = "writes routed again",
     /// Keys that went with their leases in partitions.
     KeysEnded = "keys gone with leases over partitions",
     /// Locks granted.

@@ -72,6 +72,7 @@ impl Hunt {
             Defect::RemovedTooSoon,
             Defect::OneConfirmsAll,
             Defect::SavedAfterRevision,
+            Defect::RuleNotAnnounced,
         ];
         let (partitions, spread) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
@@ -242,6 +243,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::ReadPastPrepared, By::Raft, On::Network, 20),
         hunt(D::CopyWithoutNote, By::Raft, On::Network, 40),
         hunt(D::EndForgotten, By::Raft, On::Network, 200),
+        hunt(D::RuleNotAnnounced, By::Raft, On::Network, 40),
         sharp(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -10,6 +10,7 @@ use placement::Reach;
 
 use crate::config::Config;
 use crate::history::Asked;
+use crate::workload::FORKS;
 
 /// See the module.
 pub(crate) struct Routes {
@@ -33,7 +34,7 @@ impl Routes {
         match asked {
             Asked::Write(command) => match routing::of_command(&self.routing, command) {
                 Route::Group(group) => Some(group),
-                Route::EveryPartition => Some(GroupId::META),
+                Route::EveryPartition { .. } => Some(GroupId::META),
                 Route::CrossPartition => None,
             },
             Asked::Read(read) | Asked::ReadAt(_, read) => {
@@ -54,19 +55,18 @@ impl Routes {
         only(self.routing.reach_of(span, Revision(0))).map_or_else(|| self.partitions().collect(), |group| vec![group])
     }
 
-    /// Those that do a command together.
-    pub(crate) fn groups_together(&self, command: &Command) -> Vec<GroupId> {
-        mvcc::cross_partition::split(command, &|span, _| self.groups_in(span)).into_keys().collect()
-    }
-
     /// A node may be behind with one partition and not with another, so it promises that its answers do not go back for
     /// those that are about the same ones. That is as if each had a connection of its own: the number of that one.
     pub(crate) fn connection(&self, number: u64, asked: &Asked) -> u64 {
         if self.groups == 1 {
             return number;
         }
-        let place = self.group_of(asked).map_or(self.groups, |group| group.0);
-        number.wrapping_mul(self.groups + 1).wrapping_add(place)
+        let lane = match asked {
+            // An added rule may send it to any partition.
+            Asked::Write(Command::Put(put)) if put.key.starts_with(FORKS.as_bytes()) => self.groups + 1,
+            _ => self.group_of(asked).map_or(self.groups, |group| group.0),
+        };
+        number.wrapping_mul(self.groups + 2).wrapping_add(lane)
     }
 }
 

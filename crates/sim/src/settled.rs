@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Index, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, Outcome, OutcomeResult};
+use mvcc::{Command, Outcome, OutcomeResult, Reject};
 use txn::{Entry, TxnId};
 
 use crate::groups::ByGroup;
@@ -151,7 +151,15 @@ impl Settled {
         for Effect { at, payload, stamp, outcome } in &self.effects {
             match Command::decode(payload.clone()) {
                 // The operator's or the leader's, and no client's.
-                Ok(Command::Member(_) | Command::ClusterVersion(_) | Command::ReserveRevisions(_)) => continue,
+                Ok(
+                    Command::Member(_) | Command::ClusterVersion(_) | Command::ReserveRevisions(_) | Command::Rule(_),
+                ) => continue,
+                // It had no effect, and its procedure may have proposed it again.
+                _ if stamp.is_some()
+                    && matches!(outcome.result, OutcomeResult::Rejected(Reject::Moved | Reject::LeaseNotFound)) =>
+                {
+                    continue;
+                }
                 // Of these there is a ledger of its own.
                 _ if outcome.result == OutcomeResult::Transaction => continue,
                 // Every partition has one: what came of all together is the client's to know.
@@ -238,7 +246,9 @@ pub(crate) fn unstamped(payload: Bytes) -> (Bytes, Option<Revision>) {
             },
             command => (command.encode(), Some(stamped.revision)),
         },
-        _ => (payload, None),
+        // Encoding it again drops the number of rules that it was routed by.
+        Ok(command) => (command.encode(), None),
+        Err(_) => (payload, None),
     }
 }
 
@@ -256,7 +266,11 @@ fn committed_by(payload: &Bytes) -> Option<(TxnId, Revision)> {
 /// Takes the operation that this effect belongs to off the list: the one that was told so, or one of those that were
 /// told nothing. Equal commands are worth the same, so any of them will do.
 fn take(places: &mut Vec<usize>, history: &[(Operation, Option<Moment>)], at: u64, outcome: &Outcome) -> Option<usize> {
-    let told = |place: &usize| matches!(&history[*place].0.told, Told::Outcome(told) if told == outcome);
+    // With several partitions, the revision in the response to a lease command comes from a read barrier.
+    let is_about_lease = matches!(outcome.result, OutcomeResult::LeaseGrant(_) | OutcomeResult::LeaseRevoke);
+    let is_same =
+        |told: &Outcome| told.result == outcome.result && (is_about_lease || told.revision == outcome.revision);
+    let told = |place: &usize| matches!(&history[*place].0.told, Told::Outcome(told) if is_same(told));
     let open = |place: &usize| history[*place].0.told == Told::Unknown && history[*place].0.called_at <= at;
     let found = places.iter().position(told).or_else(|| places.iter().position(open))?;
     Some(places.remove(found))

@@ -179,6 +179,7 @@ fn several_partitions_look_like_one_store() {
         }
     }
     met(&counters, &[Counter::RevisionsJudged, Counter::ReadsAcross, Counter::ReadsOfOne, Counter::LocalReads]);
+    met(&counters, &[Counter::LeasesSpread, Counter::RulesAdded, Counter::RulesRefused, Counter::WritesRerouted]);
     met(&counters, &[Counter::WritesTogether, Counter::Backups, Counter::BackupsInTransactions]);
     met(&counters, &[Counter::Compactions, Counter::Sweeps, Counter::SnapshotsInstalled, Counter::MembersJoined]);
 }

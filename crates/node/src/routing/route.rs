@@ -1,6 +1,6 @@
-//! Which partition a request belongs to.
+//! The groups that execute a command.
 //!
-//! Invariant: what a request compares, reads or writes lies in the partitions that are named here.
+//! Invariant: every key that a request compares, reads or writes is stored in one of the partitions of its route.
 
 use base::{GroupId, Revision};
 use mvcc::{Command, Op, Span, Txn};
@@ -10,18 +10,21 @@ use super::table::Routing;
 
 const LATEST: Revision = Revision(0);
 
-/// Where a command is to be decided.
+/// The groups that execute a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
-    /// In this group.
+    /// One group.
     Group(GroupId),
-    /// In each partition.
-    EveryPartition,
-    /// In those that have its keys, together.
+    /// Each partition on its own: a compaction.
+    EveryPartition {
+        /// The lowest revision that stays readable.
+        floor: Revision,
+    },
+    /// The partitions that hold its keys, in one transaction.
     CrossPartition,
 }
 
-/// Where a command is decided.
+/// Returns the route of a command.
 pub fn of_command(routing: &Routing, command: &Command) -> Route {
     if !routing.map().has_several() {
         return Route::Group(GroupId::META);
@@ -30,7 +33,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         Command::Put(put) => routing.reach(&put.key, b"", LATEST),
         Command::DeleteRange(delete) => routing.reach(&delete.key, &delete.range_end, LATEST),
         Command::Txn(txn) => of_txn(routing, txn),
-        Command::Compact(_) => return Route::EveryPartition,
+        Command::Compact(compact) => return Route::EveryPartition { floor: compact.revision },
         Command::ByUser(request) => return of_command(routing, &request.command),
         Command::Stamped(stamped) => return of_command(routing, &stamped.command),
         Command::LeaseGrant(_)
@@ -52,8 +55,8 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
     }
 }
 
-/// The partitions that a transaction concerns, whichever branch runs. One without any key concerns that of the empty
-/// key.
+/// The partitions that a transaction touches, whichever branch runs. A transaction without keys goes to the partition
+/// of the empty key.
 pub fn of_txn(routing: &Routing, txn: &Txn) -> Reach {
     let mut reached = Vec::new();
     add_reaches(routing, txn, &mut reached);
@@ -93,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_goes_where_all_its_keys_lie() {
+    fn a_command_is_routed_to_the_partitions_of_all_its_keys() {
         let map = PartitionMap::new(PartitionCount::new(16).unwrap(), Vec::new()).unwrap();
         let routing = |map: &PartitionMap| Routing::new(map, &mvcc::AddedRules::default()).unwrap();
         let of = |key: &str| map.partition_of(key.as_bytes()).group();
@@ -115,7 +118,7 @@ mod tests {
             ),
             (Command::Txn(Txn { compares: vec![compare], ..txn(vec![put("a/1")], vec![]) }), Route::CrossPartition),
             (Command::DeleteRange(all), Route::CrossPartition),
-            (Command::Compact(Compact::default()), Route::EveryPartition),
+            (Command::Compact(Compact::default()), Route::EveryPartition { floor: LATEST }),
             (Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl_s: 1 }), Route::Group(GroupId::META)),
         ] {
             assert_eq!(of_command(&routing(&map), &command), expected, "{command:?}");

@@ -1,14 +1,13 @@
-//! Where keys lie, as far as this member knows: by the rules that the cluster was founded with, and by those added
-//! since.
+//! The routing table of a member: the cluster's initial partition rules, and the added ones that it has applied.
 //!
-//! Invariant: no key of a prefix existed when a rule for it came into force, so a read of the state from before may
-//! look in every partition, and one from then on follows the rule.
+//! Invariant: no key existed under a prefix when its rule took effect. A read at an earlier revision scans every
+//! partition, and a read at a later one follows the rule.
 
-use base::{Fault, Revision};
+use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::rules::meets;
 use mvcc::{AddedRules, RuleFate, Span};
-use placement::{PartitionMap, Reach, Rule};
+use placement::{PartitionId, PartitionMap, Reach, Rule};
 
 /// Maps keys to partitions.
 #[derive(Clone, Debug)]
@@ -23,7 +22,7 @@ impl Routing {
     /// The rules that a cluster was founded with, and those that were added.
     ///
     /// # Errors
-    /// An added rule is none, or contradicts the others.
+    /// An added rule cannot be parsed, or conflicts with the others.
     pub fn new(founded: &PartitionMap, added: &AddedRules) -> Result<Self, Fault> {
         let (mut rules, mut since) = (Vec::new(), Vec::new());
         for added in added.all() {
@@ -48,6 +47,11 @@ impl Routing {
         self.known
     }
 
+    /// The groups that replicate these partitions, in ascending order.
+    pub fn groups(&self, reach: Reach) -> Vec<GroupId> {
+        self.map.count().partitions().filter(|partition| reach.contains(*partition)).map(PartitionId::group).collect()
+    }
+
     /// The partitions that may hold keys from `key` on and below `range_end`, as etcd names ranges, in the state at
     /// `revision`; 0 is the latest.
     pub fn reach(&self, key: &[u8], range_end: &[u8], revision: Revision) -> Reach {
@@ -58,7 +62,7 @@ impl Routing {
         self.reach_of(&Span::new(&Bytes::copy_from_slice(key), &Bytes::copy_from_slice(range_end)), revision)
     }
 
-    /// The same for a span.
+    /// Like [`Self::reach`], for a span.
     pub fn reach_of(&self, span: &Span, revision: Revision) -> Reach {
         let is_older = |since: Revision| revision.0 > 0 && revision < since;
         if self.since.iter().any(|(prefix, since)| is_older(*since) && meets(prefix, span)) {

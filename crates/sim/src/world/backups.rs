@@ -5,8 +5,9 @@
 use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
-use mvcc::{Engine as _, Joined, State, View};
+use mvcc::{AddedRules, Engine as _, Joined, State, View};
 use node::backup::Backup;
+use node::routing::Routing;
 use placement::Partitioning;
 
 use super::{START_US, World};
@@ -91,7 +92,9 @@ impl World<'_> {
         let founded = Partitioning { map: self.config.map(), start: State::FRESH.revision };
         let machine = &self.machines[machine];
         let backup = Backup::new(machine.view(GroupId::META), partitions, &founded, self.plan.shape.window);
-        let checked = backup.and_then(|backup| check(backup, &founded.map, expected));
+        let routing =
+            AddedRules::load(&*machine.view(GroupId::META)).and_then(|added| Routing::new(&founded.map, &added));
+        let checked = backup.and_then(|backup| check(backup, routing?.map(), expected));
         checked.map_err(|fault: Fault| format!("a snapshot of {}: {fault}", machine.id))
     }
 }

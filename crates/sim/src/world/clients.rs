@@ -34,12 +34,10 @@ pub(crate) enum Caller {
     Job,
     /// The node itself, for one that waits for a lock; with the operation in the history.
     LockService(Errand, usize),
-    /// The node itself, for a request of which each partition does a part: its ticket.
-    Part(u64),
     /// The node itself, for its watches.
     Hub,
-    /// The node itself, for a write or a revocation that waits for a lease.
-    Lease,
+    /// The node itself, for a step of a procedure.
+    Procedure,
     /// The node itself, so that reads with bounded staleness need not wait.
     Refresh,
 }
@@ -49,8 +47,6 @@ pub(crate) enum Caller {
 pub(crate) enum Reading {
     Range(RangeRequest),
     Txn(Txn),
-    /// Nothing: the answer to this command is made of what its partitions find.
-    Together(Command),
 }
 
 /// A request at a node.
@@ -110,8 +106,6 @@ pub(crate) struct Clients {
     /// See [`crate::Config::read_levels`].
     read_levels: bool,
     pub(crate) calls: BTreeMap<u64, Call>,
-    /// Requests that several partitions work on: the parts that are missing, and what came of the others.
-    pub(crate) parts: BTreeMap<u64, (usize, Vec<Told>)>,
     pub(crate) history: Vec<Operation>,
 }
 
@@ -135,14 +129,7 @@ impl Clients {
         for (place, operation) in plan.iter().enumerate() {
             clients[operation.client as usize].todo.push_back(place);
         }
-        Self {
-            plan: plan.to_vec(),
-            clients,
-            read_levels,
-            calls: BTreeMap::new(),
-            parts: BTreeMap::new(),
-            history: Vec::new(),
-        }
+        Self { plan: plan.to_vec(), clients, read_levels, calls: BTreeMap::new(), history: Vec::new() }
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -287,7 +274,8 @@ impl Clients {
             Intent::Forks { serializable } => Asked::Read(read_prefix(FORKS, serializable)),
             Intent::Fork => {
                 let value = self.value(client, 0);
-                Asked::Write(Command::Put(put(format!("{FORKS}{value}"), value)))
+                // Each key has a directory of its own, so that a partition rule can be added for it.
+                Asked::Write(Command::Put(put(format!("{FORKS}{value}/key"), value)))
             }
             Intent::Pair { pair, second } => self.create_of_pair(client, pair, second),
             Intent::Unpair { pair } => {

@@ -10,13 +10,15 @@ mod expiry;
 mod faults;
 mod host;
 mod io;
-mod leases;
 mod links;
 mod local_reads;
 mod locks;
 mod monitor;
 mod operator;
 mod partitions;
+mod procedure_host;
+mod procedures;
+mod rules;
 mod traffic;
 mod watch_partitions;
 pub(crate) mod watches;
@@ -24,7 +26,7 @@ mod workers;
 
 use std::collections::BTreeMap;
 
-use base::{Fault, GroupId, Index, LeaseId, NodeId, Prng};
+use base::{Fault, GroupId, Index, NodeId, Prng};
 use bytes::Bytes;
 
 use crate::clock::Clock;
@@ -49,10 +51,11 @@ use crate::trace::Trace;
 use crate::transactions::Transactions;
 use crate::watches::WatchClients;
 use clients::Clients;
-use leases::LeaseErrand;
 use locks::LockStep;
 use monitor::Monitor;
 use operator::Operator;
+use procedure_host::Completion;
+use procedures::Procedures;
 use watch_partitions::HubAsk;
 use watches::WatchStep;
 use workers::{JobStep, Work};
@@ -78,6 +81,7 @@ pub(crate) enum Happening {
     Checkpoint { machine: usize, life: u64 },
     Restart { machine: usize, life: u64 },
     StandDown { machine: usize, life: u64 },
+    Timer { machine: usize, life: u64, ticket: u64 },
     Client(u64),
     Arrive { ticket: u64, node: NodeId, client: u64, asked: Box<Asked> },
     Answer { client: u64, ticket: u64, told: Box<Told> },
@@ -107,10 +111,9 @@ pub(crate) struct World<'a> {
     pub(crate) watches: WatchClients,
     /// What hubs have asked the cluster, by ticket, and about which groups.
     pub(crate) hub_asks: BTreeMap<u64, (HubAsk, Vec<GroupId>)>,
-    /// What waits for an answer about a lease, by the ticket of the question.
-    lease_errands: BTreeMap<u64, LeaseErrand>,
-    /// Revocations of leases that are not answered, by their tickets.
-    revoking: BTreeMap<u64, LeaseId>,
+    procedures: Procedures,
+    /// How many partition rules the run has tried to add.
+    rules_started: u32,
     /// When the read barriers of reads with bounded staleness were asked for, by their node's clock.
     confirming: BTreeMap<u64, base::Instant>,
     /// A job, if there is one.
@@ -166,8 +169,8 @@ impl<'a> World<'a> {
             clients: Clients::new(&plan.operations, config.read_levels),
             watches: WatchClients::new(config),
             hub_asks: BTreeMap::new(),
-            lease_errands: BTreeMap::new(),
-            revoking: BTreeMap::new(),
+            procedures: Procedures::default(),
+            rules_started: 0,
             confirming: BTreeMap::new(),
             jobs: config.job.map(|plan| Work::new(config.seed, plan)),
             operator: Operator::new(config.nodes, plan.victims()),
@@ -281,6 +284,11 @@ impl<'a> World<'a> {
                     self.stand_down(machine);
                 }
             }
+            Happening::Timer { machine, life, ticket } => {
+                if self.is_due(machine, life, 0, || Happening::Timer { machine, life, ticket }) {
+                    self.complete_step(machine, ticket, Completion::Elapsed);
+                }
+            }
             Happening::Client(client) => self.client(client),
             Happening::Arrive { ticket, node, client, asked } => self.arrive(ticket, node, client, *asked),
             Happening::Answer { client, ticket, told } => self.answered(client, ticket, *told),
@@ -367,6 +375,7 @@ impl<'a> World<'a> {
         let now = self.now();
         if self.done && !self.is_over_the_limit() {
             self.judge_job();
+            self.check_placement();
         }
         self.timeline.close(now);
         self.timeline.locks = self.transactions.locks();

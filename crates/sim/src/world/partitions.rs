@@ -1,21 +1,15 @@
-//! Requests in a cluster of several partitions, which share a clock: each goes to the partition of its keys, and reads
-//! show all partitions at one revision.
+//! Reads and revisions in a cluster of several partitions: a read shows all its partitions at one revision.
 //!
 //! Invariant: whatever a node is told to read, nothing will appear any more at or below the revision. That is judged by
 //! the ledger of settled revisions when the read is served.
 
-use std::collections::BTreeMap;
-
 use base::{GroupId, Revision};
-use bytes::Bytes;
 use kernel::Record;
-use mvcc::cross_partition::{Evaluation, split};
-use mvcc::{Command, Compact, Engine, Joined, Outcome, OutcomeResult, ReadError, Reject, Space};
-use node::{Event, Request, Ticket, Transact, TxnPart};
-use txn::CommitProtocol;
+use mvcc::{Engine, Joined, ReadError, Reject, Space};
+use node::{Event, Request, Ticket};
 
 use super::World;
-use super::clients::{Call, Caller, Reading};
+use super::clients::Reading;
 use super::expiry::commands;
 use crate::counters::Counter;
 use crate::history::{Asked, Told};
@@ -34,7 +28,6 @@ impl World<'_> {
         self.routes.groups_of(&match read {
             Reading::Range(request) => Asked::Read(request.clone()),
             Reading::Txn(txn) => Asked::ReadTxn(txn.clone()),
-            Reading::Together(command) => Asked::Write(command.clone()),
         })
     }
 
@@ -113,90 +106,10 @@ impl World<'_> {
         }
     }
 
-    /// Every partition raises its floor.
-    pub(super) fn compact_everywhere(&mut self, whole: u64, call: Call, compact: &Compact) {
-        let groups: Vec<GroupId> = self.routes.partitions().collect();
-        let machine = call.machine;
-        self.clients.parts.insert(whole, (groups.len(), Vec::new()));
-        for group in groups {
-            let ticket = self.ticket();
-            let part = Call { caller: Caller::Part(whole), group, ..call.clone() };
-            self.clients.calls.insert(ticket, part);
-            let payload = Command::Compact(compact.clone()).encode();
-            self.revisions.ask(&payload);
-            self.tell(machine, Event::Request(Ticket(ticket), Request::Propose { group, payload }));
-        }
-        self.clients.calls.insert(whole, call);
-    }
-
-    /// Several partitions do a command together. The ticket says by which commit protocol.
-    pub(super) fn transact(&mut self, machine: usize, ticket: u64, call: Call, command: Command) {
-        let parts = split(&command, &|span, _| self.routes.groups_in(span));
-        let asked: BTreeMap<GroupId, Bytes> = parts.iter().map(|(group, part)| (*group, part.encode())).collect();
-        asked.values().for_each(|operations| self.revisions.ask(operations));
-        self.transactions.ask(asked, &command);
-        let in_turn = CommitProtocol::ALL[ticket as usize % CommitProtocol::ALL.len()];
-        let protocol = self.config.commit.unwrap_or(in_turn);
-        let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
-        self.clients.calls.insert(ticket, Call { read: Some(Reading::Together(command)), ..call });
-        let request = Request::Transact(Box::new(Transact { protocol, parts }));
-        self.tell(machine, Event::Request(Ticket(ticket), request));
-    }
-
-    /// What the client hears of a command that several partitions did together, or could not do.
-    pub(super) fn answer_of(
-        &mut self,
-        machine: usize,
-        ticket: Ticket,
-        evaluations: &[Bytes],
-        revision: Revision,
-    ) -> Option<Told> {
-        let call = self.clients.calls.get(&ticket.0);
-        let Some(Reading::Together(command)) = call.and_then(|call| call.read.clone()) else {
-            let detail = format!("request {} is no transaction, and is answered like one", ticket.0);
-            self.fail(FailureKind::Answers, detail);
-            return None;
-        };
-        let decoded = evaluations.iter().cloned().map(Evaluation::decode).collect::<Result<Vec<_>, _>>();
-        let answer = decoded.map_err(|error| error.to_string()).and_then(|evaluations| {
-            mvcc::cross_partition::answer(&command, &evaluations, revision).map_err(|fault| fault.to_string())
-        });
-        let outcome = self.judge(FailureKind::Answers, answer)?;
-        if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
-            self.counters.count(Counter::WritesTogether);
-            self.told_here(machine, &self.routes.groups_together(&command), revision);
-        }
-        Some(Told::Outcome(outcome))
-    }
-
     /// A client hears of a write.
     pub(super) fn told_here(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
         if let Some(process) = &mut self.machines[machine].process {
             process.freshness.told(groups, revision);
         }
     }
-
-    /// A partition has done its part of a request, or not.
-    pub(super) fn part_done(&mut self, machine: usize, whole: u64, told: Told) {
-        let Some((missing, parts)) = self.clients.parts.get_mut(&whole) else { return };
-        *missing -= 1;
-        parts.push(told);
-        if *missing == 0
-            && let Some((_, parts)) = self.clients.parts.remove(&whole)
-        {
-            self.answer(machine, Ticket(whole), together(parts));
-        }
-    }
-}
-
-/// What came of a compaction of which each partition did a part.
-fn together(parts: Vec<Told>) -> Told {
-    if parts.iter().all(|part| *part == Told::NotDone) {
-        return Told::NotDone;
-    }
-    let outcomes = parts.into_iter().map(|part| if let Told::Outcome(outcome) = part { Some(outcome) } else { None });
-    let Some(mut outcomes) = outcomes.collect::<Option<Vec<Outcome>>>() else { return Told::Unknown };
-    // Where the floor was higher already there was nothing to do. The last of them knows the greatest revision.
-    outcomes.sort_by_key(|outcome| (matches!(outcome.result, OutcomeResult::Compact(_)), outcome.revision));
-    outcomes.pop().map_or(Told::Unknown, Told::Outcome)
 }

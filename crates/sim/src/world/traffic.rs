@@ -1,12 +1,13 @@
 //! Delivers the requests of clients to nodes, and the answers back.
 
-use base::{GroupId, NodeId, Revision};
+use base::{GroupId, NodeId};
 use mvcc::View;
 use mvcc::range::ReadError;
 use node::consistency::Consistency;
 use node::{Event, LeaseAsk, Request, Response, Ticket};
 
 use super::clients::{Call, Caller, Next, Reading, is_conflict};
+use super::procedure_host::Completion;
 use super::{Happening, START_US, World};
 use crate::counters::Counter;
 use crate::history::{Asked, Told};
@@ -34,7 +35,7 @@ impl World<'_> {
                 let node = self.operator.in_place_of(node, self.config.nodes, ticket);
                 let now = self.now();
                 self.trace.note(now, 40, || format!("client {client} asks {node} #{ticket}: {asked:?}"));
-                let delay = between(&mut self.chance.network, 50, 400);
+                let delay = between(&mut self.chance.network, 50, 400) + self.race_with_rule(&asked);
                 self.schedule.after(delay, Happening::Arrive { ticket, node, client, asked: Box::new(asked) });
                 self.schedule.after(patience_us, Happening::Patience { client, ticket });
             }
@@ -107,7 +108,6 @@ impl World<'_> {
         match read {
             Reading::Range(request) => self.read_range(view, request),
             Reading::Txn(txn) => self.read_txn(view, txn),
-            Reading::Together(_) => unreachable!("its answer is made of what was found"),
         }
     }
 
@@ -149,7 +149,9 @@ impl World<'_> {
     pub(super) fn reply(&mut self, machine: usize, ticket: Ticket, response: &Response) {
         match self.clients.calls.get(&ticket.0).map(|call| call.caller) {
             Some(Caller::Hub) => return self.hub_told(machine, ticket, response),
-            Some(Caller::Lease) => return self.lease_told(machine, ticket, response),
+            Some(Caller::Procedure) => {
+                return self.complete_step(machine, ticket.0, Completion::Response(response.clone()));
+            }
             _ => {}
         }
         let told = match response {
@@ -168,19 +170,9 @@ impl World<'_> {
                     }
                 }
             }
-            Response::Committed { revision, evaluations } => {
-                match self.answer_of(machine, ticket, evaluations, *revision) {
-                    Some(told) => told,
-                    None => return,
-                }
+            Response::Committed { .. } | Response::Aborted { .. } | Response::Transactions(_) => {
+                return self.fail(FailureKind::Answers, format!("request {} gets {response:?}", ticket.0));
             }
-            Response::Aborted { evaluations } => {
-                match self.answer_of(machine, ticket, evaluations, Revision::default()) {
-                    Some(told) => told,
-                    None => return,
-                }
-            }
-            Response::Transactions(_) => return self.fail(FailureKind::Answers, "nobody asks for that".to_owned()),
             Response::Done => {
                 let caller = self.clients.calls.get(&ticket.0).map(|call| call.caller);
                 self.counters.add(Counter::Transfers, u64::from(caller == Some(Caller::Operator)));
@@ -195,9 +187,6 @@ impl World<'_> {
 
     /// An answer leaves a node: exactly one for each request.
     pub(super) fn answer(&mut self, machine: usize, ticket: Ticket, told: Told) {
-        if let Some(lease) = self.revoking.remove(&ticket.0) {
-            return self.wait_for_end(machine, ticket.0, lease, told);
-        }
         let now = self.now();
         let life = self.machines[machine].life;
         self.trace.note(now, 41, || format!("n{} answers #{}: {told:?}", machine + 1, ticket.0));
@@ -209,10 +198,13 @@ impl World<'_> {
             let detail = format!("n{} answers request {} of another node: {told:?}", machine + 1, ticket.0);
             return self.fail(FailureKind::Answers, detail);
         }
-        let is_write = matches!(call.read, None | Some(Reading::Together(_)));
-        if matches!(told, Told::Outcome(_)) && is_write {
-            self.monitor.wrote(call.group, now);
-            if let Told::Outcome(outcome) = &told {
+        if let (Told::Outcome(outcome), None) = (&told, &call.read) {
+            if call.caller == Caller::Procedure {
+                return self.complete_step(machine, ticket.0, Completion::Applied(outcome.clone()));
+            }
+            // With several partitions, the steps of the procedure have recorded this for their groups.
+            if !self.config.has_clock() {
+                self.monitor.wrote(call.group, now);
                 self.told_here(machine, &[call.group], outcome.revision);
             }
             let is_late = self.machines[machine].id.0 > self.config.nodes;
@@ -226,9 +218,8 @@ impl World<'_> {
         }
         match call.caller {
             Caller::Client(client) => self.send_answer(client, ticket.0, told),
-            Caller::Part(whole) => self.part_done(machine, whole, told),
             Caller::Members => self.operator.answered(ticket.0),
-            Caller::Operator | Caller::Hub | Caller::Lease | Caller::Refresh => {}
+            Caller::Operator | Caller::Hub | Caller::Procedure | Caller::Refresh => {}
             Caller::Job => self.answer_job(ticket.0, told),
             Caller::LockService(errand, operation) => self.errand_done(machine, errand, operation, told),
         }
@@ -271,17 +262,16 @@ impl World<'_> {
     /// The node died: whoever waits there learns that the connection broke.
     pub(super) fn break_calls(&mut self, machine: usize) {
         self.break_watches(machine);
+        self.procedures.abort(machine);
         let gone: Vec<_> = self.clients.calls.extract_if(.., |_, call| call.machine == machine).collect();
         for (ticket, call) in gone {
-            self.revoking.remove(&ticket);
             match call.caller {
                 Caller::Client(client) => self.send_answer(client, ticket, Told::Unknown),
                 Caller::Members => self.operator.answered(ticket),
                 Caller::Job => self.answer_job(ticket, Told::Unknown),
                 // Nobody is there to be told: what the node asked for itself stays unknown.
-                Caller::Operator | Caller::LockService(..) | Caller::Part(_) | Caller::Refresh => {}
+                Caller::Operator | Caller::LockService(..) | Caller::Procedure | Caller::Refresh => {}
                 Caller::Hub => drop(self.hub_asks.remove(&ticket)),
-                Caller::Lease => drop(self.lease_errands.remove(&ticket)),
             }
         }
     }

@@ -1,0 +1,92 @@
+//! The interface between a procedure and the member that runs it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{Fault, GroupId, LeaseId, Revision};
+use bytes::Bytes;
+use mvcc::{Command, Outcome, RangeRequest, Reject, View};
+
+use crate::routing::Routing;
+use crate::{LeaseAsk, TxnPart};
+
+/// An error that a procedure raises itself.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The request was applied at least in part, and a later step failed.
+    Incomplete,
+    /// The request was not applied: concurrent requests made every attempt fail.
+    Contention,
+    /// The state machine rejected a step that the procedure issued on its own.
+    Rejected(Reject),
+    /// A local store cannot be read, or a partition returned a result that cannot be decoded.
+    Fault(Fault),
+}
+
+/// The error type of a [`Host`].
+pub trait HostError: From<Failure> {
+    /// Whether the request that failed may have been applied.
+    fn is_unknown(&self) -> bool;
+}
+
+/// How a cross-partition transaction ended.
+#[derive(Debug)]
+pub struct Decision {
+    /// The revision of its writes, or `None` if it was aborted.
+    pub committed_at: Option<Revision>,
+    /// What each partition read and compared, encoded.
+    pub evaluations: Vec<Bytes>,
+}
+
+/// The member that runs a procedure. Each asynchronous method sends at most one request to the local node, and never
+/// retries it.
+pub trait Host {
+    /// Why a request failed. A rejection by the state machine is not an error but an [`Outcome`].
+    type Error: HostError;
+
+    /// The partition rules as the local replica of group 0 has them.
+    fn routing(&self) -> Arc<Routing>;
+
+    /// The current state of the local replica of a group.
+    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault>;
+
+    /// The highest revision up to which all local partitions are known to be complete.
+    fn complete_to(&self) -> Revision;
+
+    /// Whether the host uses the revision of a write to wait for other members, so that a lower bound will not do.
+    fn needs_exact_revision(&self) -> bool;
+
+    /// Checks the size limit and the quota before each attempt at a client's write.
+    fn admit(&self, command: &Command, payload: &Bytes) -> Result<(), Self::Error>;
+
+    /// Proposes an encoded command in one group, and waits until it is applied here.
+    fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, Self::Error>>;
+
+    /// Runs `command` as a transaction with these parts.
+    fn transact(
+        &self,
+        command: &Command,
+        parts: BTreeMap<GroupId, TxnPart>,
+    ) -> impl Future<Output = Result<Decision, Self::Error>>;
+
+    /// Waits until the local replica of group 0 has every write that was acknowledged before the call.
+    fn catch_up(&self) -> impl Future<Output = Result<(), Self::Error>>;
+
+    /// Returns a revision that covers every write acknowledged before the call, once the local replicas of these
+    /// partitions are complete up to it.
+    fn read_barrier(&self, partitions: Vec<GroupId>) -> impl Future<Output = Result<Revision, Self::Error>>;
+
+    /// Sends a lease request to the leader of group 0. Returns whether the response was [`crate::Response::Done`].
+    fn lease(&self, lease: LeaseId, request: LeaseAsk) -> impl Future<Output = Result<bool, Self::Error>>;
+
+    /// Counts keys in all partitions at a revision that a read barrier returned. Returns `None` if it was compacted.
+    fn count_keys(
+        &self,
+        request: RangeRequest,
+        revision: Revision,
+    ) -> impl Future<Output = Result<Option<i64>, Self::Error>>;
+
+    /// Waits for the given time.
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
+}

@@ -1,0 +1,138 @@
+//! Adds a partition rule to a running cluster.
+//!
+//! A rule can be added only for a prefix without keys. It is proposed in group 0 and announced to every partition. From
+//! then on a partition rejects writes under the prefix from members that do not know the decision. If the prefix is
+//! still empty after that, the rule takes effect; otherwise it is dropped. Any member that finds an undecided rule can
+//! decide it.
+//!
+//! Invariant: a key is never stored in a partition other than the one it is routed to.
+
+use std::time::Duration;
+
+use base::planted::planted;
+use base::{Defect, GroupId, Revision};
+use bytes::Bytes;
+use mvcc::{AddedRules, Command, OutcomeResult, RangeRequest, RuleFate, RuleStep};
+use placement::{BadRules, Reach, Rule};
+
+use super::host::{Failure, Host};
+use crate::routing::Routing;
+
+/// How often a rejected write checks whether the rule has been decided.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// After this many checks the write decides the rule itself.
+const POLLS_BEFORE_DECIDING: u32 = 50;
+/// After this many checks the write fails.
+const POLLS_MAX: u32 = 250;
+/// How often compactions may overtake a count of keys.
+const COUNT_ATTEMPTS: usize = 8;
+
+/// Why a rule was not added.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RuleRefusal {
+    /// It conflicts with the existing rules.
+    Invalid(BadRules),
+    /// At least this many keys begin with its prefix.
+    PrefixInUse(i64),
+    /// Another rule was added concurrently.
+    Concurrent,
+}
+
+/// Adds a rule. Adding one that is already in force succeeds.
+///
+/// # Errors
+/// The first error of the host, or a [`Failure`]. The rule may still take effect, and the call is safe to repeat.
+pub async fn add_rule<H: Host>(host: &H, rule: &Rule) -> Result<Result<(), RuleRefusal>, H::Error> {
+    host.catch_up().await?;
+    decide_proposed_rule(host).await?;
+    let routing = host.routing();
+    if routing.map().rules().any(|known| known == rule) {
+        return Ok(Ok(()));
+    }
+    if let Err(error) = routing.map().with_added([rule.clone()]) {
+        return Ok(Err(RuleRefusal::Invalid(error)));
+    }
+    let prefix = Bytes::copy_from_slice(rule.prefix());
+    let (_, keys) = count_keys(host, &prefix).await?;
+    if keys > 0 {
+        return Ok(Err(RuleRefusal::PrefixInUse(keys)));
+    }
+    let (number, text) = (routing.known() + 1, Bytes::from(rule.to_string()));
+    propose(host, GroupId::META, RuleStep::Add { number, prefix, text: text.clone() }).await?;
+    decide_proposed_rule(host).await?;
+    let rules = added_rules(host)?;
+    let added = rules.all().get(routing.known() as usize).filter(|added| added.text == text);
+    Ok(match added.map(|added| added.fate) {
+        Some(RuleFate::InForce(_)) => Ok(()),
+        Some(RuleFate::Proposed | RuleFate::Dropped) => Err(RuleRefusal::PrefixInUse(1)),
+        None => Err(RuleRefusal::Concurrent),
+    })
+}
+
+/// The wait of a write that a partition has rejected for being routed by outdated rules.
+#[derive(Default)]
+pub(super) struct RuleWait {
+    polls: u32,
+}
+
+impl RuleWait {
+    /// Waits until another attempt is worthwhile. Returns false if the write has waited for too long.
+    pub(super) async fn should_retry<H: Host>(&mut self, host: &H, used: &Routing) -> Result<bool, H::Error> {
+        host.catch_up().await?;
+        self.polls += 1;
+        if host.routing().known() == used.known() {
+            match self.polls {
+                POLLS_MAX.. => return Ok(false),
+                POLLS_BEFORE_DECIDING => decide_proposed_rule(host).await?,
+                _ => host.sleep(POLL_INTERVAL).await,
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Decides the proposed rule, if there is one, and waits until this member has applied the decision.
+async fn decide_proposed_rule<H: Host>(host: &H) -> Result<(), H::Error> {
+    let rules = added_rules(host)?;
+    let Some(rule) = rules.proposed() else { return Ok(()) };
+    let number = rules.count();
+    let partitions = host.routing().groups(Reach::All);
+    if !planted(Defect::RuleNotAnnounced) {
+        for &partition in &partitions {
+            let step = RuleStep::Add { number, prefix: rule.prefix.clone(), text: rule.text.clone() };
+            propose(host, partition, step).await?;
+        }
+    }
+    // No new write under the prefix can start. A transaction that has started may still get a later revision, but it
+    // has finished once this barrier has passed.
+    host.read_barrier(partitions).await?;
+    let (revision, keys) = count_keys(host, &rule.prefix).await?;
+    propose(host, GroupId::META, RuleStep::Decide { number, since: (keys == 0).then_some(revision) }).await?;
+    host.catch_up().await
+}
+
+async fn propose<H: Host>(host: &H, group: GroupId, step: RuleStep) -> Result<(), H::Error> {
+    match host.propose(group, Command::Rule(step).encode()).await?.result {
+        OutcomeResult::Rejected(reject) => Err(Failure::Rejected(reject).into()),
+        _ => Ok(()),
+    }
+}
+
+fn added_rules(host: &impl Host) -> Result<AddedRules, Failure> {
+    host.view(GroupId::META).and_then(|view| AddedRules::load(&*view)).map_err(Failure::Fault)
+}
+
+/// Returns the current revision, and the number of keys with this prefix at that revision.
+async fn count_keys<H: Host>(host: &H, prefix: &Bytes) -> Result<(Revision, i64), H::Error> {
+    // A single zero byte is the smallest key.
+    let key = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix.clone() };
+    let range_end = mvcc::end_of_prefix(prefix);
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    for _ in 0..COUNT_ATTEMPTS {
+        let revision = host.read_barrier(host.routing().groups(Reach::All)).await?;
+        if let Some(keys) = host.count_keys(request.clone(), revision).await? {
+            return Ok((revision, keys));
+        }
+    }
+    Err(Failure::Contention.into())
+}

@@ -1,0 +1,194 @@
+//! The simulator's implementation of `node::procedure::Host`. It reads the machine's stores directly, and queues
+//! everything else as a step for the world to execute.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use base::{Fault, GroupId, LeaseId, Revision};
+use bytes::Bytes;
+use mvcc::{AddedRules, Command, Engine, Joined, MemEngine, Outcome, RangeRequest, ReadError, Reject, Space, View};
+use node::procedure::{Decision, Failure, Host, HostError};
+use node::routing::Routing;
+use node::{LeaseAsk, Request, Response, TxnPart};
+use placement::{PartitionMap, Reach};
+
+use crate::machine::{Machine, store};
+
+/// What a procedure waits for.
+pub(super) enum Step {
+    Request(Request),
+    Transact(Command, BTreeMap<GroupId, TxnPart>),
+    Sleep(Duration),
+}
+
+/// The result of a [`Step`].
+#[derive(Debug)]
+pub(super) enum Completion {
+    Applied(Outcome),
+    Response(Response),
+    Elapsed,
+}
+
+/// Carries a [`Completion`] to the procedure that waits for it.
+#[derive(Clone, Default)]
+pub(super) struct Promise {
+    completion: Rc<Cell<Option<Completion>>>,
+    waker: Rc<Cell<Option<Waker>>>,
+}
+
+impl Promise {
+    pub(super) fn fulfill(self, completion: Completion) {
+        self.completion.set(Some(completion));
+        // A join of many steps polls only those that were woken.
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    async fn wait(self) -> Completion {
+        std::future::poll_fn(|context| {
+            self.waker.set(Some(context.waker().clone()));
+            self.completion.take().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+/// Why a procedure failed.
+pub(super) enum Error {
+    NotApplied,
+    Unknown,
+    /// The node sent a response that does not match the request.
+    Unexpected(String),
+    Procedure(Failure),
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        Self::Procedure(failure)
+    }
+}
+
+impl From<Completion> for Error {
+    fn from(completion: Completion) -> Self {
+        use Response::{Refused, Superseded, TimedOut, Unknown};
+        match completion {
+            Completion::Response(Refused(_) | TimedOut | Superseded) => Self::NotApplied,
+            Completion::Response(Unknown(_)) => Self::Unknown,
+            other => Self::Unexpected(format!("a step of a procedure ends with {other:?}")),
+        }
+    }
+}
+
+impl HostError for Error {
+    fn is_unknown(&self) -> bool {
+        matches!(self, Self::Unknown | Self::Procedure(Failure::Incomplete))
+    }
+}
+
+/// The host of one procedure.
+pub(super) struct SimHost {
+    engine: Arc<MemEngine>,
+    founded: PartitionMap,
+    /// Updated before each poll.
+    pub(super) complete_to: Cell<Revision>,
+    /// The steps queued during the last poll.
+    pub(super) steps: RefCell<Vec<(Step, Promise)>>,
+}
+
+impl SimHost {
+    pub(super) fn new(machine: &Machine, founded: PartitionMap) -> Self {
+        Self { engine: Arc::clone(&machine.engine), founded, complete_to: Cell::default(), steps: RefCell::default() }
+    }
+
+    async fn step(&self, step: Step) -> Completion {
+        let promise = Promise::default();
+        self.steps.borrow_mut().push((step, promise.clone()));
+        promise.wait().await
+    }
+}
+
+impl Host for SimHost {
+    type Error = Error;
+
+    fn routing(&self) -> Arc<Routing> {
+        let added = AddedRules::load(&*store(&self.engine, GroupId::META).view());
+        let routing = added.and_then(|added| Routing::new(&self.founded, &added));
+        Arc::new(routing.expect("the engine in memory holds only valid rules"))
+    }
+
+    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
+        Ok(store(&self.engine, group).view())
+    }
+
+    fn complete_to(&self) -> Revision {
+        self.complete_to.get()
+    }
+
+    fn needs_exact_revision(&self) -> bool {
+        false
+    }
+
+    /// Simulated members have no quota and no size limit.
+    fn admit(&self, _: &Command, _: &Bytes) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
+        match self.step(Step::Request(Request::Propose { group, payload })).await {
+            Completion::Applied(outcome) => Ok(outcome),
+            other => Err(other.into()),
+        }
+    }
+
+    async fn transact(&self, command: &Command, parts: BTreeMap<GroupId, TxnPart>) -> Result<Decision, Error> {
+        match self.step(Step::Transact(command.clone(), parts)).await {
+            Completion::Response(Response::Committed { revision, evaluations }) => {
+                Ok(Decision { committed_at: Some(revision), evaluations })
+            }
+            Completion::Response(Response::Aborted { evaluations }) => Ok(Decision { committed_at: None, evaluations }),
+            other => Err(other.into()),
+        }
+    }
+
+    async fn catch_up(&self) -> Result<(), Error> {
+        match self.step(Step::Request(Request::Read { group: GroupId::META })).await {
+            Completion::Response(Response::ReadReady) => Ok(()),
+            other => Err(other.into()),
+        }
+    }
+
+    async fn read_barrier(&self, groups: Vec<GroupId>) -> Result<Revision, Error> {
+        match self.step(Step::Request(Request::ReadPartitions { groups })).await {
+            Completion::Response(Response::ReadReadyAt(revision)) => Ok(revision),
+            other => Err(other.into()),
+        }
+    }
+
+    async fn lease(&self, lease: LeaseId, ask: LeaseAsk) -> Result<bool, Error> {
+        match self.step(Step::Request(Request::Lease { group: GroupId::META, lease, ask })).await {
+            Completion::Response(Response::Done) => Ok(true),
+            Completion::Response(Response::Lease(_)) => Ok(false),
+            other => Err(other.into()),
+        }
+    }
+
+    async fn count_keys(&self, request: RangeRequest, revision: Revision) -> Result<Option<i64>, Error> {
+        let spaces = self.routing().groups(Reach::All).into_iter().map(|group| Space::of(group).expect("few groups"));
+        let view = Joined::of_groups(self.engine.view(), spaces, revision);
+        match view.and_then(|view| mvcc::range(&view, &request)) {
+            Ok(response) => Ok(Some(response.result.count)),
+            Err(ReadError::Reject(Reject::Compacted)) => Ok(None),
+            Err(ReadError::Reject(reject)) => Err(Failure::Rejected(reject).into()),
+            Err(ReadError::Fault(fault)) => Err(Failure::Fault(fault).into()),
+        }
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.step(Step::Sleep(duration)).await;
+    }
+}

@@ -1,0 +1,184 @@
+//! Runs `node::procedure`, the multi-step requests that the server runs too.
+//!
+//! A procedure is a future. The world polls it when it starts and whenever one of its steps completes, and executes
+//! the steps that it has queued. A crash drops the procedures of that machine.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use base::{GroupId, Index};
+use mvcc::{Command, Outcome, OutcomeResult, Reject};
+use node::procedure::{self, Failure, HostError};
+use node::revision_oracle::split_authorized;
+use node::{Event, LeaseAsk, Request, Response, Ticket, Transact};
+use txn::CommitProtocol;
+
+use super::clients::{Call, Caller};
+use super::procedure_host::{Completion, Error, Promise, SimHost, Step};
+use super::{Happening, World};
+use crate::counters::Counter;
+use crate::history::Told;
+use crate::report::FailureKind;
+
+/// Simulated runs have no users, so an authorization never becomes outdated.
+const ALWAYS_AUTHORIZED: Index = Index(u64::MAX);
+
+/// The result of a procedure.
+pub(super) enum Finished {
+    Write(Outcome),
+    AddRule(Result<(), procedure::RuleRefusal>),
+}
+
+struct Running {
+    machine: usize,
+    host: Rc<SimHost>,
+    future: Pin<Box<dyn Future<Output = Result<Finished, Error>>>>,
+}
+
+/// A step that is in progress.
+struct Pending {
+    /// The ticket of its procedure.
+    procedure: u64,
+    /// `None` for a timer.
+    request: Option<Request>,
+    promise: Promise,
+}
+
+/// The procedures and steps in progress on all machines, by ticket.
+#[derive(Default)]
+pub(super) struct Procedures {
+    running: BTreeMap<u64, Running>,
+    pending: BTreeMap<u64, Pending>,
+}
+
+impl Procedures {
+    /// Drops the procedures of a machine that has crashed.
+    pub(super) fn abort(&mut self, machine: usize) {
+        self.running.retain(|_, running| running.machine != machine);
+        self.pending.retain(|_, pending| self.running.contains_key(&pending.procedure));
+    }
+}
+
+impl World<'_> {
+    /// Executes a write: directly with one partition, as a procedure with several.
+    pub(super) fn write(&mut self, machine: usize, ticket: u64, call: Call, command: Command) {
+        if self.config.has_clock() {
+            return self.start_procedure(ticket, call, async move |host| {
+                procedure::write(&*host, &command, None, ALWAYS_AUTHORIZED).await.map(Finished::Write)
+            });
+        }
+        self.clients.calls.insert(ticket, call);
+        let request = Request::Propose { group: GroupId::META, payload: command.encode() };
+        self.tell(machine, Event::Request(Ticket(ticket), request));
+    }
+
+    pub(super) fn start_procedure(
+        &mut self,
+        ticket: u64,
+        call: Call,
+        procedure: impl AsyncFnOnce(Rc<SimHost>) -> Result<Finished, Error> + 'static,
+    ) {
+        let machine = call.machine;
+        let host = Rc::new(SimHost::new(&self.machines[machine], self.config.map()));
+        let handle = Rc::clone(&host);
+        let future = Box::pin(async move { procedure(handle).await });
+        self.clients.calls.insert(ticket, call);
+        self.procedures.running.insert(ticket, Running { machine, host, future });
+        self.poll_procedure(ticket);
+    }
+
+    fn poll_procedure(&mut self, ticket: u64) {
+        let Some(running) = self.procedures.running.get_mut(&ticket) else { return };
+        let machine = running.machine;
+        let Some(process) = &self.machines[machine].process else { return };
+        running.host.complete_to.set(process.freshness.frontier().complete_to());
+        let Poll::Ready(result) = running.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
+            for (step, promise) in running.host.steps.take() {
+                self.start_step(machine, ticket, step, promise);
+            }
+            return;
+        };
+        self.procedures.running.remove(&ticket);
+        let told = match result {
+            Ok(Finished::Write(outcome)) => Told::Outcome(outcome),
+            Ok(Finished::AddRule(result)) => {
+                self.counters.count(if result.is_ok() { Counter::RulesAdded } else { Counter::RulesRefused });
+                self.clients.calls.remove(&ticket);
+                return;
+            }
+            Err(Error::Procedure(Failure::Fault(fault))) => {
+                return self.fail(FailureKind::Stopped, format!("request {ticket} fails: {fault}"));
+            }
+            Err(Error::Unexpected(detail)) => return self.fail(FailureKind::Answers, detail),
+            Err(error) if error.is_unknown() => Told::Unknown,
+            Err(_) => Told::NotDone,
+        };
+        self.answer(machine, Ticket(ticket), told);
+    }
+
+    /// Records a step in the ledgers, and sends its request to the node.
+    fn start_step(&mut self, machine: usize, procedure: u64, step: Step, promise: Promise) {
+        let (ticket, life) = (self.ticket(), self.machines[machine].life);
+        let request = match step {
+            Step::Sleep(duration) => {
+                self.procedures.pending.insert(ticket, Pending { procedure, request: None, promise });
+                return self.schedule.after(duration.as_micros() as u64, Happening::Timer { machine, life, ticket });
+            }
+            Step::Request(request) => request,
+            Step::Transact(command, parts) => {
+                let sent = parts.iter().map(|(group, part)| (*group, split_authorized(&part.operations).1));
+                let sent: BTreeMap<_, _> = sent.collect();
+                sent.values().for_each(|operations| self.revisions.ask(operations));
+                self.transactions.ask(sent, &command);
+                let in_turn = CommitProtocol::ALL[procedure as usize % CommitProtocol::ALL.len()];
+                Request::Transact(Box::new(Transact { protocol: self.config.commit.unwrap_or(in_turn), parts }))
+            }
+        };
+        match &request {
+            Request::Propose { payload, .. } => {
+                let command = Command::decode(split_authorized(payload).1).expect("a procedure encoded it");
+                self.revisions.ask(&command.encode());
+            }
+            Request::ReadPartitions { .. } => self.revisions.ask_to_read(ticket),
+            _ => {}
+        }
+        self.procedures.pending.insert(ticket, Pending { procedure, request: Some(request.clone()), promise });
+        let call = Call { caller: Caller::Procedure, machine, life, group: GroupId::META, read: None };
+        self.clients.calls.insert(ticket, call);
+        self.tell(machine, Event::Request(Ticket(ticket), request));
+    }
+
+    /// Checks the result of a step against the ledgers, and resumes its procedure.
+    pub(super) fn complete_step(&mut self, machine: usize, ticket: u64, completion: Completion) {
+        self.clients.calls.remove(&ticket);
+        let Some(Pending { procedure, request, promise }) = self.procedures.pending.remove(&ticket) else { return };
+        let now = self.now();
+        self.trace
+            .note(now, 43, || format!("n{} completes step #{ticket} of #{procedure}: {completion:?}", machine + 1));
+        match (request, &completion) {
+            (Some(Request::Propose { group, .. }), Completion::Applied(outcome)) => {
+                self.told_here(machine, &[group], outcome.revision);
+                self.monitor.wrote(group, now);
+                let has_moved = outcome.result == OutcomeResult::Rejected(Reject::Moved);
+                self.counters.add(Counter::WritesRerouted, u64::from(has_moved));
+            }
+            (Some(Request::Transact(txn)), Completion::Response(Response::Committed { revision, .. })) => {
+                self.counters.count(Counter::WritesTogether);
+                self.told_here(machine, &txn.parts.keys().copied().collect::<Vec<_>>(), *revision);
+            }
+            (Some(Request::ReadPartitions { groups }), Completion::Response(Response::ReadReadyAt(revision))) => {
+                let result = self.revisions.read(ticket, *revision);
+                self.judge(FailureKind::Agreement, result);
+                self.judge_read(machine, &groups, *revision);
+            }
+            (Some(Request::Lease { ask: LeaseAsk::EnsureCopy { .. }, .. }), Completion::Response(Response::Done)) => {
+                self.counters.count(Counter::LeasesSpread);
+            }
+            _ => {}
+        }
+        promise.fulfill(completion);
+        self.poll_procedure(procedure);
+    }
+}
