@@ -14,6 +14,7 @@ use base::limits::{
 use base::{Fault, Revision};
 use kernel::Refusal;
 use mvcc::{Class, ReadError, Reject};
+use node::procedure::{Failure, HostError};
 use node::{Response, Uncertainty};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -228,6 +229,23 @@ impl From<ReadError> for Error {
             ReadError::Reject(reject) => reject.into(),
             ReadError::Fault(fault) => fault.into(),
         }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Incomplete => Uncertainty::Timeout.into(),
+            Failure::Contention => overloaded(),
+            Failure::Rejected(reject) => reject.into(),
+            Failure::Fault(fault) => fault.into(),
+        }
+    }
+}
+
+impl HostError for Error {
+    fn is_unknown(&self) -> bool {
+        matches!(self, Self::Unknown(_))
     }
 }
 

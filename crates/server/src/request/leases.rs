@@ -11,7 +11,7 @@ use node::{LeaseAsk, LeaseTimes};
 use super::lease_ids::LeaseIds;
 use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Shared, Views, Writer};
 use crate::config::Config;
-use crate::errors::{self, Denial, Error};
+use crate::errors::{self, Error};
 use crate::metrics::Metrics;
 use crate::state::MemberState;
 use crate::store::{Layout, ReadView, Stores};
@@ -81,7 +81,7 @@ impl Leases {
                     return Ok((revision, LeaseGrant { id: granted.id, ttl_s: granted.ttl_s }));
                 }
                 Ok(_) => return Err(errors::mismatched_response()),
-                Err(Error::Rejected(Reject::LeaseExists) | Error::Denied(Denial::Learner)) if id.0 == 0 => {}
+                Err(Error::Rejected(Reject::LeaseExists)) if id.0 == 0 => {}
                 Err(error) => return Err(error),
             }
         }

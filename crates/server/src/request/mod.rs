@@ -125,7 +125,7 @@ impl RequestPath {
         let views = Arc::new(Views::new(state, &node));
         let authorizer = Arc::new(Authorizer::new(state, &node));
         let acks = Arc::new(Acks::new(state, shared, &views, &peers));
-        let partitioned = Arc::new(Partitioned::new(config, state, shared, &node, &views));
+        let partitioned = Arc::new(Partitioned::new(config, state, shared, &node));
         let reader = Arc::new(Reader::new(config, state, shared, &views, &authorizer, &heat));
         let writer = Arc::new(Writer::new(config, state, &node, &authorizer, &acks, &partitioned, &heat));
         let kv = Arc::new(Kv::new(config, &reader, &writer));

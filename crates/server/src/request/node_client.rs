@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use base::{GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
-use mvcc::OutcomeResult;
+use mvcc::{Outcome, OutcomeResult};
 use node::consistency::Consistency;
+use node::procedure::Decision;
 use node::{LeaseAsk, LeaseTimes, Reconfiguration, Request, Response, Transact, TxnQuery, TxnView, Uncertainty};
 use txn::TxnId;
 
@@ -35,14 +36,6 @@ impl OnLearner {
     }
 }
 
-/// The decision about a cross-partition transaction.
-pub(super) struct Transacted {
-    /// The commit revision; `None` if the transaction was aborted.
-    pub(super) revision: Option<Revision>,
-    /// What each partition read and compared; see [`mvcc::cross_partition`].
-    pub(super) evaluations: Vec<Bytes>,
-}
-
 /// One client thread's handle to the node.
 pub(crate) struct NodeClient {
     mailbox: Arc<Mailbox>,
@@ -69,45 +62,40 @@ impl NodeClient {
     }
 
     /// Proposes an entry in one group, and waits until this member has applied it.
-    pub(super) async fn propose(&self, group: GroupId, payload: Bytes) -> Result<(Revision, OutcomeResult), Error> {
+    pub(super) async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
         let refusals = &self.metrics.refusals;
         let answer = self.call(Request::Propose { group, payload }, OnLearner::Reject).await.inspect_err(|error| {
             let is_learner = matches!(error, Error::Denied(Denial::Learner));
             refusals.count(if is_learner { Reason::Learner } else { Reason::Overloaded });
         })?;
-        let outcome = match answer.ok_or_else(errors::stopped_while_deciding)? {
-            Answer::Applied(outcome, _) => outcome,
+        match answer.ok_or_else(errors::stopped_while_deciding)? {
+            Answer::Applied(outcome, _) => Ok(outcome),
             Answer::Node(response) => {
                 self.metrics.proposals_failed.add(u64::from(response != Response::UsersChanged));
-                return Err(refusals.of_node(&response));
+                Err(refusals.of_node(&response))
             }
-        };
-        match outcome.result {
-            OutcomeResult::Rejected(reject) => Err(refusals.rejected(reject)),
-            OutcomeResult::AnswerTooLarge => Err(Error::ResponseDropped(outcome.revision)),
-            result => Ok((outcome.revision, result)),
         }
     }
 
-    /// [`Self::propose`] for a partitioned cluster, where later local reads must be told to include the revision.
-    pub(super) async fn propose_partitioned(
-        &self,
-        group: GroupId,
-        payload: Bytes,
-    ) -> Result<(Revision, OutcomeResult), Error> {
-        self.propose(group, payload).await.inspect(|(revision, _)| self.stores.acknowledged(&[group], *revision))
+    /// [`Self::propose`] for a partitioned cluster, where later local reads must include the revision.
+    pub(super) async fn propose_partitioned(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
+        let outcome = self.propose(group, payload).await?;
+        if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
+            self.stores.acknowledged(&[group], outcome.revision);
+        }
+        Ok(outcome)
     }
 
     /// Runs a cross-partition transaction once.
-    pub(super) async fn transact(&self, transact: Transact) -> Result<Transacted, Error> {
+    pub(super) async fn transact(&self, transact: Transact) -> Result<Decision, Error> {
         let groups: Vec<GroupId> = transact.parts.keys().copied().collect();
         let answer = self.call(Request::Transact(Box::new(transact)), OnLearner::Reject).await?;
         match answer.ok_or_else(errors::stopped_while_deciding)? {
             Answer::Node(Response::Committed { revision, evaluations }) => {
                 self.stores.acknowledged(&groups, revision);
-                Ok(Transacted { revision: Some(revision), evaluations })
+                Ok(Decision { committed_at: Some(revision), evaluations })
             }
-            Answer::Node(Response::Aborted { evaluations }) => Ok(Transacted { revision: None, evaluations }),
+            Answer::Node(Response::Aborted { evaluations }) => Ok(Decision { committed_at: None, evaluations }),
             Answer::Node(response) => {
                 self.metrics.proposals_failed.add(1);
                 Err(self.metrics.refusals.of_node(&response))

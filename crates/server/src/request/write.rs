@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{GroupId, Revision};
-use mvcc::{AuthChange, Command, Limits, OutcomeResult, Reject};
+use mvcc::{AuthChange, Command, Limits, Outcome, OutcomeResult, Reject};
 use node::consistency::Ack;
 
 use super::write_authorizer::{Authorized, WriteAuthorizer};
@@ -114,15 +114,20 @@ impl Writer {
         if waits_for_all {
             Box::pin(self.acks.require_all_members()).await?;
         }
-        let (revision, result) = match self.stores.layout() {
+        let Outcome { revision, result } = match self.stores.layout() {
             Layout::Single => {
                 // The state machine checks the permissions of this identity again.
                 let payload = command.encode_by(authorized.identity.as_ref());
                 self.write_limits.check(command, payload.len())?;
                 self.node.propose(GroupId::META, payload).await?
             }
-            Layout::Partitioned(routing) => self.partitioned.write(context, authorized, command, routing).await?,
+            Layout::Partitioned(_) => self.partitioned.write(context, authorized, command).await?,
         };
+        match result {
+            OutcomeResult::Rejected(reject) => return Err(self.metrics.refusals.rejected(reject)),
+            OutcomeResult::AnswerTooLarge => return Err(Error::ResponseDropped(revision)),
+            _ => {}
+        }
         if waits_for_all {
             Box::pin(self.acks.wait_for_all_members(revision)).await?;
         }

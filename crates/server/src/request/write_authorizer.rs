@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::{ClusterVersion, GroupId, Index, LeaseId};
-use mvcc::{Auth, Command, Identity, Lease, LeaseInstance, LeaseStep, Need};
+use mvcc::{Auth, Command, Identity, Lease, LeaseInstance, LeaseStep, Need, OutcomeResult};
 use tokio::task::JoinSet;
 
 use super::context::Sender;
@@ -123,7 +123,9 @@ impl WriteAuthorizer {
             seals.spawn(async move { node.propose_partitioned(partition, seal).await });
         }
         while let Some(sealed) = seals.join_next().await {
-            sealed.map_err(|_| errors::stopped())??;
+            if let OutcomeResult::Rejected(reject) = sealed.map_err(|_| errors::stopped())??.result {
+                return Err(reject.into());
+            }
         }
         self.node.catch_up_with(partitions(lease).collect()).await
     }
