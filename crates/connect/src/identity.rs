@@ -9,13 +9,13 @@ use crate::{Failure, prompt};
 /// Flags about the user who asks.
 #[derive(Clone, Default, Args)]
 pub struct IdentityArgs {
-    /// Who asks: name, or name:password
+    /// User to authenticate as: NAME or NAME:PASSWORD
     #[arg(long, global = true)]
     user: Option<String>,
-    /// Password, if it is not part of --user
+    /// Password, if --user does not include it
     #[arg(long, global = true)]
     password: Option<String>,
-    /// Token to send as it is, instead of --user
+    /// Authenticate with this token instead of --user
     #[arg(long, global = true, value_name = "TOKEN", hide = true)]
     auth_jwt_token: Option<String>,
 }

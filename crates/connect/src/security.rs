@@ -14,19 +14,19 @@ use crate::flags::{any_file, go_bool};
 /// Flags about certificates.
 #[derive(Debug, Clone, Default, Args)]
 pub struct TlsArgs {
-    /// Trust servers whose certificates are signed by those in this file
+    /// Verify server certificates against the CA certificates in this file
     #[arg(long, global = true, value_name = "FILE", value_parser = any_file())]
     cacert: Option<PathBuf>,
-    /// Show this certificate
+    /// Client certificate for TLS
     #[arg(long, global = true, value_name = "FILE", value_parser = any_file())]
     cert: Option<PathBuf>,
-    /// Its key
+    /// Private key of the client certificate
     #[arg(long, global = true, value_name = "FILE", value_parser = any_file())]
     key: Option<PathBuf>,
-    /// Believe every server: the traffic is secret, but nobody knows with whom it is
+    /// Do not verify server certificates (insecure: traffic is encrypted, but the server is not authenticated)
     #[arg(long, global = true)]
     insecure_skip_tls_verify: bool,
-    /// With =false, speak TLS with endpoints that have no scheme, whatever the other flags say
+    /// Set to false to use TLS for endpoints without a scheme, even if no certificate is given
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, value_name = "BOOL",
         default_missing_value = "true", value_parser = go_bool)]
     insecure_transport: Option<bool>,

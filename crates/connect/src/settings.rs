@@ -14,27 +14,30 @@ use crate::{Failure, Format, Style};
 
 /// Flags of every client verb. Each can come from the environment too: `SINEW_ENDPOINTS`, `ETCDCTL_ENDPOINTS`, ...
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Options of all client verbs (also SINEW_ENDPOINTS or ETCDCTL_ENDPOINTS and so on)")]
+#[command(
+    next_help_heading = "Client options (also read from the environment, e.g. SINEW_ENDPOINTS or ETCDCTL_ENDPOINTS)"
+)]
 pub struct Globals {
-    /// Where to reach the cluster; one is enough, more are tried in turn
+    /// Endpoints of the cluster, tried in order; one is enough [default: 127.0.0.1:2379]
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
     endpoints: Vec<String>,
-    /// Output format: simple, fields, json, table or protobuf
+    /// Output format: simple, fields, json, table or protobuf [default: simple]
     #[arg(long, short = 'w', global = true, value_name = "FORMAT")]
     write_out: Option<String>,
     /// Print keys and values in hexadecimal
     #[arg(long, global = true)]
     hex: bool,
-    /// How long to try to connect [default: 2s]
+    /// Timeout for connecting [default: 2s]
     #[arg(long, global = true, value_parser = go_duration, value_name = "DURATION")]
     dial_timeout: Option<Duration>,
-    /// How long to wait for the answer [default: 5s]
+    /// Timeout for each request [default: 5s]
     #[arg(long, global = true, value_parser = go_duration, value_name = "DURATION")]
     command_timeout: Option<Duration>,
-    /// Write only while KEY is the one created at revision TOKEN: for the holder of a lock
+    /// Fence writes with a lock: apply them only while KEY exists and has the create revision TOKEN
     #[arg(long, global = true, value_name = "KEY=TOKEN")]
     fence: Vec<OsString>,
-    /// Who must have a put, del, txn or lease revoke before it is answered: majority or all [default: majority]
+    /// Members that must have a put, del, txn or lease revoke before it is acknowledged: majority or all [default:
+    /// majority]
     #[arg(long, global = true, value_name = "WHO")]
     ack: Option<Ack>,
     #[command(flatten)]

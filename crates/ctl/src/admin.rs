@@ -15,14 +15,14 @@ use crate::streams::Streams;
 
 /// Arguments of `alarm`.
 #[derive(Debug, Args)]
-#[command(after_help = "An alarm NOSPACE goes up when a member has used up its --quota-backend-bytes: writes that
-need space are refused, deletes and compaction are not. It is cleared as soon as
-there is room again.
+#[command(after_help = "NOSPACE is raised when a member reaches its --quota-backend-bytes. Writes that need space
+are rejected; deletes and compaction still work. The alarm clears itself as soon as space
+is available.
 
-An alarm CORRUPT goes up when the leader finds that a member holds something else than
-the others (sinew serve --corrupt-check-time). Nothing is served until it is cleared:
-replace the member first (sinew member remove, then add), then disarm. If it names no
-member, members differ, and no majority tells which of them are wrong.
+CORRUPT is raised when the leader finds that the data of a member differs from that of the
+others (sinew serve --corrupt-check-time). No requests are served until the alarm is cleared.
+Replace the member first (sinew member remove, then add), then disarm the alarm. If the
+alarm names no member, the members differ and no majority shows which of them are wrong.
 
 Examples:
   sinew alarm list
@@ -34,7 +34,7 @@ pub struct AlarmArgs {
 
 #[derive(Debug, Subcommand)]
 enum AlarmCommand {
-    /// All alarms that are up
+    /// List the active alarms
     List,
     /// Clear all alarms
     Disarm,
@@ -42,20 +42,22 @@ enum AlarmCommand {
 
 /// Arguments of `defrag`.
 #[derive(Debug, Args)]
-#[command(after_help = "Not needed: room is given back all the time. This gives it back now, while reads and
-writes go on.")]
+#[command(after_help = "Disk space is reclaimed continuously, so this command is optional. It reclaims the space
+immediately and does not block reads or writes.")]
 pub struct DefragArgs {
-    /// Every endpoint the cluster knows, instead of those in --endpoints
+    /// Use all endpoints in the member list instead of --endpoints
     #[arg(long)]
     cluster: bool,
-    /// Of a member that does not run: there is nothing to do
+    /// Data directory of a stopped member; has no effect
     #[arg(long, value_name = "DIR", hide = true)]
     data_dir: Option<PathBuf>,
 }
 
 /// Arguments of `downgrade`.
 #[derive(Debug, Args)]
-#[command(after_help = "Here for scripts: this version can go back to no other one, and says so.")]
+#[command(
+    after_help = "Provided for compatibility with scripts. This version cannot be downgraded and reports an error."
+)]
 pub struct DowngradeArgs {
     #[command(subcommand)]
     verb: DowngradeCommand,
@@ -63,17 +65,17 @@ pub struct DowngradeArgs {
 
 #[derive(Debug, Subcommand)]
 enum DowngradeCommand {
-    /// Could the cluster go back to a version?
+    /// Check whether the cluster can be downgraded to a version
     Validate {
-        /// Major and minor number, like 3.6
+        /// Target version as MAJOR.MINOR, for example 3.6
         version: String,
     },
-    /// Begin to go back to a version
+    /// Start a downgrade
     Enable {
-        /// Major and minor number, like 3.6
+        /// Target version as MAJOR.MINOR, for example 3.6
         version: String,
     },
-    /// Stay where the cluster is
+    /// Cancel a downgrade
     Cancel,
 }
 
@@ -82,7 +84,7 @@ enum DowngradeCommand {
 #[command(after_help = "Example:
   sinew move-leader 8211f1d0f64f3269 --endpoints 127.0.0.1:2379,127.0.0.1:22379")]
 pub struct MoveLeaderArgs {
-    /// The member that is to lead, in hexadecimal
+    /// ID of the new leader, in hexadecimal
     member: String,
 }
 

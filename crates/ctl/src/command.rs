@@ -22,43 +22,43 @@ pub enum Command {
     Get(kv::GetArgs),
     /// Delete a key or a range of keys
     Del(kv::DelArgs),
-    /// Compare, then act: several operations as one, read from standard input
+    /// Run a transaction read from standard input
     Txn(txn::TxnArgs),
-    /// Do what txn does, and tell what it took: partitions, rounds, waits
+    /// Run a transaction and show its partitions, rounds and waits
     Explain(explain::ExplainArgs),
-    /// Show what happens to a key or a range of keys
+    /// Watch a key or a range of keys for changes
     Watch(watch::WatchArgs),
-    /// Forget the history below a revision
+    /// Discard the history before a revision
     Compaction(kv::CompactionArgs),
-    /// Make, keep and end leases
+    /// Grant, renew, inspect and revoke leases
     Lease(lease::LeaseArgs),
-    /// Hold a lock, or run a command while holding it
+    /// Acquire a lock, and optionally run a command while holding it
     Lock(lock::LockArgs),
-    /// Campaign in an election, or watch one
+    /// Campaign in a leader election, or observe one
     Elect(lock::ElectArgs),
-    /// Have any number of workers do a list of tasks, each counted once
+    /// Distribute tasks to workers and commit each result exactly once
     Job(job::JobArgs),
-    /// Look at single endpoints
+    /// Show the health, status or data hash of each endpoint
     Endpoint(endpoint::EndpointArgs),
-    /// Look at the members, and change them
+    /// List, add, remove, promote and update members
     Member(member::MemberArgs),
-    /// How the keys are spread
+    /// Show partitions and manage key placement rules
     Partition(partition::PartitionArgs),
-    /// Have users count, or not
+    /// Enable or disable authentication
     Auth(users::AuthArgs),
-    /// Look at users, and change them
+    /// Manage users
     User(users::UserArgs),
-    /// Look at roles, and change what they allow
+    /// Manage roles and their permissions
     Role(role::RoleArgs),
-    /// Look at alarms, and clear them
+    /// List or clear alarms
     Alarm(admin::AlarmArgs),
-    /// Give the room of deleted data back now
+    /// Reclaim the disk space of deleted data
     Defrag(admin::DefragArgs),
-    /// Save the state to a file, look at it, start a new cluster from it
+    /// Save, verify and restore snapshots
     Snapshot(snapshot::SnapshotArgs),
-    /// Go back to an older version
+    /// Downgrade the cluster to an older version (not supported)
     Downgrade(admin::DowngradeArgs),
-    /// Make another member lead
+    /// Transfer leadership to another member
     MoveLeader(admin::MoveLeaderArgs),
     /// Print the version of this program and of the API
     Version,

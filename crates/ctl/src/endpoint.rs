@@ -16,7 +16,7 @@ use crate::streams::Streams;
   sinew endpoint hashkv --cluster --rev 100
   sinew endpoint status -w table --endpoints 127.0.0.1:2379,127.0.0.1:22379")]
 pub struct EndpointArgs {
-    /// Ask every endpoint the cluster knows, instead of those in --endpoints
+    /// Use all endpoints in the member list instead of --endpoints
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
@@ -25,13 +25,13 @@ pub struct EndpointArgs {
 
 #[derive(Debug, Subcommand)]
 enum EndpointCommand {
-    /// Can a read go through a quorum from here?
+    /// Check that each endpoint can serve a linearizable read
     Health,
-    /// Version, size, role and progress of each member
+    /// Show the version, database size, role and log position of each member
     Status,
-    /// A fingerprint of each member's state; equal at equal revisions
+    /// Print a hash of each member's data; hashes at the same revision should be equal
     Hashkv {
-        /// At this revision; 0 is each member's latest
+        /// Revision to hash; 0 means each member's latest
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },

@@ -23,17 +23,20 @@ const LOOKS_MAX: usize = 25;
 
 /// Arguments of `explain`.
 #[derive(Debug, Args)]
-#[command(after_help = r#"Without an id it carries out a transaction, as `sinew txn` reads it, and tells what
-that took. The times of a partition count from the moment its leader heard of the
-transaction: until it had its locks, its revision, the partition's vote (in the log of
-a majority), and until its locks were free again.
+#[command(after_help = r#"Without ID, runs a transaction from standard input (in the format of `sinew txn`) and shows
+how long each step took. The times of a partition are measured from the moment its leader
+received the transaction:
+  locks      the locks were acquired
+  revision   the revision was assigned
+  vote       the partition's vote was in the log of a majority
+  free       the locks were released
 
 Examples:
   printf '\nput users/1 ann\nput orders/1 shoes\n\n\n' | sinew explain
   sinew txn list
   sinew explain 5e8188af9ae9c26e-7a1"#)]
 pub struct ExplainArgs {
-    /// One that `sinew txn list` names, or that was over in the last seconds
+    /// ID of a transaction that is open (see `sinew txn list`) or finished in the last few seconds
     id: Option<String>,
 }
 

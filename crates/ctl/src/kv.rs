@@ -22,7 +22,7 @@ const FROM_KEY: &[u8] = b"\0";
 #[derive(Debug, Args)]
 #[command(
     override_usage = "sinew put [OPTIONS] <KEY> [VALUE]",
-    after_help = "Without VALUE the value is read from standard input. Write -- before a value that
+    after_help = "Without VALUE, the value is read from standard input. Write -- before a value that
 starts with '-'.
 
 Examples:
@@ -31,30 +31,30 @@ Examples:
   sinew put --prev-kv color red
   sinew put temperature -- -5
 
-Bring back an old value, without the lease that it had (see also: sinew get --history):
+Restore an old value, without its lease (see also: sinew get --history):
   sinew put color --from-revision 42
-  sinew put color --snapshot backup.snap   the value that it had when the snapshot was taken"
+  sinew put color --snapshot backup.snap   the value stored in the snapshot"
 )]
 pub struct PutArgs {
-    /// The key, and the value unless it comes from standard input
+    /// Key and value; without VALUE, the value is read from standard input
     #[arg(value_name = "KEY [VALUE]")]
     words: Vec<OsString>,
-    /// Lease to attach the key to, in hexadecimal
+    /// Attach the key to this lease (ID in hexadecimal)
     #[arg(long, value_name = "ID", default_value = "0", hide_default_value = true)]
     lease: String,
-    /// Print the pair as it was before
+    /// Print the previous key-value pair
     #[arg(long)]
     prev_kv: bool,
-    /// Keep the present value
+    /// Keep the current value
     #[arg(long)]
     ignore_value: bool,
-    /// Keep the present lease
+    /// Keep the current lease
     #[arg(long)]
     ignore_lease: bool,
     /// Write the value that the key had at this revision
     #[arg(long, value_name = "REV", value_parser = clap::value_parser!(i64).range(1..))]
     pub(crate) from_revision: Option<i64>,
-    /// Take the old value out of this snapshot
+    /// Write the value that the key has in this snapshot file
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot: Option<PathBuf>,
 }
@@ -134,65 +134,65 @@ impl PutArgs {
     after_help = "Examples:
   sinew get color
   sinew get --prefix users/ --keys-only
-  sinew get a m                            every key from a up to, not including, m
-  sinew get --prefix \"\" --limit 10         the first ten keys of all
-  sinew get color --rev 42                 as it was at revision 42
+  sinew get a m                             all keys from a up to, but not including, m
+  sinew get --prefix \"\" --limit 10          the first ten keys
+  sinew get color --rev 42                  the value at revision 42
   sinew get color -w json
-  sinew get color --consistency bounded=1s  at most a second old, mostly without asking the leader
-  sinew get color --history --limit 5      its last five values, deleted ones too
-  sinew get color --snapshot backup.snap   as it was when the snapshot was taken"
+  sinew get color --consistency bounded=1s  at most one second stale; usually does not contact the leader
+  sinew get color --history --limit 5       the last five values, including deleted ones
+  sinew get color --snapshot backup.snap    the value stored in the snapshot"
 )]
 pub struct GetArgs {
-    /// The key, and the end of the range if it is one
+    /// Key, and optionally the exclusive end of a range
     #[arg(value_name = "KEY [RANGE_END]")]
     words: Vec<OsString>,
-    /// Every key that starts with KEY
+    /// Get all keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// Every key from KEY on
+    /// Get all keys greater than or equal to KEY
     #[arg(long)]
     from_key: bool,
-    /// Read at this revision instead of now
+    /// Read at this revision instead of the latest
     #[arg(long, default_value_t = 0, hide_default_value = true, allow_hyphen_values = true)]
     rev: i64,
     /// Return at most this many keys
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     limit: i64,
-    /// ASCEND or DESCEND
+    /// Sort order: ASCEND or DESCEND
     #[arg(long, default_value = "", hide_default_value = true)]
     order: String,
-    /// CREATE, KEY, MODIFY, VALUE or VERSION
+    /// Sort field: CREATE, KEY, MODIFY, VALUE or VERSION
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TARGET")]
     sort_by: String,
-    /// Leave values out
+    /// Return only the keys
     #[arg(long)]
     keys_only: bool,
-    /// Only count (with -w fields)
+    /// Return only the number of keys (requires -w fields)
     #[arg(long)]
     count_only: bool,
-    /// Leave keys out (with -w simple)
+    /// Print only the values (requires -w simple)
     #[arg(long)]
     print_value_only: bool,
-    /// l: linearizable; s: serializable, from the asked member's own state, possibly old; or a level: strong,
-    /// bounded=AGE, session=REV, snapshot (with --rev), eventual
+    /// Consistency of the read: l (linearizable), s (serializable: served locally, may be stale), or one of the levels
+    /// strong, bounded=AGE, session=REV, snapshot (with --rev) and eventual
     #[arg(long, default_value = "l", value_name = "LEVEL")]
     consistency: String,
-    /// Leave out keys last written before this revision
+    /// Omit keys last modified before this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REV")]
     min_mod_rev: i64,
-    /// Leave out keys last written after this revision
+    /// Omit keys last modified after this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REV")]
     max_mod_rev: i64,
-    /// Leave out keys created before this revision
+    /// Omit keys created before this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REV")]
     min_create_rev: i64,
-    /// Leave out keys created after this revision
+    /// Omit keys created after this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REV")]
     max_create_rev: i64,
-    /// List all versions of KEY that are left, newest first; `sinew put --from-revision` brings one back
+    /// List the retained versions of KEY, newest first; restore one with `sinew put --from-revision`
     #[arg(long)]
     pub(crate) history: bool,
-    /// Read this snapshot instead of the cluster
+    /// Read from this snapshot file instead of the cluster
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot: Option<PathBuf>,
 }
@@ -307,30 +307,30 @@ impl GetArgs {
 #[derive(Debug, Args)]
 #[command(
     override_usage = "sinew del [OPTIONS] <KEY> [RANGE_END]",
-    after_help = "Prints how many keys are gone.
+    after_help = "Prints the number of deleted keys.
 
 Examples:
   sinew del color
   sinew del --prefix users/ --prev-kv
-  sinew del --range a m                    every key from a up to, not including, m"
+  sinew del --range a m                    all keys from a up to, but not including, m"
 )]
 pub struct DelArgs {
-    /// The key, and the end of the range if it is one
+    /// Key, and optionally the exclusive end of a range
     #[arg(value_name = "KEY [RANGE_END]")]
     words: Vec<OsString>,
-    /// Every key that starts with KEY
+    /// Delete all keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// Every key from KEY on
+    /// Delete all keys greater than or equal to KEY
     #[arg(long)]
     from_key: bool,
-    /// Print the deleted pairs
+    /// Print the deleted key-value pairs
     #[arg(long)]
     prev_kv: bool,
-    /// A range is meant: do not wait two seconds before deleting it
+    /// Delete a range without the two-second safety delay
     #[arg(long)]
     range: bool,
-    /// Delete a large range in parts, each at a revision of its own
+    /// Delete a large range in batches, each at its own revision
     #[arg(long)]
     pub(crate) in_parts: bool,
 }
@@ -376,12 +376,12 @@ impl DelArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sinew compaction 1000                    revisions below 1000 can no longer be read
-  sinew compaction 1000 --physical         the same, and wait until the space is free")]
+  sinew compaction 1000 --physical         also wait until the disk space is reclaimed")]
 pub struct CompactionArgs {
-    /// Oldest revision that stays readable
+    /// Oldest revision to keep
     #[arg(value_name = "REVISION", required = true, allow_hyphen_values = true)]
     revision: i64,
-    /// Wait until the space is free
+    /// Wait until the disk space is reclaimed
     #[arg(long)]
     physical: bool,
 }

@@ -17,11 +17,11 @@ use crate::streams::Streams;
 /// Arguments of `lease`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  sinew lease grant 60                     prints the id of a lease that lives 60 seconds
+  sinew lease grant 60                     create a lease with a TTL of 60 seconds and print its ID
   sinew put --lease=ID service/a 10.0.0.1
-  sinew lease keep-alive ID                renews it until stopped
+  sinew lease keep-alive ID                renew the lease until interrupted
   sinew lease timetolive --keys ID
-  sinew lease revoke ID                    ends it and deletes its keys")]
+  sinew lease revoke ID                    revoke the lease and delete its keys")]
 pub struct LeaseArgs {
     #[command(subcommand)]
     verb: LeaseCommand,
@@ -29,32 +29,32 @@ pub struct LeaseArgs {
 
 #[derive(Debug, Subcommand)]
 enum LeaseCommand {
-    /// Make a lease that lives so many seconds without a renewal
+    /// Create a lease that expires unless it is renewed
     Grant {
-        /// Seconds
+        /// Time to live, in seconds
         #[arg(allow_hyphen_values = true)]
         ttl: String,
     },
-    /// End a lease: its keys are deleted, at one revision
+    /// Revoke a lease and delete its keys atomically
     Revoke {
-        /// The lease, in hexadecimal
+        /// Lease ID, in hexadecimal
         id: String,
     },
-    /// How long a lease still lives, and which keys hang on it
+    /// Show the remaining time to live of a lease
     Timetolive {
-        /// The lease, in hexadecimal
+        /// Lease ID, in hexadecimal
         id: String,
-        /// Also print the keys
+        /// Also print the attached keys
         #[arg(long)]
         keys: bool,
     },
-    /// All leases, as the asked member knows them
+    /// List all leases known to the contacted member
     List,
-    /// Renew a lease until stopped
+    /// Renew a lease until interrupted
     KeepAlive {
-        /// The lease, in hexadecimal
+        /// Lease ID, in hexadecimal
         id: String,
-        /// Renew it once
+        /// Renew the lease once and exit
         #[arg(long)]
         once: bool,
     },

@@ -24,23 +24,25 @@ use crate::streams::Streams;
 #[derive(Debug, Args)]
 #[command(
     override_usage = "sinew lock [OPTIONS] <NAME> [COMMAND [ARGUMENT]...]",
-    after_help = "Without a command, prints the key that stands for the lock and holds it until
-stopped. With one, runs it while holding the lock and ends with its exit code.
-The command finds ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment, and
-SINEW_FENCE: the writes of every `sinew` it calls are done only as long as the
-lock is held.
+    after_help = "Without COMMAND, prints the key of the lock and holds the lock until interrupted.
+With COMMAND, runs it while holding the lock and exits with its exit code.
+
+Environment of the command:
+  ETCD_LOCK_KEY  the key of the lock
+  ETCD_LOCK_REV  the revision at which the lock was acquired
+  SINEW_FENCE    makes writes by `sinew` commands apply only while the lock is held
 
 Examples:
   sinew lock nightly ./backup.sh
   sinew lock nightly -- sh -c 'sinew put backup/last \"$(date)\"'"
 )]
 pub struct LockArgs {
-    /// The lock
+    /// Name of the lock
     name: OsString,
-    /// A command to run; what follows its first word is its own, flags too
+    /// Command to run; all following arguments, including flags, are passed to it
     #[arg(trailing_var_arg = true)]
     command: Vec<OsString>,
-    /// Seconds after which others get the lock if this program dies
+    /// Seconds until the lock is released if this process dies
     #[arg(long, default_value_t = 10)]
     ttl: i64,
 }
@@ -49,17 +51,18 @@ pub struct LockArgs {
 #[derive(Debug, Args)]
 #[command(
     override_usage = "sinew elect [OPTIONS] <NAME> [VALUE]",
-    after_help = "Campaigns with VALUE, and leads until stopped. With -l watches who leads instead.
+    after_help = "Campaigns with VALUE and, once elected, remains the leader until interrupted.
+With -l, prints each leader instead.
 
 Examples:
   sinew elect scheduler \"$(hostname)\"
   sinew elect -l scheduler"
 )]
 pub struct ElectArgs {
-    /// The election, and what the leader is to be known by
+    /// Name of the election, and the value to publish as its leader
     #[arg(value_name = "NAME [VALUE]")]
     words: Vec<OsString>,
-    /// Watch who leads
+    /// Observe the election instead of campaigning
     #[arg(long, short = 'l')]
     listen: bool,
 }

@@ -11,12 +11,12 @@ use crate::streams::Streams;
 
 /// Arguments of `member`.
 #[derive(Debug, Args)]
-#[command(after_help = "Replace a dead member in two commands, then start the new one:
+#[command(after_help = "To replace a failed member, remove it, add the new one, and start it:
   sinew member remove 8211f1d0f64f3269
   sinew member add four --peer-urls=http://10.0.0.4:2380
   sinew serve --name four --initial-cluster-state existing --initial-cluster ...
-The second prints what the third needs. A new member gets the data first and votes as
-soon as it has it; with --learner it does not vote until it is promoted.")]
+`member add` prints the settings for `sinew serve`. A new member becomes a voter as soon as
+it has received the data. With --learner, it does not vote until it is promoted.")]
 pub struct MemberArgs {
     #[command(subcommand)]
     verb: MemberCommand,
@@ -24,38 +24,38 @@ pub struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 enum MemberCommand {
-    /// Id, status, name, peer URLs, client URLs and whether it is a learner, for every member
+    /// List the members: ID, status, name, peer URLs, client URLs, is learner
     List {
-        /// l: linearizable; s: serializable, from the asked member's own state, possibly old
+        /// Consistency of the read: l (linearizable) or s (serializable: served locally, may be stale)
         #[arg(long, default_value = "l")]
         consistency: String,
     },
-    /// Take a new member in
+    /// Add a member to the cluster
     Add {
-        /// Its name
+        /// Name of the new member
         name: String,
-        /// Where the others reach it
+        /// URLs at which the other members reach it
         #[arg(long, value_name = "URL,...", required = true)]
         peer_urls: String,
-        /// Do not let it vote until it is promoted
+        /// Add it as a learner, which does not vote until it is promoted
         #[arg(long)]
         learner: bool,
     },
-    /// Let a learner vote
+    /// Promote a learner to a voting member
     Promote {
-        /// The member, in hexadecimal
+        /// Member ID, in hexadecimal
         id: String,
     },
-    /// Remove a member for good
+    /// Remove a member permanently
     Remove {
-        /// The member, in hexadecimal
+        /// Member ID, in hexadecimal
         id: String,
     },
-    /// Say where a member is to be reached from now on
+    /// Change the peer URLs of a member
     Update {
-        /// The member, in hexadecimal
+        /// Member ID, in hexadecimal
         id: String,
-        /// Where the others reach it
+        /// URLs at which the other members reach it
         #[arg(long, value_name = "URL,...", required = true)]
         peer_urls: String,
     },

@@ -13,9 +13,10 @@ use crate::streams::Streams;
 
 /// Arguments of `partition`.
 #[derive(Debug, Args)]
-#[command(after_help = "A key belongs to the directory of its first part: users/ for users/7. All keys of a directory
-lie in one partition, and are written together at least cost. A rule says otherwise for a
-prefix: --partition-rule of `sinew serve` for a new cluster, `rule add` for a running one.
+#[command(after_help = "By default, the first segment of a key is its directory: users/ for users/7. All keys of a
+directory are stored in one partition, so writing them together is cheapest. A rule changes
+this for a prefix: use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
+running one.
 
 Examples:
   sinew partition list
@@ -28,27 +29,27 @@ pub struct PartitionArgs {
 
 #[derive(Debug, Subcommand)]
 enum PartitionCommand {
-    /// All partitions: who leads them, what they hold, and which replicas are missing
+    /// List the partitions with their leader, key count, revision and missing replicas
     List,
-    /// Where keys lie, and which rule says so; they need not exist
+    /// Show the partition of each key and the rule that places it there
     Show {
-        /// The keys
+        /// Keys to locate; they need not exist
         #[arg(required = true)]
         keys: Vec<OsString>,
     },
-    /// Rules for what lies together
+    /// Manage the rules that determine which keys are stored together
     #[command(subcommand)]
     Rule(RuleCommand),
 }
 
 #[derive(Debug, Subcommand)]
 enum RuleCommand {
-    /// Add one for a prefix that holds no key yet: PREFIX=PARTS or PREFIX=keys
+    /// Add a rule for a prefix that has no keys yet
     Add {
-        /// The rule
+        /// PREFIX=PARTS groups keys by PARTS segments; PREFIX=keys places each key separately
         rule: String,
     },
-    /// Those that are in force, the longest prefix first; without any, keys with the same first part lie together
+    /// List the rules, longest prefix first; without rules, keys are grouped by their first segment
     List,
 }
 

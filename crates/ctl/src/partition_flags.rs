@@ -10,16 +10,15 @@ use txn::CommitProtocol;
 /// Flags of a member, or of a demonstration.
 #[derive(Debug, Clone, Args, Default)]
 pub struct PartitionFlags {
-    /// Spread the keys over this many partitions: 1, 2, 4, ... 256, for all members alike; fixed when the cluster is
-    /// created [default: 1, or what the cluster has]
+    /// Number of partitions: 1, 2, 4, ... 256. Must be the same on all members and is fixed when the cluster is created
+    /// [default: 1, or the cluster's existing number]
     #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
     partitions: Option<PartitionCount>,
-    /// What belongs together below a prefix: so many parts of a key, as in /registry/=2, or each key by itself, as in
-    /// users/=keys; an empty prefix is for all keys [default: the first part]
+    /// Which keys under a prefix are stored together: /registry/=2 groups keys by two segments, users/=keys places each
+    /// key separately. An empty prefix matches all keys [default: group by the first segment]
     #[arg(long, value_name = "PREFIX=PARTS", value_delimiter = ',', help_heading = "Cluster")]
     partition_rule: Vec<Rule>,
-    /// How transactions over several partitions are decided: parallel, two-phase or three-phase; a request may choose
-    /// its own
+    /// Commit protocol for cross-partition transactions: parallel, two-phase or three-phase; a request can override it
     #[arg(long, value_name = "NAME", default_value_t, help_heading = "Cluster")]
     pub commit_protocol: CommitProtocol,
 }

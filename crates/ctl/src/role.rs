@@ -31,15 +31,15 @@ pub struct RoleArgs {
 /// Which keys a permission is for.
 #[derive(Debug, Args)]
 struct Keys {
-    /// The key, or the first one
+    /// Key, or the start of a range
     #[arg(id = "first_key", value_name = "KEY")]
     key: OsString,
-    /// The end of the range, not in it
+    /// Exclusive end of the range
     range_end: Option<OsString>,
-    /// All keys that begin with KEY
+    /// Apply to all keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// All keys from KEY on
+    /// Apply to all keys greater than or equal to KEY
     #[arg(long)]
     from_key: bool,
 }
@@ -48,33 +48,33 @@ struct Keys {
 enum RoleCommand {
     /// Add a role
     Add {
-        /// Its name
+        /// Name of the role
         name: String,
     },
-    /// Delete a role; its users lose it
+    /// Delete a role and revoke it from all users
     Delete {
-        /// Its name
+        /// Name of the role
         name: String,
     },
-    /// Show what a role allows
+    /// Show the permissions of a role
     Get {
-        /// Its name
+        /// Name of the role
         name: String,
     },
     /// List all roles
     List,
-    /// Allow something to a role
+    /// Grant a role permission to access a key or a range of keys
     GrantPermission {
-        /// The role
+        /// Name of the role
         role: String,
         /// read, write or readwrite
         permission: String,
         #[command(flatten)]
         keys: Keys,
     },
-    /// Take a permission from a role: for the same keys as it was granted
+    /// Revoke a permission from a role; specify the same keys as when it was granted
     RevokePermission {
-        /// The role
+        /// Name of the role
         role: String,
         #[command(flatten)]
         keys: Keys,

@@ -19,13 +19,13 @@ use crate::streams::Streams;
 /// What a restored cluster's revision is ahead of the snapshot's, if nothing else is said: etcd's advice.
 const BUMP_REVISION: i64 = 1_000_000_000;
 
-const SAVE_HELP: &str = "Of several --endpoints, a member that has everything is taken, and not the leader if
-there is another; if one fails, the next is asked. A member that is behind or has no leader
-is taken only if it is named alone.
+const SAVE_HELP: &str = "With several --endpoints, the snapshot is taken from an up-to-date member, preferably not the
+leader. If that member fails, the next one is tried. A member that lags or has no leader is
+used only if it is the only endpoint.
 
-With --every, the program goes on until SIGTERM or SIGINT, also after failures, and ends
-with exit code 1 if the last attempt had failed. Files are named by time and revision.
-After a restart it goes on with those that are there, and it removes no others.
+With --every, the command runs until SIGTERM or SIGINT and continues after failures. Its exit
+code is 1 if the last attempt failed. Files are named by time and revision. After a restart, it
+continues with the existing snapshots in the directory. It never removes other files.
 
 Examples:
   sinew snapshot save backup.snap --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
@@ -33,19 +33,22 @@ Examples:
 
 /// Arguments of `snapshot`.
 #[derive(Debug, Args)]
-#[command(after_help = "The file holds the state of a member, with checksums. To bring back single keys out of it:
+#[command(after_help = "A snapshot file contains the state of a member, with checksums.
+
+To recover individual keys:
   sinew get color --history --snapshot backup.snap
   sinew put color --snapshot backup.snap
 
-To bring back everything, every member of a new cluster is restored from the same file with
-the same --initial-cluster, then started as usual:
+To recover everything, restore each member of a new cluster from the same file with the same
+--initial-cluster, then start the members as usual:
   sinew snapshot save backup.snap
   sinew snapshot status backup.snap -w table
   sinew snapshot restore backup.snap --name one --data-dir /var/lib/sinew \\
-    --initial-cluster one=http://10.0.0.1:2380 --initial-advertise-peer-urls http://10.0.0.1:2380
-A restored cluster is a new one, at a higher revision: what clients remember of the old
-one is compacted there. It has the partitions and rules of the old one, unless --partitions
-or --partition-rule say otherwise.")]
+      --initial-cluster one=http://10.0.0.1:2380 --initial-advertise-peer-urls http://10.0.0.1:2380
+
+The restored cluster is a new cluster with a higher revision, so revisions that clients remember
+from the old one are reported as compacted. It keeps the partitions and rules of the old cluster
+unless --partitions or --partition-rule is given.")]
 pub struct SnapshotArgs {
     #[command(subcommand)]
     verb: SnapshotCommand,
@@ -53,51 +56,52 @@ pub struct SnapshotArgs {
 
 #[derive(Debug, Subcommand)]
 enum SnapshotCommand {
-    /// Save the state of the cluster, once or regularly
+    /// Save a snapshot of the cluster, once or periodically
     #[command(after_help = SAVE_HELP)]
     Save {
-        /// The file to make; with --every, the directory for the files
+        /// Output file; with --every, the output directory
         file: PathBuf,
         #[command(flatten)]
         series: SeriesArgs,
     },
-    /// Verify a file, and say what it holds
+    /// Verify a snapshot file and show its hash, revision, key count and size
     Status {
-        /// The file
+        /// Snapshot file
         file: PathBuf,
     },
-    /// Make the data directory of a member of a new cluster
+    /// Create the data directory of a new cluster's member from a snapshot
     Restore(RestoreArgs),
 }
 
 #[derive(Debug, Args)]
 struct RestoreArgs {
-    /// The file
+    /// Snapshot file
     file: PathBuf,
     /// Name of the member
     #[arg(long, default_value = "default")]
     name: String,
-    /// The directory to make [default: ./NAME.sinew]
+    /// Data directory to create [default: ./NAME.sinew]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Where the log goes, if not into the data directory
+    /// Directory for the write-ahead log, if not the data directory
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<String>,
-    /// The members of the new cluster [default: this one alone]
+    /// Members of the new cluster [default: only this member]
     #[arg(long, value_name = "NAME=URL,...")]
     initial_cluster: Option<String>,
-    /// Keeps clusters with equal members apart
+    /// Token that distinguishes clusters with the same members
     #[arg(long, value_name = "TEXT")]
     initial_cluster_token: Option<String>,
-    /// Where the other members reach this one
+    /// URLs at which the other members reach this one
     #[arg(long, value_name = "URL,...")]
     initial_advertise_peer_urls: Option<String>,
     #[command(flatten)]
     partitions: PartitionFlags,
-    /// By how much the revision grows, at least one; more than the old cluster can have written since
+    /// Amount to add to the revision (at least 1 is added); must exceed the number of revisions that the old cluster
+    /// may have written since the snapshot
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
-    /// What clients remember of the old cluster is compacted: always so, with this or without
+    /// Mark the revisions of the old cluster as compacted (always done, even without this flag)
     #[arg(long)]
     mark_compacted: bool,
     // What etcdctl's takes and nothing here needs.
@@ -110,10 +114,10 @@ struct RestoreArgs {
 /// How to go on after the first snapshot.
 #[derive(Debug, Clone, Args)]
 struct SeriesArgs {
-    /// Go on for ever: save into the directory FILE, with so much time between two snapshots
+    /// Save a snapshot into the directory FILE at this interval, until stopped
     #[arg(long, value_name = "DURATION", value_parser = go_duration, requires = "keep")]
     every: Option<Duration>,
-    /// How many snapshots stay; the oldest goes when a newer one has been verified
+    /// Number of snapshots to retain; the oldest is removed after a newer one is verified
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), requires = "every")]
     keep: Option<u32>,
 }

@@ -24,21 +24,21 @@ const NAME_COLUMNS: usize = 56;
 /// Arguments of `top`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Rates are those of the last ten seconds. A prefix is the first two parts of a key, up to a
-slash. What is stored is estimated from some thousand keys, once a minute.
+Rates cover the last ten seconds. A prefix is the first two slash-separated segments of a key.
+Stored sizes are estimated once a minute from a sample of a few thousand keys.
 
 Examples:
   sinew top
   sinew top --once --limit 20
   sinew top -w json | jq '.prefixes[0]'")]
 pub struct TopArgs {
-    /// Print once and exit, as without a terminal
+    /// Print once and exit (the default if the output is not a terminal)
     #[arg(long)]
     once: bool,
-    /// How many prefixes, by each of their figures, keys and clients
+    /// Number of prefixes (per metric), keys and clients to show
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     limit: u32,
-    /// Time between two looks
+    /// Refresh interval
     #[arg(long, value_name = "DURATION", value_parser = go_duration, default_value = "2s")]
     interval: Duration,
 }

@@ -14,10 +14,10 @@ use crate::streams::Streams;
 
 /// Arguments of `auth`.
 #[derive(Debug, Args)]
-#[command(after_help = "Before users count there must be one who may change them:
+#[command(after_help = "Create the root user before you enable authentication:
   sinew user add root
   sinew auth enable
-From then on every verb needs --user, or SINEW_USER and SINEW_PASSWORD.")]
+Every client command then requires --user, or SINEW_USER and SINEW_PASSWORD.")]
 pub struct AuthArgs {
     #[command(subcommand)]
     verb: AuthCommand,
@@ -25,18 +25,18 @@ pub struct AuthArgs {
 
 #[derive(Debug, Subcommand)]
 enum AuthCommand {
-    /// From now on everybody must say who he is
+    /// Enable authentication
     Enable,
-    /// From now on nobody is asked
+    /// Disable authentication
     Disable,
-    /// Do users count?
+    /// Show whether authentication is enabled
     Status,
 }
 
 /// Arguments of `user`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  sinew user add alice                  asks for the password
+  sinew user add alice                  prompts for the password
   sinew user add alice:secret
   sinew user grant-role alice readers
   sinew user get alice --detail")]
@@ -49,57 +49,57 @@ pub struct UserArgs {
 enum UserCommand {
     /// Add a user
     Add {
-        /// Its name, or name:password
+        /// NAME or NAME:PASSWORD of the new user
         name: String,
-        /// Ask for the password on the terminal; false reads it from standard input
+        /// Prompt for the password; if false, read it from standard input
         #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
             value_parser = go_bool)]
         interactive: bool,
-        /// The password
+        /// Password of the new user
         #[arg(long, value_name = "PASSWORD")]
         new_user_password: Option<String>,
-        /// Let the user in by certificate only
+        /// Create a user without a password, who can authenticate only by certificate
         #[arg(long)]
         no_password: bool,
     },
     /// Delete a user
     Delete {
-        /// Its name
+        /// Name of the user
         name: String,
     },
     /// Show the roles of a user
     Get {
-        /// Its name
+        /// Name of the user
         name: String,
-        /// Show what the roles allow
+        /// Also show the permissions of each role
         #[arg(long)]
         detail: bool,
     },
     /// List all users
     List,
-    /// Change a password
+    /// Change the password of a user
     Passwd {
-        /// Whose
+        /// Name of the user
         name: String,
-        /// Ask for the password on the terminal; false reads it from standard input
+        /// Prompt for the password; if false, read it from standard input
         #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
             value_parser = go_bool)]
         interactive: bool,
     },
-    /// Give a role to a user
+    /// Grant a role to a user
     GrantRole {
-        /// The user
+        /// Name of the user
         #[arg(id = "whose", value_name = "USER")]
         user: String,
-        /// The role
+        /// Name of the role
         role: String,
     },
-    /// Take a role from a user
+    /// Revoke a role from a user
     RevokeRole {
-        /// The user
+        /// Name of the user
         #[arg(id = "whose", value_name = "USER")]
         user: String,
-        /// The role
+        /// Name of the role
         role: String,
     },
 }

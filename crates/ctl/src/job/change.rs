@@ -11,16 +11,16 @@ use crate::streams::Streams;
 /// Arguments that only name a job.
 #[derive(Debug, Args)]
 pub(crate) struct NameArgs {
-    /// The job
+    /// Name of the job
     job: String,
 }
 
 /// Arguments of `job retry`.
 #[derive(Debug, Args)]
 pub(crate) struct RetryArgs {
-    /// The job
+    /// Name of the job
     job: String,
-    /// Cancelled tasks as well
+    /// Also retry cancelled tasks
     #[arg(long)]
     cancelled: bool,
 }
@@ -28,12 +28,12 @@ pub(crate) struct RetryArgs {
 /// Arguments of `job cancel`.
 #[derive(Debug, Args)]
 pub(crate) struct CancelArgs {
-    /// The job
+    /// Name of the job
     job: String,
-    /// Wait for the tasks that run, instead of stopping them
+    /// Wait for running tasks instead of stopping them
     #[arg(long)]
     let_finish: bool,
-    /// Why, for those who ask later
+    /// Reason to record, shown by `sinew job status`
     #[arg(long, default_value = "somebody wanted it", value_name = "TEXT")]
     reason: String,
 }

@@ -25,10 +25,10 @@ const PAGE: i64 = 10_000;
 #[derive(Debug, Args)]
 #[group(id = "source", required = false, multiple = false)]
 pub(super) struct SourceArgs {
-    /// One task a line, in JSON; `-` for standard input
+    /// Read tasks from this file, one JSON value per line; `-` for standard input
     #[arg(long, short = 'f', value_name = "FILE")]
     pub(super) file: Option<PathBuf>,
-    /// A task for each key that begins like this
+    /// Create one task for each key with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub(super) from_keys: Option<String>,
 }
@@ -36,37 +36,37 @@ pub(super) struct SourceArgs {
 /// The rules of a job.
 #[derive(Debug, Args)]
 pub(super) struct RulesArgs {
-    /// Runs of a task before it counts as failed; 1 if a double effect is worse than none
+    /// Maximum number of attempts per task; use 1 if running a task twice is worse than not running it
     #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     tries: u32,
-    /// Before the first repetition; each next pause is twice as long, up to 5 minutes
+    /// Delay before the first retry; doubles with each retry, up to 5 minutes
     #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = go_duration)]
     pause: Duration,
-    /// Longest run of a task
+    /// Time limit for one attempt
     #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = go_duration)]
     timeout: Duration,
     /// Cancel the job after this time
     #[arg(long, value_name = "DURATION", value_parser = go_duration)]
     deadline: Option<Duration>,
-    /// Tasks of the job that run at a time
+    /// Maximum number of tasks that run concurrently
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: Option<u32>,
-    /// Tasks with the same "key" that run at a time
+    /// Maximum number of concurrent tasks with the same "key"
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     key_limit: u32,
-    /// What the job gets of workers that work for several jobs: 20 is twice as much as 10
+    /// Weight of the job on workers that serve several jobs: 20 gets twice as much as 10
     #[arg(long, default_value_t = 10, value_name = "SHARE", value_parser = clap::value_parser!(u32).range(1..=100))]
     share: u32,
-    /// How long the job stays after its end
+    /// How long to retain the job after it ends
     #[arg(long, default_value = "168h", value_name = "DURATION", value_parser = go_duration)]
     keep: Duration,
-    /// Begin when these jobs have ended and all their tasks are committed
+    /// Start after these jobs have ended with all their tasks committed
     #[arg(long, value_name = "JOB,...", value_delimiter = ',', conflicts_with = "after_any")]
     after: Vec<String>,
-    /// Begin when these jobs have ended, in any way
+    /// Start after these jobs have ended, whatever their outcome
     #[arg(long, value_name = "JOB,...", value_delimiter = ',')]
     after_any: Vec<String>,
-    /// Largest payload of a task
+    /// Maximum size of a task's payload
     #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     task_bytes: u32,
 }

@@ -50,29 +50,29 @@ impl JobArgs {
 
 #[derive(Debug, Subcommand)]
 enum JobCommand {
-    /// Make a job out of a list of tasks
+    /// Create a job from a list of tasks
     Submit(Box<submit::SubmitArgs>),
-    /// Run a command for task after task
+    /// Start a worker that runs a command for each task
     Work(Box<work::WorkArgs>),
-    /// How far is a job? Exit code 1 if it has ended and a task failed or was cancelled
+    /// Show the progress of a job; exit code 1 if it ended with failed or cancelled tasks
     Status(status::StatusArgs),
-    /// All jobs
+    /// List all jobs
     List,
-    /// What the tasks of a job said, or why they failed
+    /// Print the results of a job's tasks, or their errors
     Result(result::ResultArgs),
-    /// Make failed tasks ready again
+    /// Retry the failed tasks of a job
     Retry(change::RetryArgs),
-    /// End a job before its tasks are done
+    /// Cancel a job
     Cancel(change::CancelArgs),
-    /// Hand out no more tasks for a while; running ones go on
+    /// Pause a job: running tasks continue, but no new ones start
     Pause(change::NameArgs),
-    /// Go on after a pause
+    /// Resume a paused job
     Resume(change::NameArgs),
-    /// Delete a job that has ended, with its results
+    /// Delete a finished job and its results
     Remove(change::NameArgs),
-    /// Is every task accounted for exactly once?
+    /// Check that every task is accounted for exactly once
     Verify(verify::VerifyArgs),
-    /// Have a job begin by itself at planned times
+    /// Create, list or remove schedules that start jobs automatically
     Schedule(Box<schedule::ScheduleArgs>),
 }
 

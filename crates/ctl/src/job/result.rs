@@ -19,12 +19,12 @@ const PAGE: usize = 200;
 
 /// Arguments of `job result`.
 #[derive(Debug, Args)]
-#[command(after_help = "Prints the results one after another, in the order of the tasks. With -w json, a line for
-each: its task, its token, and its result as text.")]
+#[command(after_help = "Prints the results in task order. With -w json, prints one line per task with its number,
+its token and its result as text.")]
 pub(crate) struct ResultArgs {
-    /// The job
+    /// Name of the job
     job: String,
-    /// The tasks that failed, with the reason, instead
+    /// Print the failed tasks and their errors instead
     #[arg(long)]
     failed: bool,
 }

@@ -20,7 +20,7 @@ const SHOWN: usize = 5;
 
 /// Arguments of `job schedule`.
 #[derive(Debug, Args)]
-#[command(after_help = "Without a name: lists the schedules. The server fires them, each planned time at most once.
+#[command(after_help = "Without NAME, lists the schedules. The server starts at most one job for each scheduled time.
 
 Examples:
   sinew job schedule nightly --cron '30 2 * * *' --zone Europe/Berlin -f tasks.jsonl
@@ -32,21 +32,21 @@ Examples:
     "share", "keep", "after", "after_any", "task_bytes",
 ])))]
 pub(crate) struct ScheduleArgs {
-    /// What it is to be called; its jobs are called NAME-TIME
+    /// Name of the schedule; its jobs are named NAME-TIME
     name: Option<String>,
-    /// Minute, hour, day, month and weekday, or @hourly, @daily, @weekly, @monthly
-    #[arg(long, value_name = "PLAN", requires = "name", requires = "source")]
+    /// Cron expression (minute, hour, day, month, weekday), or @hourly, @daily, @weekly or @monthly
+    #[arg(long, value_name = "EXPRESSION", requires = "name", requires = "source")]
     cron: Option<String>,
-    /// The time zone of the plan
+    /// Time zone of the cron expression
     #[arg(long, default_value = "UTC")]
     zone: String,
-    /// What to do about planned times at which no server was there
+    /// How to handle scheduled times that were missed while no server was running
     #[arg(long, value_enum, default_value_t = MissedArg::Last)]
     missed: MissedArg,
-    /// What to do while an earlier job still runs [default: skip; wait with `--missed all`]
+    /// What to do if the previous job is still running [default: skip; wait with `--missed all`]
     #[arg(long, value_enum)]
     overlap: Option<OverlapArg>,
-    /// End the schedule; its jobs stay
+    /// Remove the schedule, but keep its jobs
     #[arg(long, requires = "name", conflicts_with = "cron")]
     remove: bool,
     #[command(flatten)]
@@ -57,23 +57,23 @@ pub(crate) struct ScheduleArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum MissedArg {
-    /// One job, for the last of them
+    /// Start one job, for the latest missed time
     Last,
-    /// A job for each, at most a hundred
+    /// Start a job for each missed time, up to 100
     All,
-    /// Nothing
+    /// Skip all missed times
     None,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum OverlapArg {
-    /// Leave the time out
+    /// Skip the new job
     Skip,
-    /// Begin when it has ended
+    /// Start the new job when the previous one has ended
     Wait,
-    /// Cancel it, then begin
+    /// Cancel the previous job, then start the new one
     Replace,
-    /// Run both
+    /// Run both jobs
     Allow,
 }
 

@@ -28,9 +28,9 @@ const BAR: usize = 20;
 /// Arguments of `job status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// The job
+    /// Name of the job
     job: String,
-    /// Go on until it has ended
+    /// Update the status until the job ends
     #[arg(long)]
     watch: bool,
 }

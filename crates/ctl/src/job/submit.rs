@@ -16,20 +16,20 @@ use crate::streams::Streams;
 
 /// Arguments of `job submit`.
 #[derive(Debug, Args)]
-#[command(after_help = "A line of FILE is a task: {\"target\": \"KEY\"}, {\"payload\": ...}, or a text in quotes.
-Beside them may stand \"key\" (tasks with the same one wait for each other) and
-\"priority\" (0 to 9, 0 first). Files as Windows and spreadsheets save them are fine.
+#[command(after_help = "Each line of FILE is a task: {\"target\": \"KEY\"}, {\"payload\": ...}, or a quoted string.
+An object may also have a \"key\" (tasks with the same key wait for each other) and a
+\"priority\" (0 to 9; 0 runs first). Files saved by Windows editors and spreadsheets are accepted.
 
 Examples:
   sinew job submit words -f tasks.jsonl
   sinew job submit rollout --from-keys /machines/ --limit 10
   printf '\"a\"\\n\"b\"\\n' | sinew job submit letters -f -")]
 pub(crate) struct SubmitArgs {
-    /// What the job is to be called [default: the name of the file or prefix]
+    /// Name of the job [default: derived from the file name or prefix]
     name: Option<String>,
     #[command(flatten)]
     source: SourceArgs,
-    /// Spread the tasks of a file over so many lanes, which may lie in different partitions
+    /// Split the tasks of a file into this many lanes (queues that can be stored in different partitions)
     #[arg(long, default_value_t = 1, value_name = "COUNT", conflicts_with = "from_keys",
         value_parser = clap::value_parser!(u8).range(1..=16))]
     lanes: u8,

@@ -22,12 +22,12 @@ const TAKE_BACK: Duration = Duration::from_secs(5);
 
 /// Arguments of `job verify`.
 #[derive(Debug, Args)]
-#[command(after_help = "Reads everything at one revision. Exit code 1 if something is wrong.")]
+#[command(after_help = "Reads the whole job at one revision. Exit code 1 if it is inconsistent.")]
 pub(crate) struct VerifyArgs {
-    /// The job
+    /// Name of the job
     job: String,
-    /// Also compare each committed task with its target: both were written at the same revision, unless the target was
-    /// changed later
+    /// Also check that each committed task and its target were written at the same revision, unless the target changed
+    /// later
     #[arg(long)]
     update: bool,
 }

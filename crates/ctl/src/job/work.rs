@@ -33,16 +33,21 @@ const PARALLEL_MAX: u64 = crews::ROOM_MAX as u64;
 
 /// Arguments of `job work`.
 #[derive(Debug, Args)]
-#[command(after_help = "The command gets the task on standard input: its payload, or the value of its target.
-{target}, {task} and {payload} in its words are replaced. A task fails without running if the value
-is missing, or would be read as an option or as code. The command finds in its environment:
-  SINEW_TARGET   the target, if the task has one
-  SINEW_TASK     the same in every run of a task: the idempotency key for other services
-  SINEW_TOKEN    higher in every run: others refuse lower ones than they have seen
-  SINEW_FENCE    the writes of every `sinew` it calls are done only while it holds the task
-  SINEW_CHANGES  a file: `put KEY VALUE` and `del KEY` in it happen if the result counts, else not
+#[command(after_help = "The command receives the task on standard input: its payload, or the value of its target key.
+{target}, {task} and {payload} in its arguments are replaced. A task fails without running if
+such a value is missing, or would be interpreted as an option or as code.
 
-Exit code 0 makes standard output the result; 65 fails for good; others are tried again.
+Environment of the command:
+  SINEW_TARGET   the target key, if the task has one
+  SINEW_TASK     the task ID; the same in every attempt, so it can serve as an idempotency key
+  SINEW_TOKEN    a fencing token; it increases with each attempt, so other services can reject older ones
+  SINEW_FENCE    makes writes by `sinew` commands apply only while this worker holds the task
+  SINEW_CHANGES  a file for `put KEY VALUE` and `del KEY` lines, applied only if the result is committed
+
+Exit code of the command:
+  0      success; standard output is the result
+  65     permanent failure; the task is not retried
+  other  failure; the task is retried
 
 Examples:
   sinew job work rollout -- ./upgrade -- {target}
@@ -50,28 +55,29 @@ Examples:
   sinew job work rollout --update -- sed s/1.0/2.0/
   sinew job work words --parallel 64 --lines -- ./count-words")]
 pub(crate) struct WorkArgs {
-    /// The job, or several: they get workers by their shares. Or one schedule: all its jobs, as they come
+    /// Jobs to work on, weighted by their --share; or one schedule, to work on each job that it starts
     #[arg(value_name = "JOB,...")]
     jobs: String,
-    /// A command; what follows its first word is its own, flags too
+    /// Command to run; all following arguments, including flags, are passed to it
     #[arg(trailing_var_arg = true, required = true)]
     command: Vec<OsString>,
-    /// Tasks at a time
+    /// Number of tasks to run concurrently
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=PARALLEL_MAX))]
     parallel: u64,
-    /// Standard output is the new value of the target, if nobody changed it since
+    /// Write standard output to the target key, unless the key has changed since it was read
     #[arg(long)]
     update: bool,
-    /// Keep the command running: it reads a task a line and answers with a line; no placeholders, no SINEW_ variables
+    /// Keep the command running: it reads one task per line and writes one result per line (no placeholders or SINEW_
+    /// variables)
     #[arg(long)]
     lines: bool,
-    /// With --direct: seconds after which others get the tasks if this program dies
+    /// With --direct: seconds until other workers take over the tasks if this one dies
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(i64).range(1..=3600))]
     ttl: i64,
-    /// Claim tasks by plain transactions, as against etcd, instead of getting them from the server
+    /// Claim tasks with ordinary transactions (as with etcd) instead of receiving them from the server
     #[arg(long)]
     direct: bool,
-    /// Largest result
+    /// Maximum size of a result
     #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     result_bytes: u64,
 }

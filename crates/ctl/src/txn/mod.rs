@@ -34,17 +34,19 @@ use crate::streams::Streams;
 
 /// Arguments of `txn`.
 #[derive(Debug, Args)]
-#[command(after_help = r#"Three sections, each ended by an empty line: conditions, what to do if all
-hold, what to do otherwise.
+#[command(
+    after_help = r#"The input has three sections, each terminated by an empty line: the conditions, the operations
+to run if all conditions are true, and the operations to run otherwise.
 
   condition   TARGET("KEY") OP "NUMBER OR VALUE"
               TARGET is value, version, create, mod or lease; OP is =, !=, < or >
-  operation   put KEY "VALUE", get KEY or del KEY, with the flags they have on the command line
+  operation   put KEY "VALUE", get KEY or del KEY, with the same flags as on the command line
 
-Example: create a key unless it is there, and read it if it is
-  printf 'create("color") = "0"\n\nput color blue\n\nget color\n\n' | sinew txn"#)]
+Example: create a key if it does not exist, and read it otherwise
+  printf 'create("color") = "0"\n\nput color blue\n\nget color\n\n' | sinew txn"#
+)]
 pub struct TxnArgs {
-    /// Ask for each section
+    /// Prompt for each section
     #[arg(long, short = 'i')]
     pub(crate) interactive: bool,
     #[command(subcommand)]

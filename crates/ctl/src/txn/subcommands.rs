@@ -23,30 +23,31 @@ const LOOKS_MAX: usize = 50;
 /// What can be done about transactions, beside sending one.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum TxnCommand {
-    /// Type a transaction line by line: get, put and del at one snapshot, then commit or abort
+    /// Start an interactive transaction: enter get, put and del on one snapshot, then commit or abort
     Begin {
-        /// Commit unless others have changed what is written; what was read may change
+        /// Use snapshot isolation: the commit fails only if a written key has changed, not if a key that was read has
         #[arg(long)]
         snapshot: bool,
-        /// Its name, for `txn outcome`, never used before; needs read and write permission for the key sinew-txn/ID
+        /// Unique ID for a later `txn outcome`; requires read and write permission on the key sinew-txn/ID
         #[arg(long)]
         id: Option<String>,
     },
-    /// Whether a transaction was committed in the last ten minutes; if it has not come by now it never will be
+    /// Check whether a transaction committed in the last ten minutes; if not, prevent it from committing
     Outcome {
-        /// Its name, as given to `txn begin --id`
+        /// ID given to `txn begin --id`
         id: String,
     },
-    /// Transactions over several partitions that are open, and who waits for whom
+    /// List the open cross-partition transactions and their lock waits
     List,
-    /// How far one is in each of its partitions, and who waits for whom; `sinew explain` tells what it took
+    /// Show the state and lock waits of a transaction in each partition; for timings, use `sinew explain`
     Show {
-        /// As listed
+        /// Transaction ID, from `txn list`
         id: String,
     },
-    /// End one whose member is gone, whichever way it has to end; the partitions do that by themselves after seconds
+    /// Finish a transaction whose coordinator has failed, by committing or aborting it as its state requires; this also
+    /// happens automatically after a few seconds
     Resolve {
-        /// As listed
+        /// Transaction ID, from `txn list`
         id: String,
     },
 }

@@ -28,41 +28,41 @@ const LINES_AHEAD: usize = 64;
 #[derive(Debug, Clone, Args)]
 #[command(
     override_usage = "sinew watch [OPTIONS] <KEY> [RANGE_END] [-- COMMAND ...]",
-    after_help = "The watch survives the loss of its endpoint: it goes on at the next one, without a gap
-and without a repetition. COMMAND is run for each event, with ETCD_WATCH_REVISION,
+    after_help = "If its endpoint fails, the watch resumes at the next one without missing or repeating
+events. COMMAND is run for each event, with ETCD_WATCH_REVISION,
 ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
 
-KEY and RANGE_END may come from ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.
-With -i, lines are read from standard input:
+KEY and RANGE_END can also be set with ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.
+With -i, these commands are read from standard input:
   watch [OPTIONS] <KEY> [RANGE_END] [-- COMMAND ...]
   progress
 
 Examples:
   sinew watch color
   sinew watch --prefix users/ --prev-kv
-  sinew watch color --rev 42               from revision 42 on
+  sinew watch color --rev 42               start at revision 42
   sinew watch config -- systemctl reload my-service"
 )]
 pub struct WatchArgs {
-    /// The key, and the end of the range if it is one
+    /// Key, and optionally the exclusive end of a range
     #[arg(value_name = "KEY [RANGE_END]")]
     words: Vec<OsString>,
-    /// Read watches from standard input
+    /// Read watch commands from standard input
     #[arg(short, long)]
     interactive: bool,
-    /// Every key that starts with KEY
+    /// Watch all keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// First revision to show; 0 is from now on
+    /// Revision to start at; 0 shows only new events
     #[arg(long, default_value_t = 0, hide_default_value = true, allow_hyphen_values = true)]
     rev: i64,
-    /// Show the pair before each event
+    /// Also print the previous key-value pair of each event
     #[arg(long)]
     prev_kv: bool,
-    /// Let the server say now and then how far the watch is
+    /// Request periodic progress notifications from the server
     #[arg(long)]
     progress_notify: bool,
-    /// Run this for each event
+    /// Command to run for each event
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
