@@ -1,10 +1,10 @@
-//! Asks the cluster: connects to the first endpoint that answers, sends one request, waits for one answer.
+//! The client of the command-line tools: sends each request to the first endpoint that responds.
 //!
-//! Invariant: a write is carried out at most once. It moves on to the next endpoint only if one does not answer before
-//! the write is sent, or refuses it because it has no vote. A read also does if one cannot serve now (`Unavailable`).
+//! Invariant: a write is applied at most once. It is retried at the next endpoint only if an endpoint is unreachable
+//! before the write is sent, or rejects it as a learner. A read is also retried on `Unavailable`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::etcdserverpb::auth_client::AuthClient;
@@ -30,6 +30,7 @@ use api::sinew::v1::{
 };
 use bytes::Bytes;
 use node::consistency::{Ack, Consistency};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -41,54 +42,50 @@ use tonic_prost::ProstCodec;
 
 use crate::identity::Identity;
 use crate::security::Security;
+use crate::server_error::{ServerError, has_etcd_prefix};
 use crate::transport::{self, Dialler, LastWords};
 use crate::{Failure, Settings};
 
-/// Pause between two rounds over all endpoints.
+/// The delay after all endpoints have failed.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-/// Keys deleted at a time when a range is deleted in parts.
+/// The maximum number of keys per request when a range is deleted in parts.
 const PART_KEYS_MAX: i64 = 10_000;
-/// How a server says that they are too much.
-pub const TOO_MUCH_TO_DELETE: &str = "too much to delete";
 
-/// How a server says that users do not count there.
-pub const NOBODY_IS_ASKED: &str = "etcdserver: authentication is not enabled";
-
-/// Whether a request may be sent again.
+/// Whether a request is safe to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Changes nothing.
+    /// Idempotent.
     Read,
-    /// May have happened although no answer came.
+    /// May have been applied even if no response arrives.
     Write,
 }
 
-/// One user's view of the cluster.
+/// A client of a cluster, with one user's credentials.
 #[derive(Debug, Clone)]
 pub struct Client {
     endpoints: Vec<String>,
     dial_timeout: Duration,
     command_timeout: Duration,
     security: Security,
-    /// Of a server that refused the connection.
+    /// The TLS error of a server that rejected the connection.
     last_words: LastWords,
     identity: Identity,
-    /// Got for the password, until it is refused.
+    /// The token obtained for the password, cached until a server rejects it.
     token: Arc<Mutex<Option<String>>>,
     fences: Vec<Vec<u8>>,
     ack: Ack,
     consistency: Option<Consistency>,
     receive_bytes_max: usize,
-    /// The place of the endpoint that is asked first: the last one that could be reached.
+    /// The index of the endpoint to try first: the last one that was reachable.
     first: Arc<AtomicUsize>,
 }
 
 /// Why one attempt failed.
 pub enum Trouble {
-    /// No connection; nothing was sent.
+    /// No connection could be established; nothing was sent.
     Unreachable(String),
-    /// The server said no.
+    /// The request failed with this status.
     Refused(Status),
 }
 
@@ -102,7 +99,7 @@ impl From<Trouble> for Failure {
 }
 
 impl Client {
-    /// A client for the endpoints in `settings`. Connects only when asked something.
+    /// Creates a client for the endpoints in `settings`. It connects lazily.
     pub fn new(settings: &Settings) -> Self {
         Self {
             endpoints: settings.endpoints.clone(),
@@ -126,12 +123,12 @@ impl Client {
         self.endpoints.iter().enumerate().cycle().skip(first).take(self.endpoints.len())
     }
 
-    /// The endpoint that was asked last stopped answering: the next request begins with another one.
+    /// Makes the next request start with another endpoint, because the current one stopped responding.
     pub fn turn_away(&self) {
         self.first.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The same client for one endpoint only.
+    /// Returns a copy that uses only `endpoint`.
     pub fn only(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
     }
@@ -154,7 +151,7 @@ impl Client {
         self.call(Kind::Write, request, send).await
     }
 
-    /// Deletes a range in parts, each at a revision of its own: it may hold more than one request can delete.
+    /// Deletes a range that may be too large for one request. Each part is deleted at its own revision.
     pub async fn delete_in_parts(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Failure> {
         let DeleteRangeRequest { mut key, range_end, prev_kv } = request;
         let mut keys_max = PART_KEYS_MAX;
@@ -173,7 +170,7 @@ impl Client {
                     all.prev_kvs.extend(deleted.prev_kvs);
                 }
                 // The values are large.
-                Err(Failure::Request(words)) if keys_max > 1 && words.contains(TOO_MUCH_TO_DELETE) => {
+                Err(failure) if keys_max > 1 && failure.server_error() == Some(ServerError::DeleteTooLarge) => {
                     keys_max /= 10;
                     continue;
                 }
@@ -189,31 +186,31 @@ impl Client {
         self.try_txn(Kind::Write, request).await.map_err(Failure::from)
     }
 
-    /// The same for those who must know whether the server has refused it.
+    /// Runs a transaction, and distinguishes an unreachable cluster from a failed request.
     pub async fn try_txn(&self, kind: Kind, request: TxnRequest) -> Result<TxnResponse, Trouble> {
         let send = async |channel, request| self.kv(channel).txn(request).await;
         self.try_call(kind, request, send).await
     }
 
-    /// Compacts.
+    /// Compacts the history.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Failure> {
         let send = async |channel, request| self.kv(channel).compact(request).await;
         self.call(Kind::Write, request, send).await
     }
 
-    /// Makes a lease.
+    /// Grants a lease.
     pub async fn lease_grant(&self, ttl: i64) -> Result<LeaseGrantResponse, Failure> {
         let send = async |channel, request| LeaseClient::new(channel).lease_grant(request).await;
         self.call(Kind::Write, LeaseGrantRequest { id: 0, ttl }, send).await
     }
 
-    /// Ends a lease.
+    /// Revokes a lease.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Failure> {
         let send = async |channel, request| LeaseClient::new(channel).lease_revoke(request).await;
         self.call(Kind::Write, LeaseRevokeRequest { id }, send).await
     }
 
-    /// Looks at a lease.
+    /// Returns the remaining TTL of a lease, and optionally its keys.
     pub async fn lease_time_to_live(&self, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse, Failure> {
         let bytes_max = self.receive_bytes_max;
         let send = async |channel, request| {
@@ -231,8 +228,7 @@ impl Client {
         self.call(Kind::Read, LeaseLeasesRequest {}, send).await
     }
 
-    /// A connection to the first endpoint that can be reached, and a request for it without a time limit: for calls
-    /// that wait, and for streams.
+    /// Connects to the first reachable endpoint and builds a request without a timeout, for blocking calls and streams.
     pub async fn connected<M>(&self, message: M) -> Result<(Channel, Request<M>), Failure> {
         let mut unreachable = Vec::new();
         for (at, endpoint) in self.in_turn() {
@@ -255,43 +251,43 @@ impl Client {
         self.call(Kind::Read, MemberListRequest { linearizable }, send).await
     }
 
-    /// Status of the member behind the endpoint; meant for a client of one endpoint, see [`Client::only`].
+    /// Returns the status of one member. Use with [`Client::only`].
     pub async fn status(&self) -> Result<StatusResponse, Failure> {
         let send = async |channel, request| MaintenanceClient::new(channel).status(request).await;
         self.call(Kind::Read, StatusRequest {}, send).await
     }
 
-    /// What the member behind the endpoint is busy with.
+    /// Returns the load statistics of one member.
     pub async fn top(&self, limit: u32) -> Result<TopResponse, Failure> {
         let send = async |channel, request| InsightClient::new(channel).top(request).await;
         self.call(Kind::Read, TopRequest { limit }, send).await
     }
 
-    /// How the keys are spread over partitions.
+    /// Lists the partitions and placement rules.
     pub async fn partitions(&self) -> Result<ListPartitionsResponse, Failure> {
         let send = async |channel, request| PartitionsClient::new(channel).list(request).await;
         self.call(Kind::Read, ListPartitionsRequest {}, send).await
     }
 
-    /// Adds a rule for where keys lie.
+    /// Adds a placement rule.
     pub async fn add_rule(&self, rule: String) -> Result<AddRuleResponse, Failure> {
         let send = async |channel, request| PartitionsClient::new(channel).add_rule(request).await;
         self.call(Kind::Read, AddRuleRequest { rule }, send).await
     }
 
-    /// A transaction over several partitions, or all that are open.
+    /// Returns one cross-partition transaction, or all open ones.
     pub async fn transactions(&self, which: ListTransactionsRequest) -> Result<ListTransactionsResponse, Failure> {
         let send = async |channel, request| PartitionsClient::new(channel).transactions(request).await;
         self.call(Kind::Read, which, send).await
     }
 
-    /// Ends one in place of its coordinator.
+    /// Resolves a transaction on behalf of its coordinator.
     pub async fn resolve(&self, id: String) -> Result<ResolveResponse, Failure> {
         let send = async |channel, request| PartitionsClient::new(channel).resolve(request).await;
         self.call(Kind::Read, ResolveRequest { id }, send).await
     }
 
-    /// Where keys lie.
+    /// Returns the partition of each key.
     pub async fn locate(&self, keys: Vec<Bytes>) -> Result<LocateResponse, Failure> {
         let send = async |channel, request| PartitionsClient::new(channel).locate(request).await;
         self.call(Kind::Read, LocateRequest { keys }, send).await
@@ -309,7 +305,7 @@ impl Client {
         self.call(Kind::Write, request, send).await
     }
 
-    /// Makes a learner vote.
+    /// Promotes a learner to a voter.
     pub async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse, Failure> {
         let send = async |channel, request| ClusterClient::new(channel).member_promote(request).await;
         self.call(Kind::Write, MemberPromoteRequest { id }, send).await
@@ -321,43 +317,43 @@ impl Client {
         self.call(Kind::Write, MemberRemoveRequest { id }, send).await
     }
 
-    /// Says where a member is to be reached.
+    /// Changes the peer URLs of a member.
     pub async fn member_update(&self, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Failure> {
         let send = async |channel, request| ClusterClient::new(channel).member_update(request).await;
         self.call(Kind::Write, request, send).await
     }
 
-    /// Changes an alarm.
+    /// Raises or clears an alarm.
     pub async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Failure> {
         let send = async |channel, request| MaintenanceClient::new(channel).alarm(request).await;
         self.call(Kind::Write, request, send).await
     }
 
-    /// The fingerprint of the state of the member behind the endpoint.
+    /// Returns the hash of one member's keys at `revision`.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Failure> {
         let send = async |channel, request| MaintenanceClient::new(channel).hash_kv(request).await;
         self.call(Kind::Read, HashKvRequest { revision }, send).await
     }
 
-    /// Makes the member behind the endpoint give back the room of deleted data.
+    /// Reclaims the disk space of deleted data on one member.
     pub async fn defragment(&self) -> Result<(), Failure> {
         let send = async |channel, request| MaintenanceClient::new(channel).defragment(request).await;
         self.call(Kind::Read, DefragmentRequest {}, send).await.map(drop)
     }
 
-    /// Asks about an older version.
+    /// Validates, starts or cancels a downgrade.
     pub async fn downgrade(&self, request: DowngradeRequest) -> Result<DowngradeResponse, Failure> {
         let send = async |channel, request| MaintenanceClient::new(channel).downgrade(request).await;
         self.call(Kind::Write, request, send).await
     }
 
-    /// Makes the member behind the endpoint, the leader, hand over.
+    /// Transfers leadership. The endpoint must be the leader.
     pub async fn move_leader(&self, target_id: u64) -> Result<(), Failure> {
         let send = async |channel, request| MaintenanceClient::new(channel).move_leader(request).await;
         self.call(Kind::Write, MoveLeaderRequest { target_id }, send).await.map(drop)
     }
 
-    /// Opens a stream of watches at one endpoint. It ends when that member knows no leader.
+    /// Opens a watch stream at one endpoint. The stream terminates when that member has no leader.
     pub async fn watch(
         &self,
         endpoint: &str,
@@ -374,7 +370,7 @@ impl Client {
         KvClient::new(channel).max_decoding_message_size(self.receive_bytes_max)
     }
 
-    /// Sends a message until it is answered, or may not be sent again.
+    /// Sends a message, and retries it as far as `kind` and the timeouts allow.
     pub async fn call<M: Clone, R>(
         &self,
         kind: Kind,
@@ -391,11 +387,11 @@ impl Client {
         send: impl AsyncFn(Channel, Request<M>) -> Result<Response<R>, Status>,
     ) -> Result<R, Trouble> {
         let whole = self.rounds(kind, message, send);
-        let late = |_| Err(Trouble::Refused(Status::deadline_exceeded("the time of this command is up")));
+        let late = |_| Err(Trouble::Refused(Status::deadline_exceeded("the command timed out")));
         timeout(self.command_timeout, whole).await.unwrap_or_else(late)
     }
 
-    /// Goes round the endpoints until one answers or the dial timeout has passed.
+    /// Tries the endpoints in turn until one responds or the dial timeout expires.
     async fn rounds<M: Clone, R>(
         &self,
         kind: Kind,
@@ -415,7 +411,8 @@ impl Client {
                     Err(Trouble::Unreachable(reason)) => unreachable.push(format!("{endpoint}: {reason}")),
                     Err(Trouble::Refused(status))
                         if kind == Kind::Read && status.code() == Code::Unavailable
-                            || self.endpoints.len() > 1 && is_about_the_member(&status) =>
+                            || self.endpoints.len() > 1
+                                && ServerError::of(&status) == Some(ServerError::NotSupportedForLearner) =>
                     {
                         refused = Some(status);
                     }
@@ -442,17 +439,17 @@ impl Client {
         loop {
             let (token, is_new) = self.token_once(&channel).await.map_err(|status| self.trouble(status))?;
             let mut request = self.dressed(token, message.clone()).map_err(Trouble::Refused)?;
-            // The server gives up when we do.
+            // The server uses the same deadline as the client.
             request.set_timeout(self.command_timeout);
             match send(channel.clone(), request).await {
-                // Nothing was done: this client is to sign in again.
-                Err(status) if !is_new && is_about_the_token(&status) => *self.known_token() = None,
+                // The request was not applied. Authenticate again and retry.
+                Err(status) if !is_new && is_about_the_token(&status) => *self.token.lock() = None,
                 answer => return answer.map(Response::into_inner).map_err(|status| self.trouble(status)),
             }
         }
     }
 
-    /// Tells a server that refused the connection from one that refused the request.
+    /// Distinguishes a rejected connection from a rejected request.
     fn trouble(&self, status: Status) -> Trouble {
         match self.last_words.take() {
             Some(words) => Trouble::Unreachable(words),
@@ -461,7 +458,7 @@ impl Client {
         }
     }
 
-    /// Why a request on a connection from [`Client::connected`] failed; the server may have refused the certificate.
+    /// Describes the failure of a request on a channel from [`Client::connected`], including a rejected certificate.
     pub fn explain(&self, status: Status) -> String {
         match self.trouble(status) {
             Trouble::Unreachable(reason) => format!("cannot connect: {reason}"),
@@ -469,37 +466,33 @@ impl Client {
         }
     }
 
-    /// Whether the server refused only the token, and the next connection gets a new one.
+    /// Whether the server rejected only the token, and the next connection can obtain a new one.
     pub fn can_reauthenticate(&self, status: &Status) -> bool {
         matches!(self.identity, Identity::Password { .. }) && is_about_the_token(status)
     }
 
-    /// A request that says who asks, and under which conditions. For streams, which outlive a token.
+    /// Builds a request with a new token. Used for streams, which outlive a cached token.
     async fn dress<M>(&self, channel: &Channel, message: M) -> Result<Request<M>, Status> {
         let token = self.token(channel.clone()).await?;
         self.dressed(token, message)
     }
 
-    fn known_token(&self) -> std::sync::MutexGuard<'_, Option<String>> {
-        self.token.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The token of this client, and whether it was got just now.
+    /// Returns the cached token or obtains one, and whether it is new.
     async fn token_once(&self, channel: &Channel) -> Result<(Option<String>, bool), Status> {
-        if let Some(token) = self.known_token().clone() {
+        if let Some(token) = self.token.lock().clone() {
             return Ok((Some(token), false));
         }
         let token = self.token(channel.clone()).await?;
-        self.known_token().clone_from(&token);
+        self.token.lock().clone_from(&token);
         Ok((token, true))
     }
 
-    /// A request under this token, and under the conditions of this client.
+    /// Builds a request with `token` and this client's fences, acknowledgement mode and consistency level.
     pub fn dressed<M>(&self, token: Option<String>, message: M) -> Result<Request<M>, Status> {
         let mut request = Request::new(message);
         if let Some(token) = token {
             let token = MetadataValue::try_from(token)
-                .map_err(|_| Status::unauthenticated("the token is not printable text"))?;
+                .map_err(|_| Status::unauthenticated("the token contains non-printable characters"))?;
             request.metadata_mut().insert("token", token);
         }
         for fence in &self.fences {
@@ -518,14 +511,14 @@ impl Client {
     pub async fn connect(&self, endpoint: &str) -> Result<Channel, String> {
         let (target, dialler) = self.target(endpoint)?;
         let channel = target.connect_with_connector(dialler).await.map_err(|error| root_cause(&error))?;
-        // The kernel takes connections for a process that stands still.
+        // The kernel accepts connections even for a process that is suspended.
         if self.endpoints.len() > 1 && timeout(self.dial_timeout, answers(&channel)).await.is_err() {
-            return Err("it does not answer".to_owned());
+            return Err("no response".to_owned());
         }
         Ok(channel)
     }
 
-    /// How to connect to one endpoint.
+    /// Returns the tonic endpoint and the connector for `endpoint`.
     pub fn target(&self, endpoint: &str) -> Result<(Endpoint, Dialler), String> {
         let target = self.security.target(endpoint)?;
         let endpoint = Endpoint::from_shared(target.url()).map_err(|error| root_cause(&error))?;
@@ -535,7 +528,7 @@ impl Client {
         ))
     }
 
-    /// Trades the identity for a token, where there are users.
+    /// Authenticates and returns a token, or `None` if the client is anonymous or authentication is disabled.
     pub async fn token(&self, channel: Channel) -> Result<Option<String>, Status> {
         let (name, password) = match &self.identity {
             Identity::Anonymous => return Ok(None),
@@ -544,14 +537,14 @@ impl Client {
         };
         match AuthClient::new(channel).authenticate(AuthenticateRequest { name, password }).await {
             Ok(response) => Ok(Some(response.into_inner().token)),
-            // A name does no harm where nobody asks for it.
-            Err(status) if status.message() == NOBODY_IS_ASKED => Ok(None),
+            // Credentials are ignored if authentication is disabled.
+            Err(status) if ServerError::of(&status) == Some(ServerError::AuthNotEnabled) => Ok(None),
             Err(status) => Err(status),
         }
     }
 }
 
-/// Returns when the server has said anything, also that it does not know the question.
+/// Waits for any response to a health check, including `Unimplemented`.
 async fn answers(channel: &Channel) {
     let mut grpc = Grpc::new(channel.clone());
     if grpc.ready().await.is_ok() {
@@ -560,54 +553,49 @@ async fn answers(channel: &Channel) {
     }
 }
 
-/// Whether another member may do what this one has refused: it does not vote, or not any more.
-fn is_about_the_member(status: &Status) -> bool {
-    status.message() == "etcdserver: rpc not supported for learner"
-}
-
-/// Whether a server refused a request because of its token: it was too old, or users have changed since.
+/// Whether the token has expired, or users or roles have changed since it was issued.
 fn is_about_the_token(status: &Status) -> bool {
-    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"].contains(&status.message())
+    ServerError::of(status) == Some(ServerError::StaleToken)
 }
 
-/// What to do about a server that was asked in plain text.
-const SPEAK_TLS: &str = "it speaks TLS there; write https:// in the endpoint, and give --cacert, --cert and --key";
+/// The error for a plaintext connection to a TLS port.
+const SPEAK_TLS: &str = "the server requires TLS; use https:// in the endpoint, and pass --cacert, --cert and --key";
 
-/// Whether a server ended the connection because it speaks TLS, and this client did not.
+/// Whether the server closed a plaintext connection because it requires TLS.
 fn wants_tls(status: &Status) -> bool {
     let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     let mut reasons = causes.filter_map(|cause| cause.downcast_ref::<h2::Error>()?.reason());
     reasons.any(|reason| reason == h2::Reason::INADEQUATE_SECURITY)
 }
 
-/// Has a read served at this level.
+/// Sets the consistency level of a read.
 pub fn name_level<M>(request: &mut Request<M>, level: Consistency) {
-    let value = MetadataValue::try_from(level.to_string()).expect("a level is printable text");
+    let value = MetadataValue::try_from(level.to_string()).expect("a consistency level is printable text");
     request.metadata_mut().insert(Consistency::METADATA, value);
 }
 
-/// What the user reads when the server said no: the text alone if it is one of etcd's, else with the code.
+/// Formats a status for the user: an etcd error as its text alone, any other with its code.
 pub fn describe(status: &Status) -> String {
     if wants_tls(status) {
         return format!("cannot connect: {SPEAK_TLS}");
     }
     let message = status.message();
-    // The second is how the client library says it.
+    // tonic reports its own timeout with this message.
     let is_late = status.code() == Code::DeadlineExceeded || message == tonic::TimeoutExpired(()).to_string();
     // Scripts recognize an unknown outcome by this output.
-    let is_late = is_late || status.code() == Code::Internal && message.starts_with("etcdserver: request timed out");
+    let is_late = is_late || status.code() == Code::Internal && ServerError::of(status) == Some(ServerError::TimedOut);
     if is_late && !message.starts_with("sinew: ") {
         "context deadline exceeded".to_owned()
-    } else if message.starts_with("etcdserver: ") {
+    } else if has_etcd_prefix(message) {
         message.to_owned()
     } else {
-        // The library says only that the connection broke; why is further in.
+        // tonic reports only that the connection failed; the cause is in the source chain.
         let why = std::error::Error::source(status).map(root_cause);
         format!("rpc error: code = {:?} desc = {}", status.code(), why.as_deref().unwrap_or(message))
     }
 }
 
-/// The innermost reason, which is the one that helps ("Connection refused").
+/// The innermost error, which is the useful one ("Connection refused").
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
@@ -621,7 +609,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_texts_stand_alone_and_others_show_their_code() {
+    fn only_errors_other_than_etcd_errors_show_their_code() {
         let text = "etcdserver: requested lease not found";
         assert_eq!(describe(&Status::not_found(text)), text);
         assert_eq!(describe(&Status::internal("etcdserver: request timed out")), "context deadline exceeded");

@@ -2,7 +2,7 @@
 
 use tokio::task::JoinSet;
 
-/// Asks all endpoints at the same time; answers come in the order of the endpoints.
+/// Sends a request to all endpoints concurrently, and returns the results in the order of the endpoints.
 pub async fn for_each<T, F>(endpoints: &[String], ask: impl Fn(String) -> F) -> Vec<T>
 where
     T: 'static,

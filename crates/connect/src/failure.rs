@@ -2,23 +2,35 @@
 
 use std::io;
 
-/// Why a verb failed.
+use crate::server_error::ServerError;
+
+/// Why a subcommand failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The command makes no sense as it was typed. Exit code 2.
+    /// The command line or the input is invalid. Exit code 2.
     Usage(String),
-    /// The cluster refused, or could not be asked. Exit code 1.
+    /// The cluster rejected the request or was unreachable. Exit code 1.
     Request(String),
-    /// As [`Failure::Request`], but everything has been said already.
+    /// Like [`Failure::Request`], but the error has already been printed.
     Silent,
-    /// A command that was run ended with this code, and said why itself.
+    /// Exit with this code, for example that of a child process. The error has already been printed.
     Exit(u8),
+}
+
+impl Failure {
+    /// The server error that caused this failure, if it is a known one.
+    pub fn server_error(&self) -> Option<ServerError> {
+        match self {
+            Self::Request(message) => ServerError::parse(message),
+            Self::Usage(_) | Self::Silent | Self::Exit(_) => None,
+        }
+    }
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            // Whoever reads our answers has enough, like `head`.
+            // The reader of the output, such as `head`, has exited.
             io::ErrorKind::BrokenPipe => Self::Silent,
             _ => Self::Request(error.to_string()),
         }

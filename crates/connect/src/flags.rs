@@ -1,4 +1,4 @@
-//! Flags the way Go programs take them, on top of clap: `--flag=false`, `1m30s`, and values from the environment.
+//! Go-style flags on top of clap: `--flag=false`, durations such as `1m30s`, and values from the environment.
 
 use std::any::TypeId;
 use std::ffi::OsString;
@@ -22,7 +22,7 @@ fn switch(argument: Arg) -> Arg {
     if !matches!(argument.get_action(), ArgAction::SetTrue) {
         return argument;
     }
-    // Some are on if nothing is said.
+    // Some switches default to true.
     let default = argument.get_default_values().first().cloned().unwrap_or_else(|| "false".into());
     argument
         .action(ArgAction::Set)
@@ -36,7 +36,7 @@ fn switch(argument: Arg) -> Arg {
         .value_name("BOOL")
 }
 
-/// Has an argument that is a whole number take all that Go reads as one.
+/// Makes an integer argument accept Go's integer syntax.
 pub fn go_number(argument: Arg) -> Arg {
     let found = argument.get_value_parser().type_id();
     if found == TypeId::of::<i64>() {
@@ -54,23 +54,23 @@ pub fn go_number(argument: Arg) -> Arg {
     }
 }
 
-/// Takes the name of a file, or an empty text for none: scripts write `--cacert="$CACERT"` whether it is set or not.
+/// Parses a path that may be empty, because scripts write `--cacert="$CACERT"` even if the variable is unset.
 pub fn any_file() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }
 
-/// Reads a truth value.
+/// Parses a boolean as Go does.
 pub fn go_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("write true or false".to_owned()),
+        _ => Err("expected true or false".to_owned()),
     }
 }
 
-/// Reads a duration: numbers with units, `5s`, `1m30s`, `1.5h`, `300ms`.
+/// Parses a duration as Go does: `5s`, `1m30s`, `1.5h`, `300ms`.
 pub fn go_duration(text: &str) -> Result<Duration, String> {
-    const ADVICE: &str = "write a number and a unit, for example 500ms, 5s or 1m30s";
+    const ADVICE: &str = "expected a number and a unit, for example 500ms, 5s or 1m30s";
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest == "0" {
         return Ok(Duration::ZERO);
@@ -99,7 +99,7 @@ pub fn go_duration(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(seconds).map_err(|_| "the duration is too long".to_owned())
 }
 
-/// Reads a whole number: `100`, `0x64`, `0b1100100`, `0o144`, `0144` (which is octal) or `1_000`.
+/// Parses an integer as Go does: `100`, `0x64`, `0b1100100`, `0o144`, `0144` (octal) or `1_000`.
 fn go_integer<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
@@ -110,16 +110,16 @@ fn go_integer<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
         .into_iter()
         .find_map(|(prefix, base)| lower.strip_prefix(prefix).filter(|rest| !rest.is_empty()).map(|rest| (rest, base)));
     let (digits, base) = with_base.unwrap_or((&lower, 10));
-    // The library would take another sign here.
+    // `from_str_radix` would accept a second sign.
     let is_plain = !lower.starts_with('_') && !digits.contains(['+', '-']);
     let number = i128::from_str_radix(&digits.replace('_', ""), base).ok().filter(|_| is_plain);
-    let number = number.ok_or("write a whole number without a unit")?;
+    let number = number.ok_or("expected a whole number without a unit")?;
     T::try_from(sign * number).map_err(|_| "the number is out of range".to_owned())
 }
 
-/// Inserts `--flag=value` at position `at` of `arguments` for every long flag of `command` that stands in the
-/// environment under one of `prefixes` (the first that has it wins) and not in `arguments`. Returns the new arguments,
-/// and the flags with the names of their variables.
+/// Inserts `--flag=value` at position `at` of `arguments` for every long flag of `command` that is not in `arguments`
+/// and is set in the environment under one of `prefixes` (the first match wins). Returns the new arguments, and the
+/// inserted flags with the names of their variables.
 pub fn with_environment(
     arguments: Vec<OsString>,
     at: usize,
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn environment_fills_what_the_command_line_leaves_open() {
+    fn environment_supplies_flags_missing_from_the_command_line() {
         let command = Command::new("x").arg(Arg::new("name").long("name")).arg(Arg::new("w").long("out").short('w'));
         let lookup = |name: &str| match name {
             "SINEW_NAME" => Some("one".into()),

@@ -1,12 +1,12 @@
-//! Who asks: etcdctl's flags about users.
+//! The credentials of a client: etcdctl's authentication flags.
 //!
-//! Invariant: neither passwords nor tokens are shown when something else is.
+//! Invariant: `Debug` output contains neither passwords nor tokens.
 
 use clap::Args;
 
 use crate::{Failure, prompt};
 
-/// Flags about the user who asks.
+/// Authentication flags.
 #[derive(Clone, Default, Args)]
 pub struct IdentityArgs {
     /// User to authenticate as: NAME or NAME:PASSWORD
@@ -26,24 +26,24 @@ impl std::fmt::Debug for IdentityArgs {
     }
 }
 
-/// Who asks.
+/// The credentials of a client.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Identity {
-    /// Nobody in particular.
+    /// No credentials.
     Anonymous,
-    /// A user, to be traded for a token.
+    /// A name and a password, which are exchanged for a token.
     Password {
         /// The name of the user.
         name: String,
         /// The password of the user.
         password: String,
     },
-    /// A token got elsewhere.
+    /// A token obtained elsewhere.
     Token(String),
 }
 
 impl std::fmt::Debug for Identity {
-    /// Settings are shown when something goes wrong; passwords and tokens are not.
+    /// Omits passwords and tokens, because settings appear in error messages.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Anonymous => f.write_str("Anonymous"),
@@ -54,14 +54,14 @@ impl std::fmt::Debug for Identity {
 }
 
 impl IdentityArgs {
-    /// Checks the flags; asks for a password that is missing.
+    /// Validates the flags, and prompts for the password if it is missing.
     ///
     /// # Errors
-    /// Flags that do not fit together.
+    /// The flags conflict, or the password cannot be read.
     pub fn identity(&self) -> Result<Identity, Failure> {
         if let Some(token) = &self.auth_jwt_token {
             if self.user.is_some() || self.password.is_some() {
-                return Err(Failure::Usage("--auth-jwt-token excludes --user and --password".to_owned()));
+                return Err(Failure::Usage("--auth-jwt-token cannot be combined with --user or --password".to_owned()));
             }
             return Ok(Identity::Token(token.clone()));
         }

@@ -14,6 +14,7 @@ mod progress_bar;
 pub mod prompt;
 pub mod rlimit;
 pub mod security;
+pub mod server_error;
 mod settings;
 pub mod signals;
 pub mod transport;

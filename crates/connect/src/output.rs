@@ -3,26 +3,26 @@
 /// `--write-out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// Key line, value line.
+    /// The key and the value, each on its own line.
     Simple,
     /// `"Name" : value` lines.
     Fields,
     /// One line of JSON; keys and values in base64.
     Json,
-    /// A grid; only for members and endpoints.
+    /// A table; only for responses that have rows.
     Table,
-    /// The encoded answer itself.
+    /// The encoded response.
     Protobuf,
 }
 
-/// How to print.
+/// The output options.
 #[derive(Debug, Clone, Copy)]
 pub struct Style {
-    /// Which format.
+    /// The output format.
     pub format: Format,
-    /// Keys, values and ids in hexadecimal, where the format has a place for it.
+    /// Print keys, values and IDs in hexadecimal, where the format supports it.
     pub hex: bool,
-    /// Leave the key lines out (simple format only).
+    /// Omit the keys (simple format only).
     pub values_only: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Files that nobody but their owner may read, since they hold what clients have stored.
+//! Files that only their owner may read, because they contain client data.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -8,20 +8,20 @@ use std::path::Path;
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-/// Has everything private that this process makes from here on. For verbs that run members: most of their files are
-/// made by a library that takes the umask as it is. Not for those that run commands of the user, which inherit it.
+/// Sets the umask so that all files created later are private. For subcommands that run members, whose files are mostly
+/// created by a library that relies on the umask. Not for subcommands that run user commands, which would inherit it.
 pub fn by_default() {
     umask(Mode::RWXG | Mode::RWXO);
 }
 
-/// How to open a file that is private if it is made.
+/// Options for opening a file for writing; a new file is private.
 pub fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).mode(0o600);
     options
 }
 
-/// A file for writing; one that exists is emptied, and stays as open to others as its owner has made it.
+/// Creates a private file for writing. An existing file is truncated and keeps its permissions.
 pub fn create(path: &Path) -> io::Result<File> {
     options().create(true).truncate(true).open(path)
 }

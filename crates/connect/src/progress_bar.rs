@@ -1,4 +1,4 @@
-//! The moving line on standard error. It is hidden where that is no terminal, and cleared when it is dropped.
+//! A progress bar on standard error. It is hidden if that is not a terminal, and cleared when it is dropped.
 
 use indicatif::{ProgressBar, ProgressStyle};
 

@@ -1,4 +1,6 @@
-//! Asks for a password on the terminal, without showing it.
+//! Password prompts. They are written to standard error, and read from standard input with echo disabled.
+//!
+//! `rpassword` is not used because it drops or interprets control characters, such as a tab, even in piped input.
 
 use std::io::{self, BufRead as _, Write as _};
 
@@ -6,16 +8,16 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 
 use crate::Failure;
 
-/// Hides what is typed until it is dropped.
+/// Disables terminal echo until it is dropped.
 struct Hidden(Option<Termios>);
 
 impl Hidden {
-    /// Input that is no terminal shows nothing anyway.
+    /// Has no effect if standard input is not a terminal.
     fn begin() -> Self {
         let before = tcgetattr(io::stdin()).ok();
         if let Some(mut hidden) = before.clone() {
             hidden.local_modes.remove(LocalModes::ECHO);
-            // If it fails, the password is seen by whoever sits there, who knows it.
+            // On failure the password is echoed, but only to the person who types it.
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, &hidden);
         }
         Self(before)
@@ -30,7 +32,7 @@ impl Drop for Hidden {
     }
 }
 
-/// One line that is not shown. The question goes where it does not mix with answers.
+/// Reads one line without echo. The prompt goes to standard error, so that it does not mix with the output.
 pub fn password(question: &str) -> Result<String, Failure> {
     let mut screen = io::stderr();
     write!(screen, "{question}")?;
@@ -44,7 +46,7 @@ pub fn password(question: &str) -> Result<String, Failure> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// A new password, typed twice.
+/// Prompts for a new password and its confirmation.
 pub fn new_password(user: &str) -> Result<String, Failure> {
     let first = password(&format!("Password of {user}: "))?;
     if first.is_empty() {

@@ -1,6 +1,7 @@
-//! What the system allows the process: by default far less than it gives to whoever asks.
+//! Raises the soft resource limits of the process, which by default are far below the hard limits.
 //!
-//! Not for verbs that run commands of the user: those inherit the limits, and old programs fail with many descriptors.
+//! Not for subcommands that run user commands: those inherit the limits, and old programs fail with a high descriptor
+//! limit.
 
 use base::limits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -9,36 +10,36 @@ use crate::Failure;
 
 /// The target is part of each log line, so it does not follow the module path.
 const LOG_TARGET: &str = "sinew::allowance";
-/// The largest files of a member: segments of the log.
+/// The size of a member's largest files, the WAL segments.
 const FILE_BYTES_MIN: u64 = limits::WAL_SEGMENT_BYTES;
 
-/// How many files and connections may be open.
+/// The current limit on open files and connections.
 pub fn descriptors() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Asks for all that there is of descriptors, size of files, and threads.
+/// Raises the soft limits on descriptors, file size and threads to the hard limits.
 pub fn raise() {
     for resource in [Resource::Nofile, Resource::Fsize, Resource::Nproc] {
         let Rlimit { current, maximum } = getrlimit(resource);
         if current != maximum
             && let Err(error) = setrlimit(resource, Rlimit { current: maximum, maximum })
         {
-            tracing::warn!(target: LOG_TARGET, ?resource, ?current, ?maximum, %error, "this limit of the system cannot be raised");
+            tracing::warn!(target: LOG_TARGET, ?resource, ?current, ?maximum, %error, "cannot raise a resource limit");
         }
     }
 }
 
-/// The same for a process that runs members.
+/// Raises the limits, and checks that they are sufficient to run a member.
 ///
 /// # Errors
-/// Files may not be as large as a member needs them: the system would end the process without a word.
+/// The file size limit is too low. The kernel would later kill the process without a message.
 pub fn raise_for_members() -> Result<(), Failure> {
     raise();
     match getrlimit(Resource::Fsize).current {
         Some(bytes) if bytes < FILE_BYTES_MIN => Err(Failure::Request(format!(
-            "the system limits files to {bytes} bytes, and a member makes some of {FILE_BYTES_MIN}: raise the limit \
-             (LimitFSIZE=, ulimit -Hf)"
+            "the file size limit is {bytes} bytes, but a member creates files of {FILE_BYTES_MIN} bytes: raise the \
+             limit (LimitFSIZE=, ulimit -Hf)"
         ))),
         _ => Ok(()),
     }

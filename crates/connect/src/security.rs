@@ -1,7 +1,7 @@
-//! Whether a verb speaks TLS with an endpoint, and with which certificates: etcdctl's flags and rules.
+//! The TLS settings of a client, with etcdctl's flags and rules.
 //!
-//! Invariant: an endpoint with a scheme is asked as the scheme says. One without is asked with TLS if any flag about
-//! certificates is given.
+//! Invariant: the scheme of an endpoint determines whether TLS is used. An endpoint without a scheme uses TLS if any
+//! certificate flag is given.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +11,7 @@ use tls::{Pair, Settings, Tls};
 
 use crate::flags::{any_file, go_bool};
 
-/// Flags about certificates.
+/// TLS flags.
 #[derive(Debug, Clone, Default, Args)]
 pub struct TlsArgs {
     /// Verify server certificates against the CA certificates in this file
@@ -32,37 +32,37 @@ pub struct TlsArgs {
     insecure_transport: Option<bool>,
 }
 
-/// How to speak with endpoints.
+/// The validated TLS settings.
 #[derive(Debug, Clone, Default)]
 pub struct Security {
-    /// Endpoints without a scheme are asked with TLS.
+    /// Whether endpoints without a scheme use TLS.
     is_default: bool,
     settings: Settings,
-    /// Read when it is needed first: authorities that the system trusts are many.
+    /// Loaded on first use, because the system's trust store is large.
     loaded: Arc<OnceLock<Result<Arc<Tls>, String>>>,
 }
 
-/// Where an endpoint is.
+/// A parsed endpoint.
 #[derive(Debug, Clone)]
 pub struct Target {
     /// `host:port`.
     pub address: String,
-    /// What to speak TLS with, if it is spoken there.
+    /// The TLS configuration, if the endpoint uses TLS.
     pub tls: Option<Arc<Tls>>,
 }
 
 impl TlsArgs {
-    /// Reads the files.
+    /// Validates the flags and loads the files.
     ///
     /// # Errors
-    /// What is wrong with which flag or file.
+    /// A flag is missing, or a file is invalid. The message names it.
     pub fn security(&self) -> Result<Security, String> {
         let given = |file: &Option<PathBuf>| file.clone().filter(|file| !file.as_os_str().is_empty());
         let own = match (given(&self.cert), given(&self.key)) {
             (Some(certificate), Some(key)) => Some(Pair { certificate, key }),
             (None, None) => None,
-            (Some(_), None) => return Err("--cert needs --key, the file with its key".to_owned()),
-            (None, Some(_)) => return Err("--key needs --cert, the certificate that it belongs to".to_owned()),
+            (Some(_), None) => return Err("--cert needs --key, the file with its private key".to_owned()),
+            (None, Some(_)) => return Err("--key needs --cert, the certificate of that key".to_owned()),
         };
         let trusted = given(&self.cacert);
         let has_files = own.is_some() || trusted.is_some();
@@ -86,13 +86,13 @@ impl Security {
         self.loaded.get_or_init(|| Tls::load(self.settings.clone()).map(Arc::new)).clone()
     }
 
-    /// Where an endpoint is that was given as `host:port`, `http://host:port` or `https://host:port`.
+    /// Parses `host:port`, `http://host:port` or `https://host:port`.
     ///
     /// # Errors
-    /// It is none of these, or there is nothing to speak TLS with.
+    /// The endpoint has another form, or the TLS configuration cannot be loaded.
     pub fn target(&self, endpoint: &str) -> Result<Target, String> {
         if endpoint.starts_with("unix:") || endpoint.starts_with("unixs:") {
-            return Err("unix sockets are not available; write host:port".to_owned());
+            return Err("Unix sockets are not supported; use host:port".to_owned());
         }
         let (is_secure, address) = match (endpoint.strip_prefix("https://"), endpoint.strip_prefix("http://")) {
             (Some(address), _) => (true, address),
@@ -102,7 +102,7 @@ impl Security {
         let address = address.trim_end_matches('/');
         match address.rsplit_once(':') {
             Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {}
-            _ => return Err("not host:port, for example 127.0.0.1:2379".to_owned()),
+            _ => return Err("expected host:port, for example 127.0.0.1:2379".to_owned()),
         }
         let tls = is_secure.then(|| self.tls()).transpose()?;
         Ok(Target { address: address.to_owned(), tls })
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schemes_decide_and_certificates_where_there_is_none() {
+    fn scheme_takes_precedence_over_certificate_flags() {
         let plain = Security::default();
         let believes = Settings { believes_all: true, ..Settings::default() };
         let secure = Security { is_default: true, settings: believes.clone(), ..Security::default() };
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn files_must_fit_together() {
+    fn certificate_flags_are_validated() {
         let half = TlsArgs { cert: Some("a".into()), ..TlsArgs::default() };
         assert!(half.security().is_err_and(|error| error.contains("--key")));
         let missing = TlsArgs { cacert: Some("/nowhere/ca.crt".into()), ..TlsArgs::default() };

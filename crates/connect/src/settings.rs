@@ -1,4 +1,4 @@
-//! The flags every client verb takes, and what they mean once checked.
+//! The flags common to all client subcommands, and their validated form.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -12,7 +12,7 @@ use crate::identity::{Identity, IdentityArgs};
 use crate::security::{Security, TlsArgs};
 use crate::{Failure, Format, Style};
 
-/// Flags of every client verb. Each can come from the environment too: `SINEW_ENDPOINTS`, `ETCDCTL_ENDPOINTS`, ...
+/// Flags of all client subcommands. Each can also be set in the environment: `SINEW_ENDPOINTS`, `ETCDCTL_ENDPOINTS`.
 #[derive(Debug, Clone, Default, Args)]
 #[command(
     next_help_heading = "Client options (also read from the environment, e.g. SINEW_ENDPOINTS or ETCDCTL_ENDPOINTS)"
@@ -48,7 +48,7 @@ pub struct Globals {
     discovery_srv: Option<String>,
     #[arg(long, global = true, hide = true)]
     discovery_srv_name: Option<String>,
-    // These change nothing without discovery, or tune the Go client only.
+    // Accepted for compatibility and ignored: they apply only to discovery or to the Go client.
     #[arg(long, global = true, hide = true, num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = go_bool)]
     insecure_discovery: Option<bool>,
@@ -64,36 +64,36 @@ pub struct Globals {
     max_recv_bytes: Option<usize>,
 }
 
-/// Checked [`Globals`].
+/// Validated [`Globals`].
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// As the user wrote them; at least one.
+    /// The endpoints as given by the user; at least one.
     pub endpoints: Vec<String>,
-    /// How to print.
+    /// The output options.
     pub style: Style,
-    /// How long to try to connect.
+    /// The timeout for connecting.
     pub dial_timeout: Duration,
-    /// How long to wait for an answer.
+    /// The timeout for a request.
     pub command_timeout: Duration,
-    /// Whether and how TLS is spoken.
+    /// The TLS settings.
     pub security: Security,
-    /// Who asks.
+    /// The credentials.
     pub identity: Identity,
-    /// What must hold for a write to be done: `KEY=TOKEN`.
+    /// The fences that every write must pass, each as `KEY=TOKEN`.
     pub fences: Vec<Vec<u8>>,
-    /// Who must have a write before it is answered.
+    /// Which members must have a write before it is acknowledged.
     pub ack: Ack,
-    /// The level of reads, where the request's field `serializable` cannot say it.
+    /// The consistency level of reads, if the request's `serializable` field cannot express it.
     pub consistency: Option<Consistency>,
-    /// Largest answer accepted, in bytes.
+    /// The maximum size of a response.
     pub receive_bytes_max: usize,
 }
 
 impl Globals {
-    /// Checks the flags.
+    /// Validates the flags.
     ///
     /// # Errors
-    /// A value that makes no sense, or a wish this version cannot fulfil.
+    /// A value is invalid, or a flag is not supported.
     pub fn settings(self) -> Result<Settings, Failure> {
         self.refuse_what_is_missing()?;
         let format = match self.write_out.as_deref().unwrap_or("simple") {
@@ -104,7 +104,7 @@ impl Globals {
             "protobuf" => Format::Protobuf,
             other => {
                 return Err(Failure::Usage(format!(
-                    "unsupported output format '{other}'; write simple, fields, json, table or protobuf"
+                    "unsupported output format '{other}'; use simple, fields, json, table or protobuf"
                 )));
             }
         };
@@ -130,11 +130,11 @@ impl Globals {
         })
     }
 
-    /// Ignoring these would ask the wrong cluster.
+    /// Ignoring these flags would send requests to the wrong cluster.
     fn refuse_what_is_missing(&self) -> Result<(), Failure> {
         if self.discovery_srv.is_some() || self.discovery_srv_name.is_some() {
             return Err(Failure::Usage(
-                "--discovery-srv is not available; name the endpoints with --endpoints".to_owned(),
+                "--discovery-srv is not supported; list the endpoints with --endpoints".to_owned(),
             ));
         }
         Ok(())

@@ -2,11 +2,11 @@
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Returns when somebody wants the program to stop.
+/// Waits for SIGINT or SIGTERM.
 pub async fn stop() {
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
-        // Without handlers the system's own way to stop a program stands.
+        // Without handlers, the default action of the signals still terminates the process.
         return std::future::pending().await;
     };
     tokio::select! {

@@ -1,46 +1,49 @@
-//! How the verbs speak HTTP/2: what `hyper` and `h2` would otherwise choose for us, and the connection below it.
+//! The client's transport: HTTP/2 settings, and the TCP or TLS connection below them.
 
 use std::io::{self, Write as _};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tls::{Refreshed, Socket, Tls};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::codegen::Service;
 use tonic::transport::Endpoint;
 
-/// An unanswered ping ends the connection, for a watch that would otherwise wait for a member that is gone.
-const PING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(6));
-/// Bytes a server may send ahead in answer to one call.
+/// An unacknowledged ping closes the connection, so that a watch does not wait forever for a failed member.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(6);
+/// The flow-control window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 2 * 1024 * 1024;
-/// The same for the whole connection. `h2` closes it when too many small frames wait to be read, as they do while a
-/// watch runs a command for each event: each counts as what it lacks to [`SMALL_FRAME_BYTES`], and together they may
-/// come to half of this window. So it is large enough for the window of a watch to be full first.
+/// The flow-control window of the connection. `h2` closes a connection that has too many unread small frames, which
+/// accumulate while a watch runs a command for each event. Each frame is charged its shortfall from
+/// [`SMALL_FRAME_BYTES`], and the total may reach half of this window. The window is large enough that the stream
+/// window of a watch fills up first.
 const CONNECTION_WINDOW: u32 = 24 * 1024 * 1024;
 const SMALL_FRAME_BYTES: u32 = 256;
-/// An event of a key of one letter, without a value.
+/// The size of an event with a one-byte key and no value.
 const EVENT_BYTES_MIN: u32 = 44;
 const _: () = assert!(STREAM_WINDOW / EVENT_BYTES_MIN * (SMALL_FRAME_BYTES - EVENT_BYTES_MIN) <= CONNECTION_WINDOW / 2);
 
-/// The endpoint with these settings.
+/// Applies the keep-alive and window settings.
 pub(crate) fn tuned(endpoint: Endpoint) -> Endpoint {
     endpoint
-        .http2_keep_alive_interval(PING.0)
-        .keep_alive_timeout(PING.1)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
 }
 
-/// Connects to `host:port`, with TLS or without. Certificates are read again if their files have changed: a command
-/// may run for longer than they are valid.
+/// Connects to `host:port`, optionally with TLS. Certificates are reloaded if their files have changed, because a
+/// command may run for longer than they are valid.
 ///
 /// # Errors
-/// What went wrong, in words for the user.
+/// The connection or the TLS handshake failed. The message is suitable for the user.
 pub async fn dial(address: &str, tls: Option<&Tls>) -> io::Result<Socket> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
@@ -52,19 +55,19 @@ pub async fn dial(address: &str, tls: Option<&Tls>) -> io::Result<Socket> {
     tls.connect(stream, host, &[b"h2"]).await.map_err(io::Error::other)
 }
 
-/// Why a server refused a connection after it was made. With TLS 1.3 a client learns only then that its certificate is
-/// no good, and the layers above keep nothing of it.
+/// The TLS error with which a server rejected an established connection. With TLS 1.3 a client learns only after the
+/// handshake that its certificate was rejected, and the layers above discard the reason.
 #[derive(Debug, Clone, Default)]
 pub struct LastWords(Arc<Mutex<Option<String>>>);
 
 impl LastWords {
-    /// Takes them, so that they are told once.
+    /// Takes the error, so that it is reported once.
     pub(crate) fn take(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 
-/// A connection that keeps the server's last words if they were its first: then it has not acted on anything.
+/// A socket that records a TLS error if it precedes all data, in which case the server has processed no request.
 #[derive(Debug)]
 pub struct Line {
     socket: Socket,
@@ -79,9 +82,9 @@ impl AsyncRead for Line {
         let read = ready!(Pin::new(&mut this.socket).poll_read(context, buffer));
         match &read {
             Ok(()) => this.is_heard |= buffer.filled().len() > before,
-            // So the library marks what is wrong with TLS, and not with the network.
+            // rustls reports TLS errors, as opposed to network errors, with this kind.
             Err(error) if !this.is_heard && error.kind() == io::ErrorKind::InvalidData => {
-                *this.words.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.to_string());
+                *this.words.0.lock() = Some(error.to_string());
             }
             Err(_) => {}
         }
@@ -115,7 +118,7 @@ impl AsyncWrite for Line {
     }
 }
 
-/// Makes the connections of a channel.
+/// The connector of a channel.
 #[derive(Debug, Clone, Default)]
 pub struct Dialler {
     tls: Option<Arc<Tls>>,
@@ -123,7 +126,7 @@ pub struct Dialler {
 }
 
 impl Dialler {
-    /// With TLS, if there is something to speak it with.
+    /// Creates a connector that uses TLS if `tls` is given.
     pub fn new(tls: Option<Arc<Tls>>, words: LastWords) -> Self {
         Self { tls, words }
     }
@@ -141,7 +144,7 @@ impl Service<Uri> for Dialler {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (tls, words) = (self.tls.clone(), self.words.clone());
         Box::pin(async move {
-            let address = uri.authority().ok_or_else(|| io::Error::other("an endpoint without an address"))?;
+            let address = uri.authority().ok_or_else(|| io::Error::other("the endpoint has no address"))?;
             let socket = dial(address.as_str(), tls.as_deref()).await?;
             Ok(TokioIo::new(Line { socket, is_heard: false, words }))
         })
@@ -160,7 +163,7 @@ mod tests {
     use super::*;
     use fake_server::{Reply, frame, start};
 
-    /// Says when the last frame has left the server.
+    /// Signals when the server has sent the last frame.
     struct Last(Bytes, Option<oneshot::Sender<()>>);
 
     impl AsRef<[u8]> for Last {
@@ -188,7 +191,7 @@ mod tests {
         let mut pieces = vec![framed.clone(); count - 1];
         pieces.push(Bytes::from_owner(Last(framed, Some(sent))));
         let watched = Mutex::new(Some(pieces));
-        let server = start(move |_, _| match watched.lock().expect("no panic").take() {
+        let server = start(move |_, _| match watched.lock().take() {
             Some(pieces) => Reply::Pieces(pieces, "0", ""),
             None => Reply::Message(Vec::new()),
         });
@@ -197,8 +200,8 @@ mod tests {
         let mut watches = WatchClient::new(channel.clone());
         let mut events = watches.watch(tokio_stream::pending()).await.expect("a stream").into_inner();
         all_sent.await.expect("sent");
-        // This answer comes after all that was sent before, none of which was read.
-        KvClient::new(channel).range(RangeRequest::default()).await.expect("the connection goes on");
+        // This response arrives after all the events, none of which has been read.
+        KvClient::new(channel).range(RangeRequest::default()).await.expect("the connection stays open");
         for number in 0..count {
             let event = events.message().await;
             assert!(event.is_ok_and(|event| event.is_some()), "event {number}");

@@ -1,4 +1,4 @@
-//! `alarm`, `defrag` and `move-leader`: what an operator does to a running cluster.
+//! Maintenance subcommands: `alarm`, `defrag`, `downgrade` and `move-leader`.
 
 use std::path::PathBuf;
 
@@ -112,10 +112,10 @@ pub(crate) async fn defrag(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     if let Some(directory) = &arguments.data_dir {
-        // etcd's tool rewrites the file of a stopped member; scripts for backups do that.
+        // etcd's tool rewrites the file of a stopped member, and backup scripts call it.
         std::fs::read_dir(directory)
             .map_err(|error| Failure::Request(format!("cannot read {}: {error}", directory.display())))?;
-        writeln!(streams.out, "nothing to do in {}: room is given back all the time", directory.display())?;
+        writeln!(streams.out, "nothing to do in {}: disk space is reclaimed continuously", directory.display())?;
         return Ok(());
     }
     if arguments.cluster {
@@ -154,7 +154,7 @@ pub(crate) async fn downgrade(
     Ok(())
 }
 
-/// Runs `move-leader`: the leader has to be among the endpoints, only it can hand over.
+/// Runs `move-leader`. The leader must be among the endpoints, because only it can transfer leadership.
 pub(crate) async fn move_leader(
     arguments: &MoveLeaderArgs,
     settings: &Settings,
@@ -162,7 +162,7 @@ pub(crate) async fn move_leader(
 ) -> Result<(), Failure> {
     let target = member_id(&arguments.member)?;
     if matches!(settings.style.format, Format::Fields | Format::Table) {
-        return Err(Failure::Usage("move-leader prints simple, json or protobuf alone".to_owned()));
+        return Err(Failure::Usage("move-leader supports only -w simple, json or protobuf".to_owned()));
     }
     let client = Client::new(settings);
     for endpoint in &settings.endpoints {
@@ -182,7 +182,7 @@ pub(crate) async fn move_leader(
     Err(Failure::Usage(format!("no leader endpoint given at [{}]", settings.endpoints.join(" "))))
 }
 
-/// The id of a member as the user writes it.
+/// Parses a hexadecimal member ID.
 pub(crate) fn member_id(text: &str) -> Result<u64, Failure> {
     let bad = || Failure::Usage(format!("bad member ID arg ({text}), expecting ID in Hex"));
     u64::from_str_radix(text, 16).map_err(|_| bad())

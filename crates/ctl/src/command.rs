@@ -10,10 +10,10 @@ use crate::{
     admin, endpoint, explain, history, job, kv, lease, lock, member, partition, role, snapshot, txn, users, watch,
 };
 
-/// Version of the API the verbs speak.
+/// The version of the etcd API that the subcommands use.
 const API_VERSION: &str = "3.7";
 
-/// What to do.
+/// A client subcommand.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Write a key
@@ -64,17 +64,18 @@ pub enum Command {
     Version,
 }
 
-/// Runs `verb`.
+/// Runs a subcommand.
 ///
 /// # Errors
-/// See [`Failure`].
+/// The arguments are invalid, or the request failed.
 pub(crate) async fn run(
     verb: Command,
     mut settings: Settings,
     snapshots: &dyn SnapshotFiles,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    // Before the request: a write must not be done and then called an error. A new verb without a table belongs here.
+    // Checked before the request, so that a write is not applied and then reported as an error. Add every new
+    // subcommand that has no table format.
     let has_rows = matches!(&verb, Command::Get(arguments) if arguments.history);
     if settings.style.format == Format::Table
         && !has_rows
@@ -124,9 +125,9 @@ pub(crate) async fn run(
             };
             streams.show(&Answer::Delete(answer), &settings)
         }
-        Command::Txn(txn::TxnArgs { interactive: true, verb: Some(_) }) => {
-            Err(Failure::Usage("-i asks for a transaction in three sections: leave it out here".to_owned()))
-        }
+        Command::Txn(txn::TxnArgs { interactive: true, verb: Some(_) }) => Err(Failure::Usage(
+            "-i prompts for a three-section transaction and cannot be used with a subcommand".to_owned(),
+        )),
         Command::Txn(txn::TxnArgs { verb: Some(verb), .. }) => txn::subcommands::run(&verb, &settings, streams).await,
         Command::Txn(arguments) => {
             let request = arguments.request(streams)?;

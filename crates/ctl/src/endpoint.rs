@@ -1,8 +1,9 @@
-//! `endpoint health`, `status` and `hashkv`: one question to every endpoint.
+//! `endpoint health`, `status` and `hashkv`: the same request to every endpoint.
 
 use api::etcdserverpb::{AlarmType, RangeRequest};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, for_each};
 use tokio::time::Instant;
 
@@ -53,7 +54,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Every endpoint the cluster knows.
+/// The client URLs of all members.
 pub(crate) async fn cluster_endpoints(settings: &Settings) -> Result<Vec<String>, Failure> {
     let members = Client::new(settings).members(true).await.map_err(|failure| match failure {
         Failure::Request(reason) => {
@@ -74,14 +75,14 @@ async fn health(settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Fa
 
 async fn probe(client: Client, endpoint: String) -> Health {
     let started = Instant::now();
-    // Any key will do: the answer needs a quorum whether the key exists or not.
+    // Any key works: the read needs a quorum whether or not the key exists.
     let read = RangeRequest { key: Bytes::from_static(b"health"), ..RangeRequest::default() };
     let read = client.range(read).await;
     let took = started.elapsed();
     let error = match read {
         Ok(_) => alarms(&client).await,
-        // Whoever may not read has been told so through the quorum.
-        Err(Failure::Request(reason)) if reason == "etcdserver: permission denied" => alarms(&client).await,
+        // Permissions are checked through the quorum, so a denial also proves health.
+        Err(failure) if failure.server_error() == Some(ServerError::PermissionDenied) => alarms(&client).await,
         Err(Failure::Request(reason) | Failure::Usage(reason)) => Some(reason),
         Err(Failure::Silent | Failure::Exit(_)) => Some("unknown error".to_owned()),
     };

@@ -1,4 +1,4 @@
-//! `explain`: what a transaction took, in each of its partitions.
+//! `explain`: the steps and timings of a transaction in each of its partitions.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -17,7 +17,7 @@ use crate::streams::Streams;
 use crate::txn;
 use crate::txn::subcommands;
 
-/// How often it is looked whether all partitions have let their locks go, and for how long.
+/// The interval and number of polls while waiting for all partitions to release their locks.
 const LOOK: Duration = Duration::from_millis(20);
 const LOOKS_MAX: usize = 25;
 
@@ -40,12 +40,12 @@ pub struct ExplainArgs {
     id: Option<String>,
 }
 
-/// Runs it.
+/// Runs `explain`.
 pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let is_json = match settings.style.format {
         Format::Json => true,
         Format::Simple => false,
-        _ => return Err(Failure::Usage("transactions are explained as simple or json".to_owned())),
+        _ => return Err(Failure::Usage("explain supports only -w simple or json".to_owned())),
     };
     let client = Client::new(settings);
     if let Some(id) = &args.id {
@@ -65,7 +65,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     let revision = header.revision;
     let branch = if answer.succeeded { "success" } else { "failure" };
     let partitions = partitions_of(&client, touched.keys).await?;
-    // A read, or a request to one partition that changes nothing, is answered with the revision of another one.
+    // A read, or a single-partition request that changes nothing, returns the revision of another transaction.
     let may_span = partitions.len() > 1 || touched.has_ranges;
     let may_be_own = writes && may_span && revision > before;
     let found = if may_be_own { committed_at(&client, revision).await } else { Ok(None) };
@@ -86,9 +86,9 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
         }
         Some(found) => {
             let (took, shown) = (ms(micros(took)), explained(&found));
-            write!(streams.out, "the {branch} requests ran, {took} until the answer was here\n{shown}")?;
+            write!(streams.out, "the {branch} branch ran; response time {took}\n{shown}")?;
         }
-        // No transaction over several partitions was needed.
+        // The transaction needed no cross-partition commit.
         None => {
             if is_json {
                 let client_us = micros(took);
@@ -104,7 +104,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     Ok(())
 }
 
-/// The transaction over several partitions that was committed at a revision, once it is over everywhere.
+/// Returns the cross-partition transaction that committed at `revision`, once it has finished in all partitions.
 async fn committed_at(client: &Client, revision: i64) -> Result<Option<Transaction>, Failure> {
     let mut looks = 0;
     loop {
@@ -124,10 +124,10 @@ async fn partitions_of(client: &Client, keys: Vec<Bytes>) -> Result<BTreeSet<u32
     Ok(located.into_iter().map(|location| location.partition).collect())
 }
 
-/// What a transaction is about, in both branches.
+/// The keys that a transaction accesses, in both branches.
 #[derive(Default)]
 struct Touched {
-    /// The keys that it names, or the first ones of its ranges.
+    /// Its keys, and the start keys of its ranges.
     keys: Vec<Bytes>,
     has_ranges: bool,
 }
@@ -155,31 +155,31 @@ fn ms(micros: u64) -> String {
     format!("{:.1} ms", micros as f64 / 1000.0)
 }
 
-/// What one took that needed no agreement between partitions.
+/// Describes a transaction without a record of a cross-partition commit.
 fn alone(branch: &str, took: Duration, revision: i64, partitions: &BTreeSet<u32>, reads_across: bool) -> String {
     let took = ms(micros(took));
     let what = match *partitions.iter().collect::<Vec<_>>() {
-        [] => "it names no key".to_owned(),
-        [0] => "the cluster has one partition, which needs nobody else".to_owned(),
-        _ if reads_across => "it only reads: all partitions at one revision, and no locks".to_owned(),
-        [partition] => format!("all of it lies in partition {partition}, which needs nobody else"),
-        _ => "it ran over several partitions, and no member tells what that took".to_owned(),
+        [] => "the transaction has no keys".to_owned(),
+        [0] => "the cluster has one partition, so no cross-partition commit was needed".to_owned(),
+        _ if reads_across => "read-only: all partitions were read at one revision, without locks".to_owned(),
+        [partition] => format!("all keys are in partition {partition}, so no cross-partition commit was needed"),
+        _ => "the transaction spanned several partitions, but no member reports its timings".to_owned(),
     };
-    format!("the {branch} requests ran, {took} until the answer was here\nrevision {revision}: {what}\n")
+    format!("the {branch} branch ran; response time {took}\nrevision {revision}: {what}\n")
 }
 
-/// What one took that did.
+/// Describes a cross-partition transaction.
 fn explained(txn: &Transaction) -> String {
     let mut out = format!("transaction {}, {} commit\n", txn.id, txn.commit_protocol);
-    // A String takes everything.
+    // Writing to a `String` cannot fail.
     let _ = match txn.tries {
-        0 => writeln!(out, "member {:x} has forgotten, or does not say, what its client waited for", txn.coordinator),
+        0 => writeln!(out, "member {:x} has no record of the coordinator's timings", txn.coordinator),
         tries => {
             let (took, rounds) = (ms(txn.took_us), txn.rounds);
-            let again = if tries == 1 { "" } else { ", the first ones gave way to older requests" };
+            let again = if tries == 1 { "" } else { ", earlier attempts yielded to older requests" };
             writeln!(
                 out,
-                "member {:x}: {took} to the decision, rounds: {rounds}, tries: {tries}{again}",
+                "member {:x}: {took} to the decision, rounds: {rounds}, attempts: {tries}{again}",
                 txn.coordinator
             )
         }
@@ -240,7 +240,7 @@ mod tests {
         assert_eq!(
             explained(&txn),
             "transaction ab-1, parallel commit\n\
-             member ab: 5.2 ms to the decision, rounds: 2, tries: 2, the first ones gave way to older requests\n\
+             member ab: 5.2 ms to the decision, rounds: 2, attempts: 2, earlier attempts yielded to older requests\n\
              partition  leader                locks  revision      vote      free  state\n\
              3          ab                   0.0 ms    0.4 ms    2.1 ms    4.9 ms  committed@77\n\
              7          cd                        -         -         -         -  unknown\n\
@@ -249,12 +249,14 @@ mod tests {
     }
 
     #[test]
-    fn one_partition_needs_nobody_else() {
+    fn one_partition_needs_no_cross_partition_commit() {
         let shown = |partitions: &[u32]| {
             alone("success", Duration::from_millis(2), 9, &partitions.iter().copied().collect(), partitions.len() > 1)
         };
-        assert!(shown(&[4]).ends_with("revision 9: all of it lies in partition 4, which needs nobody else\n"));
+        assert!(
+            shown(&[4]).ends_with("revision 9: all keys are in partition 4, so no cross-partition commit was needed\n")
+        );
         assert!(shown(&[0]).contains("the cluster has one partition"));
-        assert!(shown(&[1, 2]).contains("it only reads"));
+        assert!(shown(&[1, 2]).contains("read-only"));
     }
 }

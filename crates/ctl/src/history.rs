@@ -1,7 +1,7 @@
-//! Former values of a key: `get --history` lists them, `put --from-revision` writes one of them again, and both read
-//! snapshot files as well as clusters.
+//! Previous values of a key: `get --history` lists them and `put --from-revision` restores one. Both can read from a
+//! cluster or from a snapshot file.
 //!
-//! Invariant: only reads at revisions and watches of the past are asked for, which every server of the etcd API has.
+//! Invariant: only historical reads and watches are used, which every server of the etcd API supports.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,6 +18,7 @@ use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
 use connect::client::{Trouble, describe};
+use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -29,18 +30,15 @@ use crate::quote::quoted;
 use crate::snapshot::{SnapshotFiles, SnapshotKeys};
 use crate::streams::Streams;
 
-/// How servers say that a revision cannot be read any more.
-const COMPACTED: &str = "required revision has been compacted";
-/// When a watch of the past has said nothing for so long, it is asked whether that was all. Later questions come at
-/// longer intervals.
+/// How long a historical watch may be idle before progress is requested. The interval doubles up to the maximum.
 const QUIET: Duration = Duration::from_millis(100);
 const QUIET_MAX: Duration = Duration::from_secs(1);
-/// How often it must say so. etcd before 3.5.8 may say it once before it has begun to read the history.
+/// The number of progress notifications required. etcd before 3.5.8 may send one before it has read the history.
 const CONFIRMATIONS: u32 = 2;
-/// Requests that may wait for the connection.
+/// The capacity of the request queue.
 const REQUESTS_AHEAD: usize = 4;
 
-/// Where the past is read.
+/// Where the history is read from.
 enum Source {
     Cluster(Box<Client>),
     File(Box<dyn SnapshotKeys>),
@@ -79,15 +77,16 @@ pub(crate) async fn get(
         let key = quoted(&request.key);
         match floor {
             0 => writeln!(streams.err, "{key} never existed")?,
-            floor => {
-                writeln!(streams.err, "no value of {key} is left; what was deleted before revision {floor} is gone")?
-            }
+            floor => writeln!(
+                streams.err,
+                "no versions of {key} are retained; keys deleted before revision {floor} have been compacted"
+            )?,
         }
     }
     streams.show(&Answer::History(history), &settings)
 }
 
-/// All versions that are left of a key, and the revision at which its history begins.
+/// Returns the retained versions of a key, and the oldest readable revision.
 async fn history(source: &Source, request: &RangeRequest, settings: &Settings) -> Result<(History, i64), Failure> {
     let at = |revision| RangeRequest { key: request.key.clone(), revision, ..Default::default() };
     let limit = usize::try_from(request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX);
@@ -100,13 +99,14 @@ async fn history(source: &Source, request: &RangeRequest, settings: &Settings) -
         let revision = now.header.as_ref().map_or(0, |header| header.revision);
         let until = if request.revision > 0 { request.revision } else { revision };
         let mut versions = Versions::new(limit, until, now.kvs.first().map(|kv| kv.mod_revision));
-        // Not behind the floor: that may be a revision to come, of which nobody says that nothing happened.
+        // Start at the floor, not after it: the next revision may not exist yet, and would get no progress
+        // notification.
         let from = floor.max(1);
         if floor > 0 {
             match source.range(at(floor)).await {
                 Ok(oldest) => versions.kept.extend(oldest.kvs.into_iter().map(|kv| Version { kv, deleted: 0 })),
-                // Compacted further meanwhile: the watch will say up to where.
-                Err(Failure::Request(words)) if words.contains(COMPACTED) => {}
+                // Another compaction has happened. The watch reports the new floor.
+                Err(failure) if failure.server_error() == Some(ServerError::Compacted) => {}
                 Err(failure) => return Err(failure),
             }
         }
@@ -125,15 +125,15 @@ async fn history(source: &Source, request: &RangeRequest, settings: &Settings) -
     }
 }
 
-/// The versions of one key, gathered from what happened to it.
+/// The versions of one key, collected from its events.
 #[derive(Debug, Clone)]
 struct Versions {
     limit: usize,
-    /// What happened later is left out.
+    /// Events after this revision are ignored.
     until: i64,
     /// The revision of the last version, if the key exists at `until`.
     last: Option<i64>,
-    /// Something later has happened, so nothing of interest can follow.
+    /// An event after `until` was received, so no relevant event can follow.
     is_passed: bool,
     /// In the order in which they were written.
     kept: VecDeque<Version>,
@@ -160,13 +160,13 @@ impl Versions {
         } else if let Some(newest) = self.kept.back_mut().filter(|newest| newest.deleted == 0) {
             newest.deleted = kv.mod_revision;
         }
-        // One more than the limit, because the newest may yet turn out to be one of those.
+        // Keep one more than the limit, because the newest version may still be replaced within its revision.
         if self.kept.len() > self.limit.saturating_add(1) {
             self.kept.pop_front();
         }
     }
 
-    /// Whether nothing is missing; `confirmed` says that the server has nothing more to tell.
+    /// Whether all versions have been received. `confirmed` means that the server has no more events to send.
     fn are_complete(&self, confirmed: bool) -> bool {
         let newest = self.kept.back();
         self.is_passed
@@ -181,8 +181,8 @@ impl Versions {
     }
 }
 
-/// Gathers what happened to a key from a revision on, at the first endpoint that tells all of it. If that revision is
-/// compacted, the answer is the oldest one that is not.
+/// Collects the events of a key starting at revision `from`, from the first endpoint that delivers all of them. If
+/// `from` is compacted, returns the oldest revision that is not.
 async fn follow(
     client: &Client,
     settings: &Settings,
@@ -224,13 +224,13 @@ async fn follow_at(
     while !versions.are_complete(confirmations >= CONFIRMATIONS) {
         if heard.elapsed() > patience {
             return Err(format!(
-                "the history did not go on for {patience:?}; if it is long, wait longer with --command-timeout"
+                "no history received for {patience:?}; if the history is long, increase --command-timeout"
             ));
         }
         let Ok(response) = timeout(quiet, responses.message()).await else {
-            // Another watch, of what is to come, is of no use by itself. But before 3.5.8, etcd tells of progress while
-            // it still reads the history, and makes no watch meanwhile: so the answer has to wait as well. If earlier
-            // questions are still under way, no other is needed.
+            // The second watch serves only as a barrier. etcd before 3.5.8 reports progress while it is still reading
+            // the history, but creates no watch during that time, so the progress response has to wait too. If the
+            // queue is full, earlier requests are pending and no more are needed.
             let later = WatchCreateRequest { start_revision: 0, ..create.clone() };
             let _ = ask(RequestUnion::CreateRequest(later));
             let _ = ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
@@ -257,8 +257,8 @@ async fn follow_at(
     Ok(None)
 }
 
-/// Runs `put` with `--from-revision`, with `--snapshot`, or with both: writes a former value, unless somebody changes
-/// the key at the same time.
+/// Runs `put` with `--from-revision`, `--snapshot` or both: writes a previous value, unless the key is modified
+/// concurrently.
 pub(crate) async fn put_back(
     arguments: &PutArgs,
     settings: &Settings,
@@ -268,7 +268,7 @@ pub(crate) async fn put_back(
     let mut put = arguments.old_value_request()?;
     let (key, revision) = (put.key.clone(), arguments.from_revision.unwrap_or(0));
     let client = Client::new(settings);
-    // Read before the old value, so that a change from here on is noticed.
+    // Read before the old value, so that any later change is detected.
     let present = client.range(RangeRequest { key: key.clone(), ..Default::default() }).await?;
     let present = present.kvs.first().map_or(0, |kv| kv.mod_revision);
     let source = match &arguments.snapshot {
@@ -296,9 +296,7 @@ pub(crate) async fn put_back(
     let answer = client.txn(TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }).await?;
     if !answer.succeeded {
         let key = quoted(&key);
-        return Err(Failure::Request(format!(
-            "{key} was changed at the same time, and nothing was written: try again"
-        )));
+        return Err(Failure::Request(format!("{key} was modified concurrently, so nothing was written; try again")));
     }
     let prev_kv = answer.responses.into_iter().find_map(|operation| match operation.response {
         Some(Response::ResponsePut(put)) => put.prev_kv,
@@ -307,12 +305,12 @@ pub(crate) async fn put_back(
     streams.show(&Answer::Put(PutResponse { header: answer.header, prev_kv }), settings)
 }
 
-/// Says what can be done about a revision that cannot be read.
+/// Adds context and advice to the failure of a historical read.
 fn explained(failure: Failure, revision: i64) -> Failure {
     match failure {
-        Failure::Request(words) if words.contains(COMPACTED) => Failure::Request(format!(
-            "revision {revision} is compacted; `sinew get --history` lists what is left, and --snapshot FILE takes the \
-             value out of a snapshot"
+        failure if failure.server_error() == Some(ServerError::Compacted) => Failure::Request(format!(
+            "revision {revision} is compacted; list the retained versions with `sinew get --history`, or read the \
+             value from a snapshot with --snapshot FILE"
         )),
         Failure::Request(words) => Failure::Request(format!("cannot read revision {revision}: {words}")),
         failure => failure,
@@ -348,7 +346,7 @@ mod tests {
             (1, 9, &life, &[(7, 0)]),
             (all, 6, &life, &[(3, 5), (2, 0)]),
             (all, 4, &life, &[(3, 0), (2, 0)]),
-            // What it deletes is compacted.
+            // The deleted version is compacted.
             (all, 9, &[(Delete, 5)], &[]),
             (all, 9, &[(Put, 2), (Delete, 5), (Delete, 6)], &[(2, 5)]),
             // Written and deleted by one transaction.
@@ -362,7 +360,7 @@ mod tests {
     #[test]
     fn a_history_is_complete_when_it_explains_the_present() {
         use EventType::{Delete, Put};
-        // The last version, whether the server has confirmed, what it has told, and whether that is all.
+        // The last version, whether the server has confirmed, the events, and whether they are complete.
         for (last, confirmed, events, expected) in [
             (Some(4), false, &[(Put, 4)][..], true),
             (Some(4), true, &[(Put, 2)], false),

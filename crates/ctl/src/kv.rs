@@ -1,4 +1,4 @@
-//! `put`, `get`, `del` and `compaction`: from words to requests.
+//! `put`, `get`, `del` and `compaction`: their arguments, and the conversion to requests.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, Range
 use base::limits::REQUEST_BYTES_CEILING;
 use bytes::Bytes;
 use clap::Args;
-use connect::client::TOO_MUCH_TO_DELETE;
+use connect::server_error::ServerError;
 use connect::{Failure, Format, Style};
 use mvcc::end_of_prefix;
 use node::consistency::Consistency;
@@ -60,22 +60,22 @@ pub struct PutArgs {
 }
 
 impl PutArgs {
-    /// Whether the value is one that the key had before.
+    /// Whether this restores a previous value.
     pub(crate) fn is_old_value(&self) -> bool {
         self.from_revision.is_some() || self.snapshot.is_some()
     }
 
-    /// The request for an old value, which is yet to be filled in.
+    /// Builds the request that restores a previous value. The caller fills in the value.
     pub(crate) fn old_value_request(&self) -> Result<PutRequest, Failure> {
         match &self.words[..] {
             [key] if !self.ignore_value => Ok(self.with_value(key, Vec::new(), self.lease()?)),
             _ => {
-                Err(usage("--from-revision and --snapshot name the value: write the key alone, without --ignore-value"))
+                Err(usage("--from-revision and --snapshot supply the value; give only the key, without --ignore-value"))
             }
         }
     }
 
-    /// The request; reads the value from `input` if it is not among the words.
+    /// Builds the request. Reads the value from `input` if it is not an argument.
     pub(crate) fn request(&self, input: &mut dyn Read) -> Result<PutRequest, Failure> {
         if self.is_old_value() {
             return Err(usage("--from-revision and --snapshot cannot be part of a transaction"));
@@ -198,30 +198,30 @@ pub struct GetArgs {
 }
 
 impl GetArgs {
-    /// Whether this is about former values.
+    /// Whether this reads the history of a key or a snapshot file.
     pub(crate) fn is_about_past(&self) -> bool {
         self.history || self.snapshot.is_some()
     }
 
-    /// The level that `--consistency` names, unless it is one of etcdctl's two letters.
+    /// The consistency level given with `--consistency`, or `None` for etcdctl's `l` and `s`.
     pub(crate) fn level(&self) -> Result<Option<Consistency>, Failure> {
         let text = self.consistency.as_str();
         let unknown = |advice| usage(&format!("unknown consistency flag {text:?}; {advice}, or l or s"));
         if matches!(text, "l" | "s") { Ok(None) } else { text.parse().map(Some).map_err(unknown) }
     }
 
-    /// The request for a transaction.
+    /// Builds the request for use inside a transaction.
     pub(crate) fn request(&self) -> Result<RangeRequest, Failure> {
         if self.is_about_past() {
             return Err(usage("--history and --snapshot cannot be part of a transaction"));
         }
         if self.level()?.is_some() {
-            return Err(usage("inside a transaction --consistency is l or s"));
+            return Err(usage("inside a transaction, --consistency must be l or s"));
         }
         self.any_request()
     }
 
-    /// The request, for whomever it is. That for a history names one key, a revision to look back from, and a limit.
+    /// Builds the request. With `--history` it may specify only one key, the latest revision to show, and a limit.
     pub(crate) fn any_request(&self) -> Result<RangeRequest, Failure> {
         let request = self.range_request()?;
         let RangeRequest { key, revision, limit, .. } = request.clone();
@@ -229,8 +229,8 @@ impl GetArgs {
             self.level()?.is_none() && request == RangeRequest { key, revision, limit, ..Default::default() };
         if self.history && !is_plain {
             return Err(usage(
-                "--history lists the versions of one key: besides, only --limit, --rev, --snapshot and \
-                 --print-value-only make sense",
+                "--history lists the versions of one key and can be combined only with --limit, --rev, --snapshot and \
+                 --print-value-only",
             ));
         }
         Ok(request)
@@ -245,10 +245,10 @@ impl GetArgs {
         }
         let (key, range_end) = span(&self.words, self.prefix, self.from_key)?;
         if self.max_create_rev > 0 && self.min_create_rev > self.max_create_rev {
-            return Err(usage("--min-create-rev is above --max-create-rev: nothing can match"));
+            return Err(usage("--min-create-rev is greater than --max-create-rev, so nothing can match"));
         }
         if self.max_mod_rev > 0 && self.min_mod_rev > self.max_mod_rev {
-            return Err(usage("--min-mod-rev is above --max-mod-rev: nothing can match"));
+            return Err(usage("--min-mod-rev is greater than --max-mod-rev, so nothing can match"));
         }
         let (order, target) = (self.sort_order()?, self.sort_target()?);
         Ok(RangeRequest {
@@ -273,7 +273,7 @@ impl GetArgs {
             "" => Ok(SortOrder::None),
             "ASCEND" => Ok(SortOrder::Ascend),
             "DESCEND" => Ok(SortOrder::Descend),
-            _ => Err(usage(&format!("bad sort order {}; write ASCEND or DESCEND", self.order))),
+            _ => Err(usage(&format!("bad sort order {}; use ASCEND or DESCEND", self.order))),
         }
     }
 
@@ -284,7 +284,7 @@ impl GetArgs {
             "MODIFY" => Ok(SortTarget::Mod),
             "VALUE" => Ok(SortTarget::Value),
             "VERSION" => Ok(SortTarget::Version),
-            _ => Err(usage(&format!("bad sort target {}; write CREATE, KEY, MODIFY, VALUE or VERSION", self.sort_by))),
+            _ => Err(usage(&format!("bad sort target {}; use CREATE, KEY, MODIFY, VALUE or VERSION", self.sort_by))),
         }
     }
 
@@ -335,10 +335,10 @@ pub struct DelArgs {
     pub(crate) in_parts: bool,
 }
 
-/// A range too large for one request need not be cut by hand.
+/// Suggests `--in-parts` if the range is too large for one request.
 pub(crate) fn hint_at_parts(failure: Failure) -> Failure {
     match failure {
-        Failure::Request(words) if words.contains(TOO_MUCH_TO_DELETE) => {
+        Failure::Request(words) if ServerError::parse(&words) == Some(ServerError::DeleteTooLarge) => {
             Failure::Request(format!("{words}, or add --in-parts"))
         }
         failure => failure,
@@ -346,7 +346,7 @@ pub(crate) fn hint_at_parts(failure: Failure) -> Failure {
 }
 
 impl DelArgs {
-    /// The request.
+    /// Builds the request.
     pub(crate) fn request(&self) -> Result<DeleteRangeRequest, Failure> {
         if self.words.is_empty() || self.words.len() > 2 {
             return Err(usage("del command needs one argument as key and an optional argument as range_end"));
@@ -355,7 +355,7 @@ impl DelArgs {
         Ok(DeleteRangeRequest { key, range_end, prev_kv: self.prev_kv })
     }
 
-    /// Two keys may be a typing error for two deletes, so a range waits unless `--range` says that it is meant.
+    /// Warns and waits before deleting a range without `--range`, because the user may have meant two separate keys.
     pub(crate) async fn give_time_to_think(&self, err: &mut dyn Write) -> Result<(), Failure> {
         if let [from, to] = self.words.as_slice()
             && !self.range
@@ -387,7 +387,7 @@ pub struct CompactionArgs {
 }
 
 impl CompactionArgs {
-    /// The request.
+    /// Builds the request.
     pub(crate) fn request(&self) -> Result<CompactionRequest, Failure> {
         if self.revision < 0 {
             return Err(usage("a revision cannot be negative"));
@@ -396,7 +396,7 @@ impl CompactionArgs {
     }
 }
 
-/// Key and range end on the wire.
+/// Converts the arguments to the key and range end of a request.
 pub(crate) fn span(words: &[OsString], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes), Failure> {
     if prefix && from_key {
         return Err(usage("`--prefix` and `--from-key` cannot be set at the same time, choose one"));
@@ -418,7 +418,7 @@ pub(crate) fn span(words: &[OsString], prefix: bool, from_key: bool) -> Result<(
     Ok((key.into(), end.into()))
 }
 
-/// A signed number in hexadecimal.
+/// Parses a signed hexadecimal number.
 pub(crate) fn parse_hex(text: &str) -> Option<i64> {
     i64::from_str_radix(text, 16).ok()
 }
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_value_is_not_given_as_well() {
+    fn restoring_an_old_value_excludes_a_new_value() {
         for words in [&["k", "--from-revision=7", "--lease=7b"][..], &["k", "--snapshot=file"]] {
             let arguments = parse::<PutArgs>(words);
             assert!(arguments.is_old_value() && arguments.old_value_request().is_ok(), "{words:?}");
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_is_that_of_one_key() {
+    fn history_requires_a_single_key() {
         let request = |words: &[&str]| parse::<GetArgs>(&[words, &["--history"]].concat()).any_request();
         assert!(request(&["k", "--limit=3", "--rev=9", "--snapshot=f"]).is_ok());
         for words in [&["k", "--prefix"][..], &["a", "b"], &["k", "--keys-only"], &["k", "--order=descend"]] {

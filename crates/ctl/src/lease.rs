@@ -1,4 +1,4 @@
-//! `lease`: make leases, keep them, look at them, end them.
+//! `lease`: grants, renews, inspects and revokes leases.
 
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -60,7 +60,7 @@ enum LeaseCommand {
     },
 }
 
-/// Renewals come three to a lifetime, so that two may fail.
+/// Renewals per TTL. Two of them may fail without losing the lease.
 const RENEWALS_PER_TTL: u32 = 3;
 
 fn lease_id(text: &str) -> Result<i64, Failure> {
@@ -128,12 +128,12 @@ pub(crate) struct Renewals {
     id: i64,
     requests: mpsc::Sender<LeaseKeepAliveRequest>,
     answers: Streaming<LeaseKeepAliveResponse>,
-    /// A request that was not answered yet.
+    /// Whether a request is awaiting its response.
     is_asked: bool,
 }
 
 impl Renewals {
-    /// Connects, and sends the first renewal: a server may answer nothing before it has heard something.
+    /// Connects and sends the first renewal, because a server may send no headers until it has received a request.
     pub(crate) async fn open(client: &Client, id: i64) -> Result<Self, Failure> {
         let (requests, outgoing) = mpsc::channel(1);
         let (channel, request) = client.connected(ReceiverStream::new(outgoing)).await?;
@@ -144,7 +144,7 @@ impl Renewals {
         Ok(Self { id, requests, answers, is_asked: true })
     }
 
-    /// Renews, and waits for the answer.
+    /// Renews the lease and waits for the response.
     pub(crate) async fn next(&mut self) -> Result<LeaseKeepAliveResponse, Failure> {
         if !std::mem::replace(&mut self.is_asked, false) {
             self.requests.send(LeaseKeepAliveRequest { id: self.id }).await.map_err(|_| ended())?;
@@ -154,7 +154,7 @@ impl Renewals {
     }
 }
 
-/// etcdctl's words around the server's.
+/// Wraps a server error in etcdctl's message.
 fn failed(what: &str, failure: Failure) -> Failure {
     match failure {
         Failure::Request(reason) => Failure::Request(format!("failed to {what} lease ({reason})")),
@@ -163,5 +163,5 @@ fn failed(what: &str, failure: Failure) -> Failure {
 }
 
 fn ended() -> Failure {
-    Failure::Request("the server ended the stream of renewals".to_owned())
+    Failure::Request("the server closed the keep-alive stream".to_owned())
 }

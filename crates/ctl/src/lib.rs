@@ -1,7 +1,7 @@
-//! The client verbs, as etcdctl has them: same flags, same arguments, same output.
+//! The client subcommands. Those that etcdctl also has use the same flags, arguments and output.
 //!
-//! A verb parses its arguments into a request of the wire protocol (pure, tested), sends it through [`connect::Client`]
-//! and prints the answer with `print`. Nothing here retries a write whose outcome is unknown.
+//! A subcommand converts its arguments to a request (a pure, tested step), sends it through [`connect::Client`] and
+//! prints the response with `print`. Nothing here retries a write whose outcome is unknown.
 //!
 //! The entry points block, so that the futures are compiled here and not in the binary.
 
@@ -71,7 +71,7 @@ pub fn top(arguments: &TopArgs, globals: Globals) -> Result<(), Failure> {
     runtime()?.block_on(top::run(arguments, &settings, &mut io::stdout().lock()))
 }
 
-/// Clients wait for one answer at a time: one thread is enough.
+/// A single thread is enough, because clients mostly wait for responses.
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,4 +1,4 @@
-//! `lock` and `elect`: hold something as long as this program, or a command of it, runs.
+//! `lock` and `elect`: hold a lock or leadership for as long as this process, or its command, runs.
 
 use std::ffi::OsString;
 use std::process::Command;
@@ -67,7 +67,7 @@ pub struct ElectArgs {
     listen: bool,
 }
 
-/// Seconds a dead leader goes on leading (etcdctl's number).
+/// The TTL of a leader's lease, as in etcdctl.
 const ELECT_TTL_S: i64 = 60;
 
 /// Runs `lock`.
@@ -84,7 +84,7 @@ pub(crate) async fn lock(arguments: &LockArgs, settings: &Settings, streams: &mu
     let held = match session.run(acquire, stop()).await {
         Ok(held) => held,
         Err(failure) => {
-            // Whatever the failure was, the queue must not wait for us.
+            // Leave the queue of waiters after any failure.
             session.close().await.unwrap_or_default();
             return Err(failure);
         }
@@ -152,13 +152,13 @@ async fn observe(client: &Client, name: Bytes, settings: &Settings, streams: &mu
             answer = answers.message() => answer.map_err(|status| Failure::Request(describe(&status)))?,
             () = stop() => return Ok(()),
         };
-        let Some(answer) = answer else { return Err(Failure::Request("the server ended the stream".to_owned())) };
+        let Some(answer) = answer else { return Err(Failure::Request("the server closed the stream".to_owned())) };
         let found = RangeResponse { header: answer.header, kvs: answer.kv.into_iter().collect(), ..Default::default() };
         streams.show(&Answer::Get(found), settings)?;
     }
 }
 
-/// Holds what the session holds until somebody wants to stop.
+/// Keeps the session open until a stop signal arrives.
 async fn hold(session: Session) -> Result<(), Failure> {
     tokio::select! {
         () = session.ended() => return Err(Failure::Request("session expired".to_owned())),
@@ -167,13 +167,13 @@ async fn hold(session: Session) -> Result<(), Failure> {
     session.close().await
 }
 
-/// The key that stands for what is held.
+/// Reads the key that represents the lock or the leadership.
 async fn own_key(client: &Client, key: &Bytes) -> Result<RangeResponse, Failure> {
     let found = client.range(RangeRequest { key: key.clone(), ..Default::default() }).await?;
     if found.kvs.is_empty() { Err(Failure::Request("lock lost on init".to_owned())) } else { Ok(found) }
 }
 
-/// Runs a command to its end; its exit code.
+/// Runs a command to completion and returns its exit code.
 async fn execute(words: Vec<OsString>, key: &Bytes, revision: i64, token: i64) -> Result<u8, Failure> {
     use std::os::unix::ffi::OsStringExt as _;
     use std::os::unix::process::ExitStatusExt as _;
@@ -185,12 +185,12 @@ async fn execute(words: Vec<OsString>, key: &Bytes, revision: i64, token: i64) -
         .env("ETCD_LOCK_KEY", text(key.to_vec()))
         .env("ETCD_LOCK_REV", revision.to_string())
         .env("SINEW_FENCE", text([key, format!("={token}").as_bytes()].concat()));
-    // An interrupt reaches the command as well; what it does about it is its own affair.
+    // SIGINT also reaches the command, which decides how to handle it.
     let _ignored = signal(SignalKind::interrupt())?;
     let status = tokio::task::spawn_blocking(move || command.status()).await;
     let status = status.map_err(|error| Failure::Request(error.to_string()))?;
     let status = status.map_err(|error| Failure::Request(format!("cannot run {shown}: {error}")))?;
-    // As shells say it: 128 and the signal.
+    // As in shells, death by a signal is reported as 128 plus the signal number.
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
     Ok(u8::try_from(code).unwrap_or(1))
 }

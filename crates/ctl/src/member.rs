@@ -1,7 +1,8 @@
-//! `member`: who the members are, and how that changes.
+//! `member`: lists the members and changes the membership.
 
 use api::etcdserverpb::{MemberAddRequest, MemberUpdateRequest};
 use clap::{Args, Subcommand};
+use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
 
 use crate::admin::member_id;
@@ -107,7 +108,7 @@ fn urls(list: &str) -> Vec<String> {
     list.split(',').map(str::to_owned).collect()
 }
 
-/// What the new member is to be started with, as etcdctl prints it.
+/// The environment variables for starting the new member, as etcdctl prints them.
 fn environment(name: &str, peer_urls: &str, answer: &api::etcdserverpb::MemberAddResponse) -> String {
     let new = answer.member.as_ref().map_or(0, |member| member.id);
     let named = answer.members.iter().flat_map(|member| {
@@ -125,32 +126,28 @@ fn environment(name: &str, peer_urls: &str, answer: &api::etcdserverpb::MemberAd
     )
 }
 
-/// etcd's words say what is wrong; what to do about it stands behind them.
+/// Appends advice to etcd's membership errors.
 fn advise(failure: Failure) -> Failure {
     let Failure::Request(reason) = failure else { return failure };
-    let advice = match reason.as_str() {
-        "etcdserver: re-configuration failed due to not enough started members" => {
-            "; the members that would be left could not decide anything. Start or remove dead ones first, and start \
-             the member added last before you add another"
+    let advice = match ServerError::parse(&reason) {
+        Some(ServerError::NotEnoughStartedMembers) => {
+            "; the resulting cluster would have no quorum. Start or remove failed members first, and start the most \
+             recently added member before you add another"
         }
-        "etcdserver: can only promote a learner member which is in sync with leader" => {
-            "; start it, and try again when it has the data"
-        }
-        "etcdserver: too many learner members in cluster" => "; promote or remove one, or raise --max-learners",
-        "etcdserver: Peer URLs already exists" => {
-            "; another member is to be reached there: to replace it, remove it first"
-        }
+        Some(ServerError::LearnerNotReady) => "; start it, and try again when it has caught up",
+        Some(ServerError::TooManyLearners) => "; promote or remove one, or raise --max-learners",
+        Some(ServerError::PeerUrlExists) => "; another member has this peer URL: to replace it, remove it first",
         _ => "",
     };
     Failure::Request(reason + advice)
 }
 
-/// `l` or `s`.
+/// Parses `--consistency`, which is `l` or `s`.
 fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "l" => Ok(false),
         "s" => Ok(true),
-        other => Err(Failure::Usage(format!("unknown consistency flag {other:?}; write l or s"))),
+        other => Err(Failure::Usage(format!("unknown consistency flag {other:?}; use l or s"))),
     }
 }
 
@@ -161,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_member_is_told_how_to_start() {
+    fn member_add_prints_the_environment_of_the_new_member() {
         let member = |id, name: &str, url: &str| Member {
             id,
             name: name.to_owned(),

@@ -1,4 +1,4 @@
-//! `partition list`, `show` and `rule`: how the keys are spread.
+//! `partition list`, `show` and `rule`: the placement of keys in partitions.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -62,7 +62,7 @@ pub(crate) async fn run(
     let is_json = match settings.style.format {
         Format::Json => true,
         Format::Simple => false,
-        _ => return Err(Failure::Usage("partitions are shown as simple or json".to_owned())),
+        _ => return Err(Failure::Usage("partition supports only -w simple or json".to_owned())),
     };
     let client = Client::new(settings);
     match &arguments.verb {
@@ -83,7 +83,7 @@ pub(crate) async fn run(
             match is_json {
                 true => writeln!(streams.out, "{}", json!(rules))?,
                 false if rules.is_empty() => {
-                    writeln!(streams.out, "no rules: keys with the same first part lie together")?;
+                    writeln!(streams.out, "no rules: keys with the same first part are stored together")?;
                 }
                 false => rules.iter().try_for_each(|rule| writeln!(streams.out, "{rule}"))?,
             }
@@ -109,7 +109,7 @@ fn list(listed: &ListPartitionsResponse) -> String {
             [] => "none".to_owned(),
             members => members.iter().map(|member| format!("{member:x}")).collect::<Vec<_>>().join(", "),
         };
-        // A String takes everything.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             out,
             "{:<10} {leader:<17} {:>10} {:>12}  {missing}",
@@ -148,7 +148,7 @@ fn show(keys: &[OsString], located: &LocateResponse) -> String {
             directory => format!("with all of {}", directory.escape_ascii()),
         };
         let key = bytes_of(key);
-        // A String takes everything.
+        // Writing to a `String` cannot fail.
         let _ =
             writeln!(out, "{}: partition {}, {beside}, by rule {}", key.escape_ascii(), place.partition, place.rule);
     }
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_are_told_to_people() {
+    fn partitions_are_formatted_as_text() {
         let partition = |number, leader, missing| Partition {
             number,
             leader,

@@ -1,5 +1,5 @@
-//! `--partitions` and `--partition-rule`: how the keys of a new cluster are spread; `--commit-protocol`: how
-//! transactions over several partitions are decided.
+//! The flags that set the partitioning of a new cluster (`--partitions`, `--partition-rule`) and the commit protocol of
+//! cross-partition transactions (`--commit-protocol`).
 
 use base::Revision;
 use clap::Args;
@@ -7,7 +7,7 @@ use node::backup::Layout;
 use placement::{PartitionCount, PartitionMap, Partitioning, Rule};
 use txn::CommitProtocol;
 
-/// Flags of a member, or of a demonstration.
+/// The partitioning flags of `serve`, `demo` and `snapshot restore`.
 #[derive(Debug, Clone, Args, Default)]
 pub struct PartitionFlags {
     /// Number of partitions: 1, 2, 4, ... 256. Must be the same on all members and is fixed when the cluster is created
@@ -24,18 +24,18 @@ pub struct PartitionFlags {
 }
 
 impl PartitionFlags {
-    /// The layout of a snapshot, with what the flags say instead.
+    /// The layout of a snapshot, overridden by the flags.
     ///
     /// # Errors
-    /// Rules that cannot stand together.
+    /// The rules conflict.
     pub fn layout(&self, saved: &Layout) -> Result<Layout, String> {
         saved.overridden(self.partitions, &self.partition_rule).map_err(|error| format!("--partition-rule: {error}"))
     }
 
-    /// What the flags say; nothing if there are none.
+    /// The partitioning that the flags specify; `None` if neither flag is given.
     ///
     /// # Errors
-    /// Rules that cannot stand together.
+    /// The rules conflict.
     pub fn partitioning(&self) -> Result<Option<Partitioning>, String> {
         if self.partitions.is_none() && self.partition_rule.is_empty() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Text in double quotes, written and read the way Go does it: the `fields` format prints it, `txn` reads it.
+//! Go-style quoted strings, which the `fields` format prints and `txn` parses.
 
 use std::fmt::Write as _;
 
@@ -56,8 +56,8 @@ fn escape(out: &mut String, character: char) {
 
 /// Letters, marks, numbers, punctuation, symbols and the ASCII space, by the standard library's Unicode table.
 fn is_printable(character: char) -> bool {
-    // The quote is escaped for another reason than its looks. A letter in front keeps combining marks, which only a
-    // string's first character has escaped.
+    // `escape_debug` escapes the single quote although it is printable. It also escapes a combining mark at the start
+    // of a string, which the leading letter prevents.
     character == '\'' || format!("a{character}").escape_debug().count() == 2
 }
 

@@ -1,4 +1,4 @@
-//! `role`: what users may do with which keys.
+//! `role`: manages roles and their permissions on keys.
 
 use std::ffi::OsString;
 
@@ -82,7 +82,7 @@ enum RoleCommand {
 }
 
 impl Keys {
-    /// The keys as the protocol writes them.
+    /// Converts the arguments to the key and range end of a permission.
     fn span(&self) -> Result<(Bytes, Bytes), Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         if self.prefix && self.from_key {
@@ -111,7 +111,7 @@ fn kind(text: &str) -> Result<Type, Failure> {
         "READ" => Ok(Type::Read),
         "WRITE" => Ok(Type::Write),
         "READWRITE" => Ok(Type::Readwrite),
-        _ => Err(Failure::Usage(format!("invalid permission type: '{text}'; write read, write or readwrite"))),
+        _ => Err(Failure::Usage(format!("invalid permission type: '{text}'; use read, write or readwrite"))),
     }
 }
 

@@ -1,4 +1,4 @@
-//! A lease that is kept alive as long as the program needs it: what locks and candidacies hang on.
+//! A lease that is kept alive while the process needs it. Locks, candidacies and job workers are attached to one.
 
 use std::future::Future;
 
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::lease::{Renewals, pause};
 
-/// A lease with somebody who renews it.
+/// A lease and the task that renews it.
 pub(crate) struct Session {
     client: Client,
     pub(crate) lease: i64,
@@ -18,13 +18,13 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Makes a lease and starts to renew it.
+    /// Grants a lease and starts renewing it.
     pub(crate) async fn open(client: &Client, ttl_s: i64) -> Result<Self, Failure> {
         let granted = client.lease_grant(ttl_s).await?;
         Ok(Self::of(client, granted.id, granted.ttl))
     }
 
-    /// Starts to renew a lease.
+    /// Starts renewing an existing lease.
     pub(crate) fn of(client: &Client, id: i64, ttl_s: i64) -> Self {
         let (sender, lost) = watch::channel(false);
         let keeper_client = client.clone();
@@ -35,19 +35,19 @@ impl Session {
         Self { client: client.clone(), lease: id, lost, keeper }
     }
 
-    /// Whether the lease may have ended.
+    /// Whether the lease may have expired.
     pub(crate) fn is_lost(&self) -> bool {
         *self.lost.borrow()
     }
 
-    /// Returns when the lease may have ended.
+    /// Waits until the lease may have expired.
     pub(crate) async fn ended(&self) {
         let mut lost = self.lost.clone();
-        // The keeper ends only after it said so, or with the program.
+        // The renewal task exits only after it has reported the loss, or when the process exits.
         drop(lost.wait_for(|lost| *lost).await);
     }
 
-    /// What `work` gives, unless the lease ends or somebody wants to stop before.
+    /// Runs `work`, unless the lease expires or `stopped` completes first.
     pub(crate) async fn run<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -60,19 +60,19 @@ impl Session {
         }
     }
 
-    /// Ends the lease, and with it everything that hangs on it.
+    /// Revokes the lease, which deletes the keys attached to it.
     pub(crate) async fn close(self) -> Result<(), Failure> {
         self.keeper.abort();
         self.client.lease_revoke(self.lease).await.map(drop)
     }
 }
 
-/// Renews until the lease is gone, or nobody could be reached for as long as it lives.
+/// Renews a lease until it no longer exists, or until no renewal has succeeded for a whole TTL.
 async fn keep(client: &Client, id: i64, ttl_s: i64) {
     let life = pause(ttl_s) * 3;
     let mut renewed = Instant::now();
     loop {
-        // Another connection after each failure, so that another endpoint is tried.
+        // Reconnect after each failure, so that another endpoint is tried.
         let Some(left) = (renewed + life).checked_duration_since(Instant::now()) else { return };
         if let Ok(Ok(mut renewals)) = timeout(left, Renewals::open(client, id)).await {
             let mut asked = Instant::now();

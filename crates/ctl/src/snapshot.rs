@@ -16,7 +16,7 @@ use crate::partition_flags::PartitionFlags;
 use crate::print::{Answer, SnapshotSummary};
 use crate::streams::Streams;
 
-/// What a restored cluster's revision is ahead of the snapshot's, if nothing else is said: etcd's advice.
+/// The default of `--bump-revision`, as recommended by etcd.
 const BUMP_REVISION: i64 = 1_000_000_000;
 
 const SAVE_HELP: &str = "With several --endpoints, the snapshot is taken from an up-to-date member, preferably not the
@@ -104,14 +104,14 @@ struct RestoreArgs {
     /// Mark the revisions of the old cluster as compacted (always done, even without this flag)
     #[arg(long)]
     mark_compacted: bool,
-    // What etcdctl's takes and nothing here needs.
+    // Accepted for compatibility with etcdctl, and ignored.
     #[arg(long, hide = true)]
     skip_hash_check: bool,
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
 }
 
-/// How to go on after the first snapshot.
+/// The flags for periodic snapshots.
 #[derive(Debug, Clone, Args)]
 struct SeriesArgs {
     /// Save a snapshot into the directory FILE at this interval, until stopped
@@ -201,10 +201,11 @@ pub(crate) async fn run(
     }
 }
 
-/// The flags of `sinew serve` that say who the member is.
+/// The flags of `sinew serve` that identify the member.
 fn words(arguments: &RestoreArgs) -> Vec<String> {
     let mut words = vec![format!("--name={}", arguments.name)];
-    // Nobody listens; this only keeps the addresses from contradicting each other. For TLS it would take a certificate.
+    // Nothing listens on these URLs; they only have to be consistent with the advertised ones. An https URL would
+    // require a certificate.
     let listened = arguments.initial_advertise_peer_urls.as_ref().map(|urls| urls.replace("https://", "http://"));
     let given = [
         ("data-dir", &arguments.data_dir),

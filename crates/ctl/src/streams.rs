@@ -6,18 +6,18 @@ use connect::{Failure, Settings};
 
 use crate::print::{Answer, UsersAnswer, render};
 
-/// Where a verb reads and writes; replaced in tests.
+/// The standard streams of a subcommand. Tests replace them.
 pub struct Streams<'a> {
-    /// Values and transactions.
+    /// Standard input: values and transactions.
     pub input: &'a mut dyn Read,
-    /// Answers.
+    /// Standard output: results.
     pub out: &'a mut dyn Write,
-    /// Warnings and trouble.
+    /// Standard error: warnings and errors.
     pub err: &'a mut dyn Write,
 }
 
 impl Streams<'_> {
-    /// Prints an answer.
+    /// Prints a result.
     pub(crate) fn show(&mut self, answer: &Answer, settings: &Settings) -> Result<(), Failure> {
         let printed = render(answer, settings.style).map_err(Failure::Usage)?;
         self.err.write_all(printed.err.as_bytes())?;
@@ -26,7 +26,7 @@ impl Streams<'_> {
         Ok(())
     }
 
-    /// Prints an answer about users and roles.
+    /// Prints the result of `auth`, `user` or `role`.
     pub(crate) fn show_users(&mut self, answer: &UsersAnswer, settings: &Settings) -> Result<(), Failure> {
         let printed = crate::print::users::render(answer, settings.style.format);
         let unsupported = || Failure::Usage("fields not supported as output format".to_owned());

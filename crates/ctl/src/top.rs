@@ -1,7 +1,7 @@
-//! `sinew top`: what the cluster is busy with.
+//! `sinew top`: the load on the cluster, by key prefix and by client.
 //!
-//! Each member answers for what its own clients ask (`sinew.v1.Insight`); rates are added up here. All members store
-//! the same, so of sizes the largest estimate counts.
+//! Each member reports the requests of its own clients (`sinew.v1.Insight`), so rates are summed. All members store the
+//! same data, so for sizes the largest estimate is used.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write};
@@ -11,14 +11,15 @@ use api::sinew::v1::{Caller, Prefix, TopResponse};
 use bytes::Bytes;
 use clap::Args;
 use connect::flags::go_duration;
+use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
 
 use crate::print::{Object, bytes, list};
 use crate::status::UNREACHED;
 
-/// Shortest time between two looks.
+/// The minimum of `--interval`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Columns of a name in the text; JSON has the whole.
+/// The maximum width of a name in the text output. JSON has the full name.
 const NAME_COLUMNS: usize = 56;
 
 /// Arguments of `top`.
@@ -43,22 +44,22 @@ pub struct TopArgs {
     interval: Duration,
 }
 
-/// Asks the members and prints what they are busy with, again and again if somebody looks on.
+/// Queries the members and prints their load, repeatedly if the output is a terminal.
 ///
 /// # Errors
-/// No member answers.
+/// The arguments are invalid, or no member responds.
 pub(crate) async fn run(arguments: &TopArgs, settings: &Settings, out: &mut dyn Write) -> Result<(), Failure> {
     if arguments.limit == 0 {
-        return Err(Failure::Usage("--limit: 0 would show nothing; write for example 5".to_owned()));
+        return Err(Failure::Usage("--limit must be at least 1, for example 5".to_owned()));
     }
     if arguments.interval < INTERVAL_MIN {
-        return Err(Failure::Usage("--interval: less than 100ms would only be load; write for example 1s".to_owned()));
+        return Err(Failure::Usage("--interval must be at least 100ms, for example 1s".to_owned()));
     }
     let text = match settings.style.format {
         Format::Simple | Format::Table => Report::text,
         Format::Json => Report::json,
         Format::Fields | Format::Protobuf => {
-            return Err(Failure::Usage("top is printed with -w simple, table or json".to_owned()));
+            return Err(Failure::Usage("top supports only -w simple, table or json".to_owned()));
         }
     };
     if arguments.once || settings.style.format == Format::Json || !std::io::stdout().is_terminal() {
@@ -69,7 +70,7 @@ pub(crate) async fn run(arguments: &TopArgs, settings: &Settings, out: &mut dyn 
     loop {
         let text = match Report::gather(settings, arguments.limit).await {
             Ok(report) => report.text(),
-            // They may come back.
+            // The members may recover.
             Err(Failure::Request(reason)) => format!("{reason}\n"),
             Err(other) => return Err(other),
         };
@@ -79,16 +80,16 @@ pub(crate) async fn run(arguments: &TopArgs, settings: &Settings, out: &mut dyn 
     }
 }
 
-/// The text in place of what the terminal shows.
+/// Wraps `text` so that it replaces the contents of the terminal.
 fn screen(text: &str) -> String {
     format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"))
 }
 
-/// What was found out.
+/// The merged statistics of all members.
 #[derive(Debug, Default)]
 struct Report {
     members: usize,
-    /// Members that said nothing, and why.
+    /// The members that returned no statistics, and why.
     silent: Vec<String>,
     reads: f64,
     writes: f64,
@@ -120,7 +121,7 @@ impl Report {
         for (member, answer) in members.iter().zip(asked.await) {
             match answer {
                 Ok(answer) => answers.push(answer),
-                Err(reason) => silent.push(format!("{} does not tell: {reason}", member.name)),
+                Err(reason) => silent.push(format!("no data from {}: {reason}", member.name)),
             }
         }
         if answers.is_empty() {
@@ -253,18 +254,20 @@ impl Report {
 fn reason(failure: Failure) -> String {
     match failure {
         // An earlier version, or etcd.
-        Failure::Request(text) if text.contains("code = Unimplemented") => "its version does not know `top`".to_owned(),
+        failure if failure.server_error() == Some(ServerError::Unimplemented) => {
+            "its version does not support `top`".to_owned()
+        }
         Failure::Request(reason) | Failure::Usage(reason) => reason,
         Failure::Silent | Failure::Exit(_) => "unknown".to_owned(),
     }
 }
 
-/// Small rates with a tenth.
+/// Formats a rate, with one decimal if it is small.
 fn rate(per_second: f64) -> String {
     if per_second < 9.95 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
 }
 
-/// Keys in UTF-8 as they are, but for control characters; others byte by byte.
+/// Returns a key unchanged if it is UTF-8 without control characters, and escaped otherwise.
 fn escaped(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
@@ -280,7 +283,7 @@ fn name(key: &[u8]) -> String {
     whole.chars().take(NAME_COLUMNS - 3).chain("...".chars()).collect()
 }
 
-/// A table without lines: names to the left, figures to the right. Nothing if there are no rows.
+/// A borderless table with left-aligned names and right-aligned numbers. Empty if there are no rows.
 fn columns<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let rows: Vec<_> = std::iter::once(titles.map(str::to_owned)).chain(rows).collect();
     if rows.len() == 1 {
@@ -331,11 +334,11 @@ mod tests {
     fn rates_of_members_add_up_and_sizes_do_not() {
         let mut report =
             Report::merged(vec![answer("a/", 100.0, 90), answer("a/", 20.0, 90), answer("b/", 0.0, 90)], 5);
-        report.silent.push("n3 does not tell: Connection refused".to_owned());
+        report.silent.push("no data from n3: Connection refused".to_owned());
         let expected = "\
 Members 3   reads/s 120   writes/s 1.5   connections 6
 Stored  80 kB in 9000 keys, estimated from 90
-n3 does not tell: Connection refused
+no data from n3: Connection refused
 
 PREFIX  READS/S  WRITES/S  WRITTEN/S  KEYS  STORED
 a/          120       1.0     4.0 kB     7   70 kB

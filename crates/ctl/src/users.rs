@@ -1,4 +1,4 @@
-//! `auth` and `user`: whether users count, who they are, and their roles.
+//! `auth` and `user`: enables and disables authentication, and manages users and their roles.
 
 use std::io::Read;
 
@@ -7,6 +7,7 @@ use api::etcdserverpb as pb;
 use clap::{Args, Subcommand};
 use connect::client::Kind;
 use connect::flags::go_bool;
+use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, prompt};
 
 use crate::print::UsersAnswer;
@@ -104,7 +105,7 @@ enum UserCommand {
     },
 }
 
-/// Sends one message to one call of the service, and waits for the answer.
+/// Calls one method of the `Auth` service.
 macro_rules! ask {
     ($client:expr, $kind:expr, $call:ident, $message:expr) => {
         $client
@@ -136,19 +137,19 @@ pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mu
     Ok(())
 }
 
-/// A root user without the root role gets it, as with etcdctl.
+/// Enables authentication. Like etcdctl, first grants the root role to the root user if necessary.
 async fn enable(client: &Client) -> Result<(), Failure> {
     let enable = async || ask!(client, Kind::Write, auth_enable, pb::AuthEnableRequest {}).map(drop);
     match enable().await {
-        Err(Failure::Request(reason)) if reason == "etcdserver: root user does not have root role" => {}
-        Err(Failure::Request(reason)) if reason == "etcdserver: root user does not exist" => {
+        Err(failure) if failure.server_error() == Some(ServerError::RootRoleMissing) => {}
+        Err(Failure::Request(reason)) if ServerError::parse(&reason) == Some(ServerError::RootUserMissing) => {
             return Err(Failure::Request(reason + "; add it first: user add root"));
         }
         other => return other,
     }
     let root = || "root".to_owned();
     match ask!(client, Kind::Write, role_add, pb::AuthRoleAddRequest { name: root() }) {
-        Err(Failure::Request(reason)) if reason == "etcdserver: role name already exists" => {}
+        Err(failure) if failure.server_error() == Some(ServerError::RoleExists) => {}
         other => drop(other?),
     }
     let grant = pb::AuthUserGrantRoleRequest { user: root(), role: root() };
@@ -156,7 +157,7 @@ async fn enable(client: &Client) -> Result<(), Failure> {
     enable().await
 }
 
-/// Longer than any password.
+/// The maximum input read for a password.
 const PIPED_BYTES_MAX: u64 = 64 * 1024;
 
 /// The first line of standard input, without its line ending.

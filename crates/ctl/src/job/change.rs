@@ -1,4 +1,4 @@
-//! `job retry`, `cancel`, `pause`, `resume` and `remove`: what an operator does to a job as a whole.
+//! `job retry`, `cancel`, `pause`, `resume` and `remove`: operations on a whole job.
 
 use clap::Args;
 use connect::{Failure, Settings};
@@ -38,7 +38,7 @@ pub(crate) struct CancelArgs {
     reason: String,
 }
 
-/// Has a job begin to do what somebody wants.
+/// Starts the state change that `control` requests.
 async fn change(link: &Link, name: &str, control: &Control) -> Result<(), Failure> {
     lifecycle::change(link, name, |known| control.step(known, now_ms()).map_err(Failure::Request)).await
 }
@@ -75,7 +75,7 @@ pub(super) async fn cancel(
 /// Runs `job pause`.
 pub(super) async fn pause(arguments: &NameArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     change(&Link::new(settings), &arguments.job, &Control::Pause).await?;
-    Ok(writeln!(streams.out, "{}: paused; `sinew job resume {}` goes on", arguments.job, arguments.job)?)
+    Ok(writeln!(streams.out, "{}: paused; continue with `sinew job resume {}`", arguments.job, arguments.job)?)
 }
 
 /// Runs `job resume`.

@@ -1,37 +1,34 @@
-//! The time that this process writes into jobs, and compares their deadlines with.
+//! The clock for the timestamps and deadlines of jobs.
 //!
-//! Invariant: it is the cluster's time, so a client with a wrong clock ends and removes no job early. Only against
-//! etcd, which tells no time, is it the client's own.
+//! Invariant: it follows the cluster's time, so a client with a wrong clock cannot end or remove a job early. The local
+//! clock is used only with etcd, which does not report its time.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use connect::Failure;
+use parking_lot::Mutex;
 
 use super::connection::Link;
 
-/// The cluster is asked again after this time, since the clock of a machine stands while it is suspended.
+/// How long a reading is valid. It expires because the monotonic clock stops while a machine is suspended.
 const GOOD_FOR: Duration = Duration::from_secs(30);
 
-/// The last answer and when it came: milliseconds since 1970, or `None` from a server that does not know jobs.
-fn told() -> MutexGuard<'static, Option<(Option<u64>, Instant)>> {
-    static TOLD: Mutex<Option<(Option<u64>, Instant)>> = Mutex::new(None);
-    TOLD.lock().unwrap_or_else(PoisonError::into_inner)
-}
+/// The cluster's time in Unix milliseconds (`None` if the server has no job service), and when it was received.
+static LAST_READING: Mutex<Option<(Option<u64>, Instant)>> = Mutex::new(None);
 
-/// Asks the cluster for its time, unless that was done lately. Returns whether the server knows jobs.
+/// Fetches the cluster's time, unless the last reading is still valid. Returns whether the server has a job service.
 pub(super) async fn synchronize(link: &Link) -> Result<bool, Failure> {
-    if let Some((unix_ms, _)) = told().filter(|(_, at)| at.elapsed() < GOOD_FOR) {
+    if let Some((unix_ms, _)) = LAST_READING.lock().filter(|(_, at)| at.elapsed() < GOOD_FOR) {
         return Ok(unix_ms.is_some());
     }
     let unix_ms = link.time().await?;
-    *told() = Some((unix_ms, Instant::now()));
+    *LAST_READING.lock() = Some((unix_ms, Instant::now()));
     Ok(unix_ms.is_some())
 }
 
-/// Milliseconds since 1970.
+/// The current time in Unix milliseconds.
 pub(super) fn now_ms() -> u64 {
-    let (base_ms, since) = match *told() {
+    let (base_ms, since) = match *LAST_READING.lock() {
         Some((Some(unix_ms), at)) => (unix_ms, at.elapsed()),
         _ => (0, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()),
     };

@@ -1,9 +1,9 @@
-//! One connection that is kept, for many small requests.
+//! A persistent connection for the many small requests of the job subcommands.
 //!
-//! Invariant: a request that may have been carried out is reported as unknown, and never sent again here: only its
-//! sender knows how to ask what became of it.
+//! Invariant: [`Link::send`] never resends a request that may have been applied. It reports the outcome as unknown,
+//! because only the caller knows how to determine it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcdserverpb::kv_client::KvClient;
@@ -16,9 +16,11 @@ use api::sinew::v1::jobs_client::JobsClient;
 use base::Revision;
 use bytes::Bytes;
 use connect::client::describe;
+use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings};
 use jobs::{Answer, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt as _;
 use tonic::metadata::MetadataMap;
@@ -27,10 +29,10 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::convert;
 
-/// Pause before a question is repeated.
+/// The delay before a request is retried.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// A connection that is opened on first use and reopened after a failure.
 #[derive(Clone)]
 pub(super) struct Link {
     pub(super) client: Client,
@@ -42,7 +44,7 @@ pub(super) struct Link {
 #[derive(Clone)]
 struct Open {
     channel: Channel,
-    /// Who asks.
+    /// The token and other request metadata.
     metadata: MetadataMap,
 }
 
@@ -53,27 +55,23 @@ impl Link {
     }
 
     async fn open(&self) -> Result<Open, Failure> {
-        if let Some(open) = self.locked().clone() {
+        if let Some(open) = self.open.lock().clone() {
             return Ok(open);
         }
         let (channel, request) = self.client.connected(()).await?;
         let open = Open { channel, metadata: request.metadata().clone() };
-        *self.locked() = Some(open.clone());
+        *self.open.lock() = Some(open.clone());
         Ok(open)
     }
 
-    fn locked(&self) -> std::sync::MutexGuard<'_, Option<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Why the last request was not answered.
+    /// Why the last failed request got no response.
     pub(super) fn trouble(&self) -> String {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.trouble.lock().clone()
     }
 
     fn failed(&self, reason: String) -> Answer {
-        *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = reason;
-        *self.locked() = None;
+        *self.trouble.lock() = reason;
+        *self.open.lock() = None;
         self.client.turn_away();
         Answer::Unknown
     }
@@ -99,7 +97,7 @@ impl Link {
         }
     }
 
-    /// Asks until there is an answer: for reads, and for steps that do nothing the second time.
+    /// Retries a transaction until it gets a response or times out. Only for reads and idempotent steps.
     pub(super) async fn ask(&self, txn: &Txn) -> Result<(Revision, TxnResult), Failure> {
         let give_up = Instant::now() + self.patience;
         loop {
@@ -112,7 +110,7 @@ impl Link {
         }
     }
 
-    /// The time that jobs go by, in milliseconds since 1970; `None` if the server does not know jobs.
+    /// The cluster's time in Unix milliseconds; `None` if the server has no job service.
     pub(super) async fn time(&self) -> Result<Option<u64>, Failure> {
         let give_up = Instant::now() + self.patience;
         loop {
@@ -133,12 +131,12 @@ impl Link {
         }
     }
 
-    /// Reads a range; also the revision at which it was read.
+    /// Reads a range, and returns it with the revision of the response.
     pub(super) async fn range(&self, request: RangeRequest) -> Result<(Revision, mvcc::RangeResult), Failure> {
         let (revision, result) = self.ask(&txn::always(vec![Op::Range(request)])).await?;
         match result.responses.into_iter().next().map(|response| response.result) {
             Some(OpResult::Range(range)) => Ok((revision, range)),
-            _ => Err(Failure::Request("a read was answered like something else".to_owned())),
+            _ => Err(Failure::Request("the response to a range request has the wrong type".to_owned())),
         }
     }
 
@@ -148,7 +146,7 @@ impl Link {
         Ok(self.range(request).await?.1.kvs.into_iter().next())
     }
 
-    /// Reads a long range page by page, all at one revision: that of the first page, or the one it asks for.
+    /// Reads a long range page by page, all at one revision: the requested one, or that of the first page.
     pub(super) async fn pages(
         &self,
         mut request: RangeRequest,
@@ -168,7 +166,7 @@ impl Link {
         }
     }
 
-    /// Makes a lease: its id, and the seconds it lives.
+    /// Grants a lease, and returns its ID and its TTL in seconds.
     pub(super) async fn grant(&self, ttl: i64) -> Result<(i64, i64), Failure> {
         // Not retried, so it must not use the token of the kept connection, which may have expired.
         let (channel, mut request) = self.client.connected(LeaseGrantRequest { id: 0, ttl }).await?;
@@ -178,7 +176,7 @@ impl Link {
         Ok((granted.id, granted.ttl))
     }
 
-    /// Ends a lease. If that fails it ends by itself.
+    /// Revokes a lease. Errors are ignored, because the lease then expires.
     pub(super) async fn revoke(&self, id: i64) {
         let Ok(open) = self.open().await else { return };
         let mut request = Request::new(LeaseRevokeRequest { id });
@@ -187,7 +185,7 @@ impl Link {
         let _ = LeaseClient::new(open.channel).lease_revoke(request).await;
     }
 
-    /// Opens a watch of all keys that begin like this, from now on.
+    /// Watches all keys with this prefix for new events.
     pub(super) async fn watch(&self, prefix: Bytes) -> Result<Streaming<WatchResponse>, Failure> {
         let open = self.open().await?;
         let create = WatchCreateRequest { range_end: txn::end_of(&prefix), key: prefix, ..Default::default() };
@@ -200,14 +198,13 @@ impl Link {
     }
 }
 
-/// Whether a request failed because the user may not do that.
+/// Whether a request failed for lack of permission.
 pub(super) fn is_denied(reason: &str) -> bool {
-    reason.starts_with("etcdserver: permission denied")
+    ServerError::parse(reason) == Some(ServerError::PermissionDenied)
 }
 
-/// Whether a request would be refused again. A token that has become old is renewed with the next connection.
+/// Whether a retry would fail in the same way. A stale token is not permanent: the next connection renews it.
 fn is_lasting(status: &Status) -> bool {
-    let is_about_token = status.message().contains("auth token") || status.message().contains("revision of auth store");
     let codes = [
         Code::InvalidArgument,
         Code::PermissionDenied,
@@ -217,5 +214,5 @@ fn is_lasting(status: &Status) -> bool {
         Code::Unimplemented,
         Code::Unauthenticated,
     ];
-    codes.contains(&status.code()) && !is_about_token
+    codes.contains(&status.code()) && ServerError::of(status) != Some(ServerError::StaleToken)
 }

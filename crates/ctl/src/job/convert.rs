@@ -1,4 +1,4 @@
-//! Our transactions as etcd's messages, and its answers as ours.
+//! Conversions between `mvcc` transactions and the messages of the etcd API.
 
 use api::etcdserverpb as pb;
 use base::{LeaseId, Revision};
@@ -7,7 +7,7 @@ use mvcc::{
     RangeResult, SortOrder, Txn, TxnResult,
 };
 
-/// A transaction as it is sent.
+/// Converts a transaction to a request.
 pub(super) fn request(txn: &Txn) -> pb::TxnRequest {
     pb::TxnRequest {
         compare: txn.compares.iter().map(compare).collect(),
@@ -64,7 +64,7 @@ fn operation(op: &Op) -> pb::RequestOp {
 }
 
 fn range(range: &RangeRequest) -> pb::RangeRequest {
-    assert!(range.sort_order == SortOrder::None, "jobs read keys in their order");
+    assert!(range.sort_order == SortOrder::None, "jobs do not request sorted ranges");
     pb::RangeRequest {
         key: range.key.clone(),
         range_end: range.range_end.clone(),
@@ -77,7 +77,7 @@ fn range(range: &RangeRequest) -> pb::RangeRequest {
     }
 }
 
-/// The answer to a transaction.
+/// Converts the response to a transaction.
 pub(super) fn result(response: pb::TxnResponse) -> TxnResult {
     TxnResult { succeeded: response.succeeded, responses: response.responses.into_iter().map(outcome).collect() }
 }
@@ -110,12 +110,12 @@ fn pair(kv: api::mvccpb::KeyValue) -> KeyValue {
     }
 }
 
-/// The conditions and operations of a task's changes, as they are sent.
+/// Converts the conditions and operations of a task's changes to messages.
 pub(super) fn parts(changes: &jobs::Changes) -> (Vec<pb::Compare>, Vec<pb::RequestOp>) {
     (changes.conditions.iter().map(compare).collect(), changes.ops.iter().map(operation).collect())
 }
 
-/// The conditions and operations that somebody wrote as for `sinew txn`.
+/// Converts operations that were parsed from the syntax of `sinew txn` to a task's changes.
 pub(super) fn changes(request: pb::TxnRequest) -> Result<jobs::Changes, String> {
     let ops = request.success.into_iter().map(|op| match op.request {
         Some(pb::request_op::Request::RequestPut(put)) => Ok(Op::Put(mvcc::Put {
@@ -129,7 +129,7 @@ pub(super) fn changes(request: pb::TxnRequest) -> Result<jobs::Changes, String> 
         Some(pb::request_op::Request::RequestDeleteRange(delete)) => {
             Ok(Op::DeleteRange(mvcc::DeleteRange { key: delete.key, range_end: delete.range_end, prev_kv: false }))
         }
-        _ => Err("the changes of a task are put and del, nothing else".to_owned()),
+        _ => Err("the changes of a task may contain only put and del".to_owned()),
     });
     Ok(jobs::Changes { conditions: Vec::new(), ops: ops.collect::<Result<_, _>>()? })
 }

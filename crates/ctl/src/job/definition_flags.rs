@@ -1,4 +1,4 @@
-//! What a job is made of, as flags: for `submit` and `schedule`.
+//! The flags that define a job, shared by `submit` and `schedule`.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -14,11 +14,11 @@ use mvcc::RangeRequest;
 use super::connection::Link;
 use crate::streams::Streams;
 
-/// Bytes of a file of tasks.
+/// The maximum size of a task file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
-/// Bytes of that file that are read at a time.
+/// The size of one read from a task file.
 const CHUNK_BYTES: u64 = 1 << 20;
-/// Keys read at a time.
+/// The number of keys per range request.
 const PAGE: i64 = 10_000;
 
 /// Where the tasks come from.
@@ -76,10 +76,10 @@ fn ms(duration: Duration) -> u64 {
 }
 
 impl RulesArgs {
-    /// The checked rules. The deadline is a time if `now_ms` is one, and a duration if it is 0.
+    /// Validates the rules. The deadline is relative to `now_ms`, so it is a duration if that is 0.
     pub(super) fn rules(&self, now_ms: u64) -> Result<Rules, Failure> {
         if self.timeout.is_zero() || self.deadline.is_some_and(|deadline| deadline.is_zero()) {
-            return Err(Failure::Usage("--timeout and --deadline must be longer than nothing".to_owned()));
+            return Err(Failure::Usage("--timeout and --deadline must be greater than zero".to_owned()));
         }
         let after_any = !self.after_any.is_empty();
         let after = if after_any { &self.after_any } else { &self.after };
@@ -99,12 +99,12 @@ impl RulesArgs {
         Ok(rules)
     }
 
-    /// The tasks in the text of a file.
+    /// Parses a task file. `from` names it in error messages.
     pub(super) fn read(&self, bytes: &[u8], from: &str) -> Result<Vec<Task>, Failure> {
         let tasks = jobs::input::read(bytes, self.task_bytes as usize);
         let tasks = tasks.map_err(|errors| {
             let errors = errors.join("\n  ");
-            Failure::Usage(format!("{from} is no list of tasks, and nothing was submitted:\n  {errors}"))
+            Failure::Usage(format!("{from} is not a valid task list, and nothing was submitted:\n  {errors}"))
         })?;
         if tasks.is_empty() {
             return Err(Failure::Usage(format!("{from} has no tasks, and nothing was submitted")));
@@ -114,10 +114,11 @@ impl RulesArgs {
 }
 
 impl SourceArgs {
-    /// The bytes of the file.
+    /// Reads a task file, or standard input for `-`.
     pub(super) fn bytes(path: &Path, streams: &mut Streams<'_>) -> Result<Vec<u8>, Failure> {
         let cannot = |error: std::io::Error| Failure::Request(format!("cannot read {}: {error}", path.display()));
-        let too_large = || Failure::Request(format!("{} is larger than 1 GiB: make several jobs", path.display()));
+        let too_large =
+            || Failure::Request(format!("{} is larger than 1 GiB; split it into several jobs", path.display()));
         let mut file;
         let input: &mut dyn Read = if path == Path::new("-") {
             &mut *streams.input
@@ -145,7 +146,7 @@ impl SourceArgs {
     }
 }
 
-/// A task for each key that begins like this.
+/// Creates a task for each key with this prefix.
 pub(super) async fn of_keys(link: &Link, prefix: &str) -> Result<Vec<Task>, Failure> {
     keys::check_prefix(prefix).map_err(Failure::Usage)?;
     let mut tasks = Vec::new();
@@ -153,7 +154,9 @@ pub(super) async fn of_keys(link: &Link, prefix: &str) -> Result<Vec<Task>, Fail
     link.pages(request, |kv| {
         let target = String::from_utf8(kv.key.to_vec()).map_err(|_| {
             let key = kv.key.escape_ascii();
-            Failure::Request(format!("the key {key} is not UTF-8, so no task can name it; nothing was submitted"))
+            Failure::Request(format!(
+                "the key {key} is not UTF-8, so it cannot be the target of a task; nothing was submitted"
+            ))
         })?;
         jobs::input::check_count(tasks.len() + 1).map_err(Failure::Usage)?;
         tasks.push(Task { target: Some(target), ..Task::default() });

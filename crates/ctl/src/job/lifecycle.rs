@@ -1,4 +1,4 @@
-//! What a server does for jobs, done by a client: for stores whose server does not know them.
+//! Reads jobs and drives their state changes from the client, so that jobs also work on a server without a job service.
 
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ use tokio::time::sleep;
 use super::cluster_time::{self, now_ms};
 use super::connection::Link;
 
-/// Between two rounds in which there is nothing to do.
+/// The delay after a round that had nothing to do.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A job as it is now. Afterwards [`now_ms`] is the time that the job goes by.
+/// Reads a job, and synchronizes [`now_ms`] with the cluster.
 pub(super) async fn job(link: &Link, name: &str) -> Result<Known, Failure> {
     let found = link.get(keys::job(name)).await?;
     cluster_time::synchronize(link).await?;
     let Some(found) = found else {
-        return Err(Failure::Request(format!("there is no job {name:?}; `sinew job list` shows those there are")));
+        return Err(Failure::Request(format!("there is no job {name:?}; list the jobs with `sinew job list`")));
     };
     Known::read(&found).map_err(|damaged| Failure::Request(damaged.to_string()))
 }
 
-/// One round for one job. Returns whether there was something to do.
+/// Runs one round of maintenance for a job. Returns whether there was anything to do.
 pub(super) async fn round(link: &Link, known: &Known, prng: &mut Prng) -> Result<bool, Failure> {
     cluster_time::synchronize(link).await?;
     if !keeper::may_need(known, now_ms()) {
@@ -39,7 +39,7 @@ pub(super) async fn round(link: &Link, known: &Known, prng: &mut Prng) -> Result
     let steps = steps.map_err(|damaged| Failure::Request(damaged.to_string()))?;
     let is_busy = !steps.is_empty();
     for step in steps {
-        // One without an answer is seen, or missed, in the next round.
+        // If the outcome of a step is unknown, the next round determines whether it is still needed.
         if let Answer::Refused(reason) = link.send(&step).await {
             return Err(Failure::Request(reason));
         }
@@ -56,11 +56,11 @@ pub(super) async fn others(link: &Link) -> Result<keeper::Jobs, Failure> {
         Ok(())
     })
     .await?;
-    // A damaged one is explained to whoever asks for it by name.
+    // A corrupt job is skipped here, and reported when it is requested by name.
     Ok(keeper::listed(&kvs).0)
 }
 
-/// Takes rounds until the job is in one of these states, or gone.
+/// Runs maintenance rounds until the job reaches a matching state or is removed.
 pub(super) async fn until(
     link: &Link,
     name: &str,
@@ -79,7 +79,7 @@ pub(super) async fn until(
     }
 }
 
-/// Changes a job, again if somebody else did at the same time.
+/// Changes a job, and retries after a concurrent modification.
 pub(super) async fn change(
     link: &Link,
     name: &str,
@@ -95,7 +95,7 @@ pub(super) async fn change(
             Answer::Refused(reason) => return Err(Failure::Request(reason)),
             Answer::Unknown => {
                 return Err(Failure::Request(format!(
-                    "{}; whether the job was changed is not known: `sinew job status {name}` tells",
+                    "{}; it is unknown whether the job was changed; check with `sinew job status {name}`",
                     link.trouble()
                 )));
             }
@@ -103,7 +103,7 @@ pub(super) async fn change(
     }
 }
 
-/// Changes a job that is in this state; in another, somebody has done it before.
+/// Changes a job until it has left `state`. Another client may make the change first.
 pub(super) async fn change_if(
     link: &Link,
     name: &str,

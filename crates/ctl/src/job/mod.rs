@@ -1,7 +1,7 @@
-//! `sinew job`: lists of tasks that any number of workers do, each counted once.
+//! `sinew job`: distributes a list of tasks to any number of workers, and commits each result exactly once.
 //!
-//! Everything that decides is in the crate `jobs`. These verbs are plain clients: they work against any store that
-//! speaks etcd's API.
+//! All decisions are made in the crate `jobs`. These subcommands are ordinary clients and work with any server of the
+//! etcd API.
 
 mod change;
 mod cluster_time;
@@ -79,7 +79,7 @@ enum JobCommand {
 /// Runs `job`.
 pub(crate) async fn run(arguments: JobArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     if !matches!(settings.style.format, Format::Simple | Format::Json) {
-        return Err(Failure::Usage("jobs are printed with -w simple or json".to_owned()));
+        return Err(Failure::Usage("job supports only -w simple or json".to_owned()));
     }
     match arguments.verb {
         JobCommand::Submit(arguments) => submit::run(&arguments, settings, streams).await,

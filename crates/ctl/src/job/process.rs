@@ -25,7 +25,7 @@ pub(super) struct Process {
 pub(super) struct Pipes {
     pub(super) input: pipe::Sender,
     pub(super) output: pipe::Receiver,
-    /// Present if the command asked for a pipe.
+    /// Present if standard error is piped.
     pub(super) errors: Option<pipe::Receiver>,
 }
 

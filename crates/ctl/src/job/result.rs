@@ -1,4 +1,4 @@
-//! `job result`: what the tasks of a job said, or why they failed.
+//! `job result`: the results of a job's tasks, or their errors.
 
 use base::Revision;
 use clap::Args;
@@ -14,7 +14,7 @@ use super::status::about;
 use crate::quote::printable;
 use crate::streams::Streams;
 
-/// Results of one page: each may have a megabyte.
+/// The number of results per range request. Each can be up to a megabyte.
 const PAGE: usize = 200;
 
 /// Arguments of `job result`.
@@ -38,14 +38,14 @@ pub(super) async fn run(arguments: &ResultArgs, settings: &Settings, streams: &m
     let link = Link::new(settings);
     let known = lifecycle::job(&link, &arguments.job).await?;
     let mut revision = Revision(0);
-    // Lanes have the tasks in their order.
+    // Lanes partition the tasks in order.
     for place in known.places() {
         revision = lane(&link, &place, revision, arguments.failed, settings, streams).await?;
     }
     Ok(streams.out.flush()?)
 }
 
-/// Prints what the tasks of one lane said at a revision; at the latest one, which is returned, if that is 0.
+/// Prints the results of one lane at `revision`, or at the latest revision if that is 0. Returns the revision used.
 async fn lane(
     link: &Link,
     place: &jobs::Place,

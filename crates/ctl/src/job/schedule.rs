@@ -1,4 +1,4 @@
-//! `job schedule`: jobs that begin by themselves.
+//! `job schedule`: jobs that the server starts at scheduled times.
 
 use clap::{ArgGroup, Args, ValueEnum};
 use connect::{Failure, Format, Settings};
@@ -13,9 +13,9 @@ use super::definition_flags::{RulesArgs, SourceArgs, of_keys};
 use super::{now_ms, submit};
 use crate::streams::Streams;
 
-/// Bytes of the tasks of a schedule, which are written again for each job.
+/// The maximum size of a schedule's tasks, which are copied into each job.
 const TASKS_BYTES_MAX: usize = 256 * 1024;
-/// Times that are shown.
+/// The number of upcoming times to print.
 const SHOWN: usize = 5;
 
 /// Arguments of `job schedule`.
@@ -97,7 +97,7 @@ pub(super) async fn run(
     }
     let Some(plan) = &arguments.cron else { return list(&link, Some(name), is_json, streams).await };
     if name.len() + cron::stamp(0).len() >= keys::NAME_MAX {
-        return Err(Failure::Usage(format!("{name:?} is too long: its jobs get the time behind their names")));
+        return Err(Failure::Usage(format!("{name:?} is too long: the names of its jobs also include the time")));
     }
     let plan = cron::normalize(plan).map_err(Failure::Usage)?;
     Cron::read(&plan, &arguments.zone).map_err(Failure::Usage)?;
@@ -112,7 +112,9 @@ pub(super) async fn run(
     };
     if text.len() > TASKS_BYTES_MAX {
         let kib = TASKS_BYTES_MAX / 1024;
-        return Err(Failure::Usage(format!("a schedule has at most {kib} KiB of tasks: use --from-keys for more")));
+        return Err(Failure::Usage(format!(
+            "a schedule can have at most {kib} KiB of tasks; use --from-keys for more"
+        )));
     }
     let schedule = Schedule {
         cron: plan,
@@ -123,7 +125,7 @@ pub(super) async fn run(
             MissedArg::None => Missed::None,
         },
         overlap,
-        // The deadline counts from when each job is made.
+        // The deadline is relative to the creation of each job.
         rules: arguments.rules.rules(0)?,
         from_keys: arguments.source.from_keys.clone(),
     };
@@ -131,11 +133,11 @@ pub(super) async fn run(
         && !schedule.rules.after.is_empty()
         && !schedule.rules.after_any
     {
-        let reason = "--after goes with --overlap skip or allow; with wait or replace, use --after-any";
+        let reason = "--after requires --overlap skip or allow; with wait or replace, use --after-any";
         return Err(Failure::Usage(reason.to_owned()));
     }
     if !super::cluster_time::synchronize(&link).await? {
-        let reason = "this server starts no jobs by itself: schedules need Sinew; nothing was written";
+        let reason = "this server does not support schedules, which require Sinew; nothing was written";
         return Err(Failure::Request(reason.to_owned()));
     }
     submit::check(&link, &schedule.rules, &List::of(&tasks)).await?;
@@ -146,9 +148,9 @@ pub(super) async fn run(
 impl ScheduleArgs {
     fn overlap(&self) -> Result<Overlap, Failure> {
         match (self.overlap, self.missed == MissedArg::All) {
-            (Some(OverlapArg::Skip | OverlapArg::Replace), true) => {
-                Err(Failure::Usage("--missed all runs every planned time: use --overlap wait or allow".to_owned()))
-            }
+            (Some(OverlapArg::Skip | OverlapArg::Replace), true) => Err(Failure::Usage(
+                "--missed all starts a job for every scheduled time; use --overlap wait or allow".to_owned(),
+            )),
             (Some(OverlapArg::Wait), _) | (None, true) => Ok(Overlap::Wait),
             (Some(OverlapArg::Skip) | None, false) => Ok(Overlap::Skip),
             (Some(OverlapArg::Replace), false) => Ok(Overlap::Replace),
@@ -183,7 +185,7 @@ async fn list(link: &Link, only: Option<&String>, is_json: bool, streams: &mut S
 fn show(planned: &Planned, is_json: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let Schedule { cron: plan, zone, .. } = &planned.schedule;
     let cron = Cron::read(plan, zone).map_err(Failure::Request)?;
-    // A new one counts from now on.
+    // A new schedule starts from the current time.
     let since = if planned.last.time_ms == 0 { now_ms() } else { planned.last.time_ms };
     let times = std::iter::successors(cron.next(since), |&time| cron.next(time)).take(SHOWN);
     if is_json {

@@ -1,6 +1,6 @@
-//! The jobs of a schedule, for a worker that stays from one to the next.
+//! Waits for the jobs of a schedule, on behalf of a worker that serves all of them.
 //!
-//! Invariant: the watch is there before the jobs are read, so none is missed in between.
+//! Invariant: the watch is created before the jobs are read, so that no job is missed.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use tokio::time::sleep;
 use super::connection::{Link, is_denied};
 use crate::streams::Streams;
 
-/// Between two tries to reach a member.
+/// The delay before reconnecting.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Whether a schedule has this name, and no job.
+/// Whether `name` refers to a schedule and not to a job.
 pub(super) async fn is_schedule(link: &Link, name: &str) -> Result<bool, Failure> {
     Ok(link.get(keys::job(name)).await?.is_none() && link.get(keys::schedule(name)).await?.is_some())
 }
 
-/// Waits until it has unfinished jobs, also while no member answers. There are none if it was removed.
+/// Waits until the schedule has unfinished jobs, and retries during outages. Returns no jobs if it was removed.
 pub(super) async fn next(link: &Link, name: &str, streams: &mut Streams<'_>) -> Result<Vec<Known>, Failure> {
     loop {
         match wait(link, name).await {
@@ -32,7 +32,7 @@ pub(super) async fn next(link: &Link, name: &str, streams: &mut Streams<'_>) -> 
 }
 
 async fn wait(link: &Link, name: &str) -> Result<Vec<Known>, Failure> {
-    // A read replaces a broken connection and an old token; a watch does not.
+    // A read replaces a broken connection and a stale token; a watch does not.
     link.get(keys::schedule(name)).await?;
     let mut changes = link.watch(keys::definitions()).await?;
     while let Some(change) = changes.message().await.map_err(|status| Failure::Request(describe(&status)))?
@@ -44,5 +44,5 @@ async fn wait(link: &Link, name: &str) -> Result<Vec<Known>, Failure> {
             return Ok(jobs);
         }
     }
-    Err(Failure::Request("the watch for new jobs has ended".to_owned()))
+    Err(Failure::Request("the watch for new jobs was closed".to_owned()))
 }

@@ -1,4 +1,4 @@
-//! `job status` and `job list`: how far jobs are.
+//! `job status` and `job list`: the progress of jobs.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -17,11 +17,11 @@ use super::{lifecycle, now_ms};
 use crate::quote::printable;
 use crate::streams::Streams;
 
-/// Between two lines of `--watch`.
+/// The refresh interval of `--watch`.
 const EVERY: Duration = Duration::from_secs(1);
-/// Failed tasks of each lane that are looked through for their reasons.
+/// The number of failed tasks per lane that are scanned for errors.
 const REASONS_OF: usize = 10_000;
-/// Reasons that are shown.
+/// The number of distinct errors to print.
 const REASONS_MAX: usize = 10;
 const BAR: usize = 20;
 
@@ -35,14 +35,16 @@ pub(crate) struct StatusArgs {
     watch: bool,
 }
 
-/// A job with its counts, of one revision.
+/// Reads a job and its task counts at one revision.
 async fn look(link: &Link, name: &str) -> Result<(Known, Counts), Failure> {
     let known = lifecycle::job(link, name).await?;
     let mut request = count::request(&known);
     request.success.push(txn::get(keys::job(name)));
     let (_, mut result) = link.ask(&request).await?;
     let last = result.responses.pop().map(|response| response.result);
-    let Some(OpResult::Range(range)) = last else { return Err(Failure::Request("no answer".to_owned())) };
+    let Some(OpResult::Range(range)) = last else {
+        return Err(Failure::Request("the response contains no job definition".to_owned()));
+    };
     match range.kvs.first().map(Known::read) {
         Some(Ok(known)) => Ok((known, count::read(&result))),
         Some(Err(damaged)) => Err(Failure::Request(damaged.to_string())),
@@ -84,7 +86,7 @@ pub(super) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &m
     }
 }
 
-/// Goes back over the lines that were written before, on a terminal.
+/// Erases the previously printed lines, if the output is a terminal.
 fn clear(streams: &mut Streams<'_>, lines: usize) -> Result<(), Failure> {
     if lines > 0 && std::io::stdout().is_terminal() {
         write!(streams.out, "\x1b[{lines}A\x1b[J")?;
@@ -92,7 +94,7 @@ fn clear(streams: &mut Streams<'_>, lines: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One line: a bar, how much, how fast, how long.
+/// The progress line: a bar, the percentage, the rate and the remaining time.
 fn progress(known: &Known, counts: Counts, rate: Option<f64>) -> String {
     let total = counts.total().max(1);
     let full = usize::try_from(counts.ended() * BAR as u64 / total).unwrap_or(BAR).min(BAR);
@@ -121,7 +123,7 @@ fn sum(counts: Counts) -> String {
     )
 }
 
-/// How often tasks were run again, if any was. Runs count here, not tasks.
+/// The number of retries, if any. This counts attempts, not tasks.
 fn repeated(counts: Counts) -> String {
     let Counts { repeated_after_error, repeated_after_loss, .. } = counts;
     if repeated_after_error + repeated_after_loss == 0 {
@@ -131,7 +133,7 @@ fn repeated(counts: Counts) -> String {
     format!("Retried   {errors} times after an error, {losses} times after a lost worker\n")
 }
 
-/// A duration as people say it.
+/// Formats a duration in whole seconds, minutes or hours.
 fn spoken(duration: Duration) -> String {
     match duration.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
@@ -140,7 +142,7 @@ fn spoken(duration: Duration) -> String {
     }
 }
 
-/// What there is to say when a job has ended.
+/// The summary of a job that has ended.
 async fn summary(link: &Link, known: &Known, counts: Counts) -> Result<String, Failure> {
     let Counts { committed, failed, cancelled, .. } = counts;
     let name = &known.name;
@@ -171,7 +173,7 @@ async fn summary(link: &Link, known: &Known, counts: Counts) -> Result<String, F
     Ok(text + &format!("Next      sinew job result {name} --failed      sinew job retry {name}\n"))
 }
 
-/// Why tasks failed, the most frequent reason first, each with one of them.
+/// The errors of failed tasks, most frequent first, each with a count and an example task.
 async fn reasons(link: &Link, known: &Known) -> Result<Vec<(String, (u64, String))>, Failure> {
     let mut reasons = BTreeMap::<String, (u64, u32)>::new();
     for place in known.places() {
@@ -195,7 +197,7 @@ async fn reasons(link: &Link, known: &Known) -> Result<Vec<(String, (u64, String
     Ok(shown)
 }
 
-/// What a task is about, in a few words.
+/// A short label for a task: its target, the start of its payload, or its number.
 pub(super) fn about(task: &Task, index: u32) -> String {
     if let Some(target) = &task.target {
         return target.clone();
@@ -238,7 +240,7 @@ pub(super) async fn list(settings: &Settings, streams: &mut Streams<'_>) -> Resu
         writeln!(streams.out, "{:<32} {done} of {total}, {state} since {since}{shortfall}", known.name)?;
     }
     if jobs.is_empty() && settings.style.format != Format::Json {
-        writeln!(streams.err, "there are no jobs; `sinew job submit` makes one")?;
+        writeln!(streams.err, "there are no jobs; create one with `sinew job submit`")?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! A worker of the service `sinew.v1.Jobs`: one stream, on which tasks come when there are any.
+//! A worker that receives its tasks over one stream of the `sinew.v1.Jobs` service.
 //!
-//! Invariant: what is not answered when a stream breaks is said again on the next one, to any member.
+//! Invariant: reports that are unacknowledged when a stream fails are resent on the next stream, to any member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,18 +25,18 @@ use super::signals::stop;
 use super::worker::{self, Assignment, Orders, Stop, Tally};
 use crate::streams::Streams;
 
-/// Between two tries to reach a member.
+/// The delay before reconnecting.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How often runs are looked at that take too long.
+/// How often running tasks are checked for their timeout.
 const CHECK: Duration = Duration::from_secs(1);
-/// How long a worker that is told to stop waits for answers to what it gave back.
+/// How long a stopping worker waits for the server to acknowledge the tasks that it released.
 const CLOSING_MAX: Duration = Duration::from_secs(3);
 
 struct Running {
     stop: Arc<Stop>,
     since: Instant,
     timeout: Duration,
-    /// How it ended, until that is answered.
+    /// The outcome, kept until the server acknowledges it.
     end: Option<End>,
 }
 
@@ -54,13 +54,13 @@ struct Worker<'a> {
 }
 
 impl Drop for Worker<'_> {
-    /// No command goes on without a worker to report for it.
+    /// Stops all commands, because their results can no longer be reported.
     fn drop(&mut self) {
         self.runs.values().for_each(|running| running.stop.now(End::Released));
     }
 }
 
-/// Works until the job has ended, or somebody wants to stop. None if the server has no such service.
+/// Works until the jobs end or a stop signal arrives. Returns `None` if the server has no job service.
 pub(super) async fn run(
     link: &Link,
     jobs: &[Known],
@@ -71,7 +71,7 @@ pub(super) async fn run(
 ) -> Option<Result<(), Failure>> {
     let (sender, mut finished) = mpsc::unbounded_channel();
     let tasks = worker::start(orders, parallel, move |index, token, end| {
-        // If nobody listens any more the program is about to end.
+        // The receiver is dropped only when the process is about to exit.
         let _ = sender.send((index, token, end));
     });
     let tasks = match tasks {
@@ -135,7 +135,7 @@ impl Worker<'_> {
         names.join(",")
     }
 
-    /// Opens a stream, and says what is held and what came of it meanwhile.
+    /// Opens a stream, and reports the tasks that this worker holds and their unacknowledged outcomes.
     async fn connect(&self) -> Result<(Says, Result<Streaming<pb::WorkResponse>, Status>), Failure> {
         let (says, requests) = mpsc::unbounded_channel();
         let held = self.runs.keys().map(|&run| wire_run(run)).collect();
@@ -155,7 +155,7 @@ impl Worker<'_> {
         Ok((says, opened.map(tonic::Response::into_inner)))
     }
 
-    /// Works on one stream. Returns why there is nothing more to do, or how the stream broke.
+    /// Works on one stream. Returns why the work has ended, or the error of the stream.
     async fn serve(
         &mut self,
         says: &Says,
@@ -202,7 +202,7 @@ impl Worker<'_> {
                 let (stop, timeout) = (Arc::<Stop>::default(), Duration::from_millis(known.job.rules.timeout_ms));
                 self.runs.insert(key, Running { stop: Arc::clone(&stop), since: Instant::now(), timeout, end: None });
                 let assignment = assignment(known.place_of(key.0), key, task, stop);
-                self.tasks.send(assignment).expect("workers live as long as this");
+                self.tasks.send(assignment).expect("the worker threads outlive the sender");
             }
             Told::Outcome(outcome) => {
                 let key = outcome.run.map(|run| (run.task, Revision(run.token)));
@@ -216,7 +216,7 @@ impl Worker<'_> {
                 if let Some(running) = self.runs.get(&key) {
                     running.stop.now(End::Released);
                     self.tally.lost += 1;
-                    // One that has ended already says nothing more.
+                    // A finished run sends no further event, so it is removed here.
                     if running.end.is_some() {
                         self.runs.remove(&key);
                     }
@@ -249,7 +249,7 @@ fn wire_run((index, token): (u32, Revision)) -> pb::Run {
 }
 
 fn say(says: &Says, is: Say) {
-    // If the stream is gone, it is said again on the next one.
+    // If the stream is closed, the state is resent on the next one.
     let _ = says.send(pb::WorkRequest { is: Some(is) });
 }
 

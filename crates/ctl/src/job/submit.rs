@@ -1,7 +1,7 @@
-//! `job submit`: writes a list of tasks. Nothing can run before all of it is there.
+//! `job submit`: stores a list of tasks. No task runs until all of them are stored.
 //!
-//! Invariant: the same command goes on where an earlier one stopped. Another list, or other rules, under the same name
-//! are refused.
+//! Invariant: repeating the command resumes an interrupted submission. A different list or different rules under the
+//! same name are rejected.
 
 use api::etcdserverpb::StatusResponse;
 use clap::Args;
@@ -47,13 +47,13 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
             arguments.rules.read(&bytes, &file.display().to_string())?
         }
         (None, Some(prefix)) => of_keys(&link, prefix).await?,
-        (None, None) => return Err(Failure::Usage("say what to do: -f FILE or --from-keys PREFIX".to_owned())),
+        (None, None) => return Err(Failure::Usage("specify the tasks with -f FILE or --from-keys PREFIX".to_owned())),
     };
     if let (true, Some(prefix)) = (tasks.is_empty(), &arguments.source.from_keys) {
-        return Err(Failure::Request(format!("no key begins with {prefix:?}, and nothing was submitted")));
+        return Err(Failure::Request(format!("no key starts with {prefix:?}, and nothing was submitted")));
     }
     let list = List::of(&tasks);
-    // Wrong rules are refused without a server.
+    // Reject invalid rules before contacting the server.
     arguments.rules.rules(0)?;
     super::cluster_time::synchronize(&link).await?;
     let now_ms = now_ms();
@@ -64,7 +64,7 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
     let lanes = match &arguments.source.from_keys {
         Some(prefix) => lanes::beside(&name, prefix, &tasks, lanes_max),
         None if arguments.lanes > 1 && list.has_keys => {
-            let reason = "tasks with a \"key\" wait for each other in one lane: leave out --lanes, or the keys";
+            let reason = "tasks with a \"key\" must be in one lane; omit --lanes or remove the keys";
             return Err(Failure::Usage(reason.to_owned()));
         }
         None => lanes::spread(&name, list.count(), usize::from(arguments.lanes).min(lanes_max)),
@@ -75,7 +75,7 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
     if is_loading {
         load(&link, &known, &tasks).await?;
     } else {
-        writeln!(streams.err, "{name} was submitted before, and is {}; nothing was added", known.job.state)?;
+        writeln!(streams.err, "{name} was already submitted and is {}; nothing was added", known.job.state)?;
     }
     if settings.style.format == Format::Json {
         writeln!(streams.out, "{}", serde_json::json!({"job": name, "total": tasks.len(), "added": is_loading}))?;
@@ -93,24 +93,24 @@ impl SubmitArgs {
             let last = prefix.and_then(|prefix| prefix.trim_end_matches('/').rsplit('/').next().map(str::to_owned));
             stem.filter(|stem| stem != "-").or(last)
         });
-        let name = found.ok_or_else(|| Failure::Usage("give the job a name: sinew job submit NAME ...".to_owned()))?;
+        let name = found.ok_or_else(|| Failure::Usage("the job needs a name: sinew job submit NAME ...".to_owned()))?;
         keys::check_name(&name).map_err(Failure::Usage)?;
         Ok(name)
     }
 }
 
-/// Refuses what would wait for a job that is not there, or leave too little room for everything else.
+/// Rejects a job that depends on a nonexistent job, or that would use too much of the storage quota.
 pub(super) async fn check(link: &Link, rules: &Rules, list: &List) -> Result<(), Failure> {
     for other in &rules.after {
         lifecycle::job(link, other).await?;
     }
     let StatusResponse { db_size, db_size_quota, .. } = link.client.status().await?;
-    // Older versions of etcd do not tell their quota.
+    // Older versions of etcd do not report their quota.
     let [stored, quota] = [db_size, db_size_quota].map(|bytes| u64::try_from(bytes).unwrap_or(0));
     list.check_room(0, stored, quota).map_err(Failure::Request)
 }
 
-/// Makes the job, or finds the one that an earlier try made.
+/// Creates the job, or finds the one that an earlier attempt created.
 async fn create(link: &Link, name: &str, job: &Job) -> Result<Known, Failure> {
     link.ask(&job::create(name, job)).await?;
     let known = lifecycle::job(link, name).await?;
@@ -121,13 +121,13 @@ async fn create(link: &Link, name: &str, job: &Job) -> Result<Known, Failure> {
         false => "tasks",
     };
     Err(Failure::Request(format!(
-        "there is a job {name:?} with other {other}, which is {}; choose another name, or `sinew job remove \
-         {name}` once it has ended",
+        "a job {name:?} with different {other} already exists and is {}; choose another name, or run `sinew job \
+         remove {name}` after it has ended",
         known.job.state
     )))
 }
 
-/// Writes the tasks that are not there yet, and has the job begin.
+/// Writes the missing tasks and starts the job.
 pub(super) async fn load(link: &Link, known: &Known, tasks: &[Task]) -> Result<(), Failure> {
     for (place, range) in known.lanes() {
         let mut at = loaded(link, &place, range.start).await?;
@@ -139,7 +139,7 @@ pub(super) async fn load(link: &Link, known: &Known, tasks: &[Task]) -> Result<(
                     at.changed = revision;
                 }
                 Answer::Refused(reason) => return Err(Failure::Request(reason)),
-                // Somebody else loads the same, or only the answer was lost.
+                // Another client is loading the same job, or the response was lost.
                 Answer::Done(..) | Answer::Unknown => at = loaded(link, &place, range.start).await?,
             }
         }
@@ -147,7 +147,7 @@ pub(super) async fn load(link: &Link, known: &Known, tasks: &[Task]) -> Result<(
     lifecycle::change_if(link, known.name.as_str(), JobState::Loading, |known| job::loaded(known, now_ms())).await
 }
 
-/// How far a lane is loaded.
+/// Reads the loading progress of a lane.
 async fn loaded(link: &Link, place: &Place, from: u32) -> Result<Loaded, Failure> {
     let found = link.get(place.load()).await?;
     Loaded::read(found.as_ref(), from).map_err(|damaged| Failure::Request(damaged.to_string()))

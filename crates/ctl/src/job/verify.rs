@@ -1,4 +1,4 @@
-//! `job verify`: every task accounted for exactly once, or the list of what is not.
+//! `job verify`: checks that every task is accounted for exactly once, and lists the violations.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::streams::Streams;
 
 /// A run without a session is suspect if it began longer ago than this.
 const SUSPECT_MS: u64 = 60_000;
-/// How long keepers get to take such a run back: several of their rounds.
+/// How long to wait for such a run to be reclaimed: several maintenance rounds.
 const TAKE_BACK: Duration = Duration::from_secs(5);
 
 /// Arguments of `job verify`.
@@ -35,7 +35,7 @@ pub(crate) struct VerifyArgs {
 /// Runs `job verify`.
 pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let link = Link::new(settings);
-    // The definition is read at the same revision as all the rest, which may go on meanwhile.
+    // The job may still be running, so everything is read at the revision of its definition.
     let first = RangeRequest { key: jobs::keys::job(&arguments.job), ..RangeRequest::default() };
     let (revision, found) = link.range(first).await?;
     let known = match found.kvs.first() {
@@ -45,7 +45,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
     if known.job.state == jobs::JobState::Loading {
         let name = &known.name;
         return Err(Failure::Request(format!(
-            "the job {name:?} is not loaded yet: if its submit broke off, repeat it"
+            "the job {name:?} is not loaded yet; if `sinew job submit` was interrupted, run it again"
         )));
     }
     super::cluster_time::synchronize(&link).await?;
@@ -74,9 +74,9 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
     let forgotten = forgotten(&link, &verdict.lost_runs).await?;
     if let Some(first) = forgotten.first() {
         let (count, key) = (forgotten.len(), first.escape_ascii());
-        verdict.problems.push(format!("{count} runs have no worker, and nobody takes them back; the first is {key}"));
+        verdict.problems.push(format!("{count} runs have no worker and are not being reclaimed; the first is {key}"));
     } else if let lost @ 1.. = verdict.lost_runs.len() {
-        notes.push(format!("{lost} running tasks have lost their worker and are about to be taken back"));
+        notes.push(format!("{lost} running tasks have lost their worker and are about to be reclaimed"));
     }
     let (is_consistent, total) = (verdict.problems.is_empty(), verdict.counts.total());
     if settings.style.format == Format::Json {
@@ -108,7 +108,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
     }
 }
 
-/// The keys of the old runs among these that stay as they are. When a session ended is stored nowhere, so it waits.
+/// Returns the keys of old runs that are not reclaimed. The expiry time of a session is not stored, so this waits.
 async fn forgotten(link: &Link, lost: &[KeyValue]) -> Result<Vec<Bytes>, Failure> {
     let is_old =
         |kv: &&KeyValue| decode::<Holder>(kv).is_ok_and(|run| now_ms().saturating_sub(run.since_ms) > SUSPECT_MS);

@@ -1,7 +1,7 @@
-//! `job work`: runs a command for task after task, side by side with any number of others.
+//! `job work`: runs a command for each task, concurrently with any number of other workers.
 //!
-//! Invariant: everything that decides is in [`Crews`]; this carries out what it wants, and tells it what happened. All
-//! that happens comes through one queue.
+//! Invariant: [`Crews`] makes all decisions. This module executes its effects and reports the results to it, through a
+//! single event queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -24,11 +24,11 @@ use super::{lifecycle, now_ms, scheduled, stream};
 use crate::session::Session;
 use crate::streams::Streams;
 
-/// An idle worker looks this often by itself; what is new wakes it before.
+/// The poll interval of an idle worker. A watch wakes it earlier if there is new work.
 const PATIENCE_MS: u64 = 5_000;
-/// How long a worker that is told to stop tries to give its tasks back.
+/// How long a stopping worker tries to release its tasks.
 const CLOSING_MAX: Duration = Duration::from_secs(5);
-/// Most tasks at a time.
+/// The maximum of `--parallel`.
 const PARALLEL_MAX: u64 = crews::ROOM_MAX as u64;
 
 /// Arguments of `job work`.
@@ -82,19 +82,19 @@ pub(crate) struct WorkArgs {
     result_bytes: u64,
 }
 
-/// What happened, and to which crew if that matters.
+/// An input of the event loop. A `usize` is the index of the worker pool that it concerns.
 enum Event {
     Looked(usize, Answer),
     Answered(usize, u64, Answer),
     Opened(usize, Result<Box<Session>, Failure>),
     SessionEnded(usize, String),
-    /// A task can begin, with the value of its target.
+    /// A task is ready to start, with the value of its target.
     Ready(Box<Run>, Result<Option<(bytes::Bytes, Revision)>, Failure>),
     Finished(u32, Revision, End),
     Woken(usize),
 }
 
-/// A task that a worker has.
+/// A task that a worker holds.
 struct Running {
     place: Place,
     stop: Arc<Stop>,
@@ -109,17 +109,17 @@ struct Work {
     events: mpsc::UnboundedSender<Event>,
     tasks: blocking::Sender<Assignment>,
     running: BTreeMap<(u32, Revision), Running>,
-    /// Runs that ended with a result of which nobody has said yet whether it counts.
+    /// Runs that produced a result that is not yet committed or rejected.
     results: BTreeSet<(u32, Revision)>,
-    /// By crew, as the next ones.
+    /// The session ID of each worker pool.
     sessions: BTreeMap<usize, String>,
-    /// Tell of changes while there is nothing to do.
+    /// The watch of each idle worker pool.
     watches: BTreeMap<usize, JoinHandle<()>>,
-    /// The keepers are to look at once.
+    /// Triggers a maintenance round immediately.
     hint: Arc<Notify>,
     tally: Tally,
     ended: Option<String>,
-    /// Why it cannot go on.
+    /// The error that stops the worker.
     given_up: Option<String>,
     complaints: Vec<String>,
     /// Why requests have failed since the last response. Each reason is reported once.
@@ -143,7 +143,7 @@ pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut
     if !scheduled::is_schedule(&link, name).await? {
         return work_for(&find(&link, name).await?, arguments, &link, &orders, streams).await;
     }
-    // It also hears the signal that ends the work for a job.
+    // This also receives the signal that stops the work on a job.
     let mut stopped = std::pin::pin!(stop());
     writeln!(streams.err, "{name}: waiting for the jobs of this schedule")?;
     loop {
@@ -159,7 +159,7 @@ pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut
     }
 }
 
-/// Works until these jobs have ended, or somebody wants to stop.
+/// Works until these jobs end or a stop signal arrives.
 async fn work_for(
     jobs: &[Known],
     arguments: &WorkArgs,
@@ -180,7 +180,7 @@ async fn work_for(
     result
 }
 
-/// The jobs of these names, each once.
+/// Reads the jobs in a comma-separated list, without duplicates.
 async fn find(link: &Link, names: &str) -> Result<Vec<Known>, Failure> {
     let mut jobs: Vec<Known> = Vec::new();
     for name in names.split(',') {
@@ -193,12 +193,12 @@ async fn find(link: &Link, names: &str) -> Result<Vec<Known>, Failure> {
     match count <= most {
         true => Ok(jobs),
         false => {
-            Err(Failure::Usage(format!("these jobs have {count} lanes, and one program works for at most {most}")))
+            Err(Failure::Usage(format!("these jobs have {count} lanes, but one process can work on at most {most}")))
         }
     }
 }
 
-/// Claims tasks and writes results itself, as any client can.
+/// Claims tasks and commits results with ordinary transactions.
 async fn by_transactions(
     arguments: &WorkArgs,
     link: Link,
@@ -210,7 +210,7 @@ async fn by_transactions(
     let (events, happened) = mpsc::unbounded_channel();
     let finished = events.clone();
     let tasks = worker::start(orders, arguments.parallel, move |index, token, end| {
-        // If nobody listens any more the program is about to end.
+        // The receiver is dropped only when the process is about to exit.
         let _ = finished.send(Event::Finished(index, token, end));
     })?;
     let mut crews = Crews::new(jobs, seed(), PATIENCE_MS);
@@ -242,19 +242,19 @@ async fn by_transactions(
     work.given_up.map_or(result, |reason| Err(Failure::Request(reason)))
 }
 
-/// A number that other workers do not have.
+/// A seed that differs between workers.
 fn seed() -> u64 {
     u64::from(std::process::id()) << 40 ^ now_ms()
 }
 
-/// Does for the job what no worker does.
+/// Runs the maintenance rounds of a job.
 async fn keep_job(link: Link, name: String, hint: Arc<Notify>) {
     let mut prng = Prng::new(seed());
     loop {
-        // Others do the same: at different times, they notice sooner.
+        // Other workers do the same. Random delays spread the rounds, so that changes are noticed sooner.
         let pause = Duration::from_millis(1000 + prng.below(2000));
         let _ = timeout(pause, hint.notified()).await;
-        // What goes wrong here is tried again, by this worker or by others.
+        // A failed round is retried later, by this worker or by another.
         while let Ok(known) = lifecycle::job(&link, &name).await
             && let Ok(true) = lifecycle::round(&link, &known, &mut prng).await
         {
@@ -264,7 +264,7 @@ async fn keep_job(link: Link, name: String, hint: Arc<Notify>) {
 }
 
 impl Work {
-    /// Works until the job has ended, or somebody wants to stop.
+    /// Works until the jobs end or a stop signal arrives.
     async fn go_on(
         &mut self,
         mut happened: mpsc::UnboundedReceiver<Event>,
@@ -298,7 +298,7 @@ impl Work {
             tokio::select! {
                 event = happened.recv() => {
                     let mut next = event;
-                    // All that is there: what has ended together is reported together.
+                    // Drain the queue, so that tasks that finished together are reported together.
                     while let Some(event) = next {
                         self.take(event);
                         next = happened.try_recv().ok();
@@ -342,11 +342,11 @@ impl Work {
                 });
             }
             Event::Opened(_, Err(Failure::Request(reason))) if is_denied(&reason) => {
-                self.given_up = Some(format!("{reason}: a worker must be allowed to write {}", keys::ROOT));
+                self.given_up = Some(format!("{reason}: a worker needs write permission on {}", keys::ROOT));
             }
             Event::Opened(crew, Err(failure)) => {
                 if let Failure::Request(reason) | Failure::Usage(reason) = failure {
-                    self.complaints.push(format!("no session: {reason}"));
+                    self.complaints.push(format!("cannot open a session: {reason}"));
                 }
                 self.crews.at(crew).session_lost(now_ms());
             }
@@ -377,14 +377,14 @@ impl Work {
                 if let (Failure::Request(reason), Some(target)) = (failure, &run.task.target)
                     && is_denied(&reason)
                 {
-                    self.given_up = Some(format!("{reason}: a worker must be allowed to read its target {target}"));
+                    self.given_up = Some(format!("{reason}: a worker needs read permission on its target {target}"));
                 }
                 return self.take(Event::Finished(key.0, key.1, End::unread(&run.task)));
             }
         };
         let (place, stop) = (running.place.clone(), Arc::clone(&running.stop));
         let assignment = Assignment { place, run, target, stop };
-        self.tasks.send(assignment).expect("workers live as long as this");
+        self.tasks.send(assignment).expect("the worker threads outlive the sender");
     }
 
     fn carry_out(&mut self, crew: usize, effect: Effect) {
@@ -438,14 +438,14 @@ impl Work {
         }
     }
 
-    /// Ends what takes longer than allowed. The crew has this called every second while there are tasks.
+    /// Stops tasks that exceed their timeout. While tasks are running, the event loop wakes up every second.
     fn stop_late_ones(&mut self) {
         for running in self.running.values().filter(|running| running.since.elapsed() > running.timeout) {
             running.stop.now(End::late(running.timeout));
         }
     }
 
-    /// Has something done beside, and hears of it.
+    /// Runs `work` in the background and queues the resulting event.
     fn spawn(&self, work: impl Future<Output = Event> + Send + 'static) {
         let events = self.events.clone();
         tokio::spawn(async move {
@@ -453,7 +453,7 @@ impl Work {
         });
     }
 
-    /// Listens for changes while there is nothing to do, and only then: busy workers would hear of each other.
+    /// Watches for changes only while idle. Otherwise busy workers would receive each other's writes.
     fn watch_when_idle(&mut self) {
         for crew in 0..self.crews.count() {
             if !self.crews.is_hungry(crew) {
@@ -461,7 +461,7 @@ impl Work {
                     watch.abort();
                 }
             } else if !self.watches.contains_key(&crew) {
-                // Perhaps this was the last task.
+                // The last task may have just finished.
                 self.hint.notify_one();
                 let (link, events, all) = (self.link.clone(), self.events.clone(), self.crews.at(crew).place().all());
                 self.watches.insert(crew, tokio::spawn(listen(link, crew, all, events)));
@@ -476,12 +476,12 @@ impl Work {
     }
 }
 
-/// Wakes a crew whenever something changes below `all`.
+/// Wakes a worker pool whenever a key with the prefix `all` changes.
 async fn listen(link: Link, crew: usize, all: bytes::Bytes, events: mpsc::UnboundedSender<Event>) {
     loop {
-        // The crew's periodic reads report an outage, and replace the connection and its token.
+        // The periodic reads of the pool report an outage, and replace the connection and its token.
         if let Ok(mut changes) = link.watch(all.clone()).await {
-            // The first answer says that the watch is there: what came before is still to be seen.
+            // The creation response also wakes the pool, which then reads the changes that preceded the watch.
             while let Ok(Some(change)) = changes.message().await
                 && !change.canceled
             {
@@ -492,7 +492,7 @@ async fn listen(link: Link, crew: usize, all: bytes::Bytes, events: mpsc::Unboun
     }
 }
 
-/// The value of the key that a task is about.
+/// Reads the value and revision of a task's target.
 async fn target(link: &Link, run: &Run) -> Result<Option<(bytes::Bytes, Revision)>, Failure> {
     let Some(name) = &run.task.target else { return Ok(None) };
     let found = link.get(bytes::Bytes::from(name.clone())).await?;

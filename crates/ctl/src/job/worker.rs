@@ -1,7 +1,7 @@
 //! A worker: a thread that runs a command for one task after another.
 //!
-//! Invariant: when a task must stop, its command is killed, its output does not count, and the worker is free at once.
-//! A command gets its task on standard input; exit code 0 makes its standard output the result.
+//! Invariant: when a task must stop, its command is killed, its output is discarded, and the worker is free
+//! immediately. A command receives its task on standard input; if it exits with 0, its standard output is the result.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -10,12 +10,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use connect::Failure;
 use jobs::{End, Place, Run, txn};
+use parking_lot::Mutex;
 use rustix::io::ioctl_fionread;
 use rustix::process::Pid;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -28,11 +29,11 @@ use super::process::{Pipes, Process, kill_group, read_pending};
 use super::template::Template;
 use crate::txn::changes_of;
 
-/// With this exit code a command says that another run would not help.
+/// The exit code with which a command reports a permanent failure.
 const IN_VAIN: i32 = 65;
-/// Bytes of standard error that are looked through for the reason of a failure.
+/// How much of the end of standard error is searched for the reason of a failure.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
-/// How long a command of `--lines` gets to show that it writes something before its first task.
+/// How long to wait for unexpected startup output from a `--lines` command before sending its first task.
 const BANNER_WAIT: Duration = Duration::from_millis(50);
 /// How long output is still collected after a command has exited, if a descendant holds its pipes open. A filter such
 /// as the one in `exec > >(tee log)` finishes only after the command.
@@ -45,19 +46,21 @@ pub(super) struct Orders {
     pub(super) command: Template,
     /// The result is the new value of the target.
     pub(super) updates: bool,
-    /// The command stays, and gets a task a line.
+    /// The command keeps running and receives one task per line.
     pub(super) by_line: bool,
     pub(super) result_bytes_max: usize,
 }
 
 impl Orders {
-    /// Whether the command can run: every task would fail otherwise.
+    /// Checks that the command can run, because otherwise every task would fail.
     pub(super) fn check(&self) -> Result<(), Failure> {
         if let Some(name) = self.command.placeholder().filter(|_| self.by_line) {
-            return Err(Failure::Usage(format!("with --lines one command runs many tasks, so it cannot have {name}")));
+            return Err(Failure::Usage(format!(
+                "with --lines one process runs many tasks, so the command cannot contain {name}"
+            )));
         }
         let name = Path::new(&self.command.words()[0]);
-        // What stands in the task is known only then.
+        // A program name with a placeholder is known only per task.
         if name.as_os_str().as_encoded_bytes().contains(&b'{') {
             return Ok(());
         }
@@ -71,16 +74,14 @@ impl Orders {
         };
         match is_there {
             true => Ok(()),
-            false => {
-                Err(Failure::Usage(format!("cannot run {}: there is no such program; no task was taken", shown(self))))
-            }
+            false => Err(Failure::Usage(format!("cannot run {}: no such program; no task was claimed", shown(self)))),
         }
     }
 }
 
 /// One task for a worker.
 pub(super) struct Assignment {
-    /// Where its job lies.
+    /// The lane that the task belongs to.
     pub(super) place: Place,
     pub(super) run: Box<Run>,
     /// The value of the target, with its revision.
@@ -88,14 +89,14 @@ pub(super) struct Assignment {
     pub(super) stop: Arc<Stop>,
 }
 
-/// Ends a command from another thread.
+/// Stops a command from another thread.
 #[derive(Debug, Default)]
 pub(super) struct Stop {
     state: Mutex<Stopping>,
     requested: Notify,
 }
 
-/// What workers did.
+/// The counts of outcomes, printed when the worker exits.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) committed: u64,
@@ -118,13 +119,9 @@ struct Stopping {
 }
 
 impl Stop {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Stopping> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Kills the command. `end` is reported instead of what it says.
+    /// Kills the command. `end` is reported instead of its own outcome.
     pub(super) fn now(&self, end: End) {
-        let mut stopping = self.lock();
+        let mut stopping = self.state.lock();
         stopping.reason.get_or_insert(end);
         if let Some(group) = stopping.running {
             // The worker thread may not get to it if the program is about to exit.
@@ -135,24 +132,24 @@ impl Stop {
 
     /// Runs `work` for this process. Returns `None` if the run is stopped first; the caller then kills the process.
     async fn guard<T>(&self, process: Pid, work: impl Future<Output = T>) -> Option<T> {
-        self.lock().running = Some(process);
+        self.state.lock().running = Some(process);
         let result = tokio::select! {
             biased;
             () = self.requested.notified() => None,
             result = work => Some(result),
         };
         // The ID may soon belong to another process.
-        let mut stopping = self.lock();
+        let mut stopping = self.state.lock();
         stopping.running = None;
         result.filter(|_| stopping.reason.is_none())
     }
 
     fn reason(&self) -> Option<End> {
-        self.lock().reason.clone()
+        self.state.lock().reason.clone()
     }
 }
 
-/// Starts so many workers; `report` hears how each run ended. They end when the sender is gone.
+/// Starts `count` worker threads, which call `report` after each run. They exit when the sender is dropped.
 pub(super) fn start(
     orders: &Orders,
     count: u64,
@@ -170,7 +167,7 @@ pub(super) fn start(
     Ok(sender)
 }
 
-/// Takes tasks until there are no more; `report` hears how each ended.
+/// Runs tasks until the channel is closed, and calls `report` after each.
 fn work(
     orders: &Orders,
     tasks: &Mutex<mpsc::Receiver<Assignment>>,
@@ -179,7 +176,7 @@ fn work(
 ) {
     let mut partner = None;
     loop {
-        let next = tasks.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let next = tasks.lock().recv();
         let Ok(task) = next else { break };
         let end = match orders.by_line {
             _ if orders.updates && matches!(task.target, Some((_, base::Revision(0)))) => {
@@ -196,7 +193,7 @@ fn work(
     }
 }
 
-/// What the command reads.
+/// The standard input of the command.
 fn input(task: &Assignment) -> Bytes {
     task.target.as_ref().map_or_else(|| task.run.task.payload.clone(), |(value, _)| value.clone())
 }
@@ -280,10 +277,10 @@ async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: us
 
 fn too_large(orders: &Orders) -> End {
     let most = orders.result_bytes_max;
-    End::Failed(format!("the result has more than {most} bytes: store it elsewhere and name it"), true)
+    End::Failed(format!("the result has more than {most} bytes; store it elsewhere and return a reference"), true)
 }
 
-/// The result and what changes with it.
+/// Builds the outcome of a successful run: its result and its changes.
 fn done(orders: &Orders, task: &Assignment, mut output: Vec<u8>, mut changes: jobs::Changes) -> End {
     if let (true, Some(name), Some((value, revision))) = (orders.updates, &task.run.task.target, &task.target) {
         // Tools such as `echo` and `jq` add a newline that the value did not have.
@@ -300,12 +297,12 @@ fn done(orders: &Orders, task: &Assignment, mut output: Vec<u8>, mut changes: jo
     }
 }
 
-/// A file for the changes that a task makes; it goes with this value.
+/// The temporary file for a task's changes. It is removed on drop.
 struct ChangesFile(std::path::PathBuf);
 
 impl Drop for ChangesFile {
     fn drop(&mut self) {
-        // A file that stays in the temporary folder does no harm.
+        // A leftover temporary file is harmless.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -314,12 +311,12 @@ fn tempfile_for_changes(task: &Assignment) -> Result<ChangesFile, String> {
     let name = format!("sinew-changes-{}-{:08x}-{}", std::process::id(), task.run.index, task.run.token.0);
     let path = std::env::temp_dir().join(name);
     let made = connect::private_files::options().create_new(true).open(&path);
-    made.map(|_| ChangesFile(path.clone())).map_err(|error| format!("cannot make {}: {error}", path.display()))
+    made.map(|_| ChangesFile(path.clone())).map_err(|error| format!("cannot create {}: {error}", path.display()))
 }
 
-/// Passes on what a command writes to standard error, and keeps the end of it.
+/// Forwards a command's standard error, and retains its tail.
 fn forward_errors(bytes: &[u8], kept: &mut Vec<u8>) {
-    // If nobody reads ours, the reason is still reported.
+    // If our standard error is closed, the reason is still reported to the cluster.
     let _ = io::stderr().write_all(bytes);
     kept.extend_from_slice(bytes);
     if kept.len() > 2 * ERROR_BYTES_MAX {
@@ -327,7 +324,7 @@ fn forward_errors(bytes: &[u8], kept: &mut Vec<u8>) {
     }
 }
 
-/// The exit code or signal, and the last line of what the command said.
+/// The exit code or signal, and the last line of the command's standard error.
 fn explained(status: ExitStatus, said: &[u8]) -> String {
     let end = match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
@@ -373,7 +370,7 @@ fn prepared(orders: &Orders, Assignment { run, place, .. }: &Assignment) -> Resu
     Ok(command)
 }
 
-/// A command that stays and gets a task a line.
+/// A long-running command that receives one task per line.
 struct Partner {
     process: Process,
     input: pipe::Sender,
@@ -390,7 +387,7 @@ enum Response {
 }
 
 impl Partner {
-    /// Whether output waits that answers no task. The next task would take it for its result.
+    /// Whether there is pending output that belongs to no task. The next task would mistake it for its result.
     fn has_stray_output(&self) -> bool {
         !self.output.buffer().is_empty() || ioctl_fionread(self.output.get_ref()).is_ok_and(|bytes| bytes > 0)
     }
@@ -430,11 +427,11 @@ impl Partner {
     }
 }
 
-/// Says a line and hears one.
+/// Sends a task to the coprocess, starting it if necessary, and reads the result.
 async fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -> Result<End, String> {
     let mut line = input(task).to_vec();
     if line.contains(&b'\n') {
-        return Ok(End::Failed("the task has several lines, and --lines takes one".to_owned(), true));
+        return Ok(End::Failed("the task has several lines, but --lines requires exactly one".to_owned(), true));
     }
     line.push(b'\n');
     let mut with = match partner.take() {
@@ -458,6 +455,6 @@ async fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partn
         Some(Response::Stray) => {
             Err("the command wrote more than one line for a task: send all other output to standard error".to_owned())
         }
-        Some(Response::Exited(status)) => Err(format!("the command did not answer with a line ({status})")),
+        Some(Response::Exited(status)) => Err(format!("the command did not respond with a line ({status})")),
     }
 }

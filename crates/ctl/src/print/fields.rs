@@ -1,4 +1,4 @@
-//! The fields format: everything in the answer, one `"Name" : value` per line.
+//! The fields format: every field of the response, as one `"Name" : value` per line.
 
 use std::fmt::Write as _;
 

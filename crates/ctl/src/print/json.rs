@@ -1,4 +1,4 @@
-//! The JSON format: names of the protocol, base64 for bytes, numbers for ids, nothing for zero.
+//! The JSON format: protobuf field names, bytes in base64, IDs as numbers, and zero values omitted.
 //!
 //! Field order is part of the output, so objects are written by hand, in order, instead of through a map.
 
@@ -10,6 +10,7 @@ use api::etcdserverpb::{
     ResponseHeader, StatusResponse, TxnResponse, WatchResponse,
 };
 use api::mvccpb::KeyValue;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use super::{Answer, Version, duration};
 
@@ -50,7 +51,7 @@ pub(super) fn render(answer: &Answer, hex: bool) -> String {
             object.always_number("id", response.id);
             object.always_number("ttl", response.ttl);
             object.always_number("granted-ttl", response.granted_ttl);
-            let keys = list(response.keys.iter().map(|key| format!("\"{}\"", base64(key))));
+            let keys = list(response.keys.iter().map(|key| format!("\"{}\"", BASE64_STANDARD.encode(key))));
             object.raw("keys", Some(keys.unwrap_or_else(|| "null".to_owned())));
             object.finish()
         }
@@ -115,15 +116,10 @@ pub(super) fn render(answer: &Answer, hex: bool) -> String {
 }
 
 pub(super) fn header(header: &ResponseHeader) -> String {
-    let mut object = Object::new();
-    object.number("cluster_id", header.cluster_id);
-    object.number("member_id", header.member_id);
-    object.number("revision", header.revision);
-    object.number("raft_term", header.raft_term);
-    object.finish()
+    flat_header(Some(header)).finish()
 }
 
-/// The Go client keeps headers of leases flat, and their fields whatever they are.
+/// Starts an object with the fields of a header. The Go client inlines them in lease responses.
 fn flat_header(header: Option<&ResponseHeader>) -> Object {
     let header = header.copied().unwrap_or_default();
     let mut object = Object::new();
@@ -147,7 +143,7 @@ fn pair(pair: &KeyValue) -> String {
     open_pair(pair).finish()
 }
 
-/// A pair as in every other answer, and when it was deleted.
+/// A key-value pair, with the revision at which it was deleted.
 fn version(version: &Version) -> String {
     let mut object = open_pair(&version.kv);
     object.number("delete_revision", version.deleted);
@@ -214,7 +210,7 @@ fn txn(response: &TxnResponse) -> String {
     object.finish()
 }
 
-/// Unlike the other answers this one is a Go structure, with Go's names and nothing left out.
+/// Unlike the other responses, etcdctl prints this one as a Go struct, with Go's field names and zero values.
 fn watch(response: &WatchResponse) -> String {
     let events = response.events.iter().map(|event| {
         let mut object = Object::new();
@@ -302,7 +298,7 @@ fn downgrade(info: &DowngradeInfo) -> String {
     object.finish()
 }
 
-/// A JSON object under construction; fields come out in the order they go in, empty ones not at all.
+/// A JSON object under construction. Fields keep their insertion order, and empty ones are omitted by default.
 pub(crate) struct Object(String);
 
 impl Object {
@@ -311,7 +307,7 @@ impl Object {
         Self("{".to_owned())
     }
 
-    /// Ends it.
+    /// Closes the object.
     pub(crate) fn finish(mut self) -> String {
         self.0.push('}');
         self.0
@@ -335,7 +331,7 @@ impl Object {
         self.raw(name, Some(number.to_string()));
     }
 
-    /// A truth value; left out if false.
+    /// A boolean; left out if false.
     pub(crate) fn flag(&mut self, name: &str, flag: bool) {
         self.raw(name, flag.then(|| "true".to_owned()));
     }
@@ -352,7 +348,7 @@ impl Object {
 
     /// Bytes in base64; left out if empty.
     pub(super) fn bytes(&mut self, name: &str, bytes: &[u8]) {
-        self.raw(name, (!bytes.is_empty()).then(|| format!("\"{}\"", base64(bytes))));
+        self.raw(name, (!bytes.is_empty()).then(|| format!("\"{}\"", BASE64_STANDARD.encode(bytes))));
     }
 }
 
@@ -380,24 +376,5 @@ pub(super) fn string(text: &str) -> String {
         }
     }
     out.push('"');
-    out
-}
-
-/// Standard base64 with padding (RFC 4648, section 4).
-fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let byte = |index: usize| u32::from(chunk.get(index).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for position in 0..4 {
-            if position <= chunk.len() {
-                let index = (bits >> (18 - 6 * position)) & 63;
-                out.push(char::from(ALPHABET[index as usize]));
-            } else {
-                out.push('=');
-            }
-        }
-    }
     out
 }

@@ -1,7 +1,7 @@
-//! What the client verbs print: one [`Answer`] in one [`Format`].
+//! Renders the result of a subcommand, an [`Answer`], in one [`Format`].
 //!
-//! Invariant: for every verb and format the bytes on standard output are those of etcdctl 3.5, because scripts parse
-//! them. Rendering is pure; `ctl` does the input and output.
+//! Invariant: for every subcommand and format, standard output is byte for byte that of etcdctl 3.5, because scripts
+//! parse it. Rendering is pure; [`Streams`](crate::Streams) performs the I/O.
 
 mod fields;
 mod json;
@@ -27,7 +27,7 @@ pub(crate) use json::{Object, list};
 pub(crate) use table::grid;
 pub(crate) use users::UsersAnswer;
 
-/// What came back.
+/// The result of a subcommand.
 #[derive(Debug)]
 pub(crate) enum Answer {
     /// Of `put`.
@@ -46,11 +46,11 @@ pub(crate) enum Answer {
     LeaseRevoke(i64, LeaseRevokeResponse),
     /// Of `lease keep-alive`.
     LeaseKeepAlive(LeaseKeepAliveResponse),
-    /// Of `lease timetolive`, and whether keys were asked for.
+    /// Of `lease timetolive`, and whether keys were requested.
     LeaseTimeToLive(LeaseTimeToLiveResponse, bool),
     /// Of `lease list`.
     Leases(LeaseLeasesResponse),
-    /// Of `watch`: one of many.
+    /// One response of `watch`.
     Watch(WatchResponse),
     /// Of `member list`.
     Members(MemberListResponse),
@@ -89,19 +89,19 @@ pub struct SnapshotSummary {
     pub partitions: Option<PartitionMap>,
 }
 
-/// What is left of a key's past.
+/// The retained versions of a key.
 #[derive(Debug)]
 pub(crate) struct History {
-    /// Of the read that it begins with.
+    /// The header of the initial read.
     pub(crate) header: Option<ResponseHeader>,
     /// The newest one first.
     pub(crate) versions: Vec<Version>,
 }
 
-/// What a key held for a while.
+/// One version of a key.
 #[derive(Debug, Clone)]
 pub(crate) struct Version {
-    /// As it was put.
+    /// The key-value pair as it was written.
     pub(crate) kv: KeyValue,
     /// The revision at which it was deleted; 0 if it was not, or was overwritten.
     pub(crate) deleted: i64,
@@ -110,16 +110,16 @@ pub(crate) struct Version {
 /// One line of `endpoint hashkv`.
 #[derive(Debug)]
 pub(crate) struct HashKv {
-    /// As the user wrote it.
+    /// The endpoint as given by the user.
     pub(crate) endpoint: String,
-    /// What it said.
+    /// Its response.
     pub(crate) response: HashKvResponse,
 }
 
 /// One line of `endpoint health`.
 #[derive(Debug)]
 pub(crate) struct Health {
-    /// As the user wrote it.
+    /// The endpoint as given by the user.
     pub(crate) endpoint: String,
     /// How long the probe took.
     pub(crate) took: Duration,
@@ -130,13 +130,13 @@ pub(crate) struct Health {
 /// One line of `endpoint status`.
 #[derive(Debug)]
 pub(crate) struct Status {
-    /// As the user wrote it.
+    /// The endpoint as given by the user.
     pub(crate) endpoint: String,
-    /// What it said.
+    /// Its response.
     pub(crate) response: StatusResponse,
 }
 
-/// The two streams a printed answer goes to.
+/// Rendered text for the two output streams.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Printed {
     /// For standard output.
@@ -148,7 +148,7 @@ pub(crate) struct Printed {
 /// Renders `answer`.
 ///
 /// # Errors
-/// The format does not fit the answer.
+/// The subcommand does not support the format.
 pub(crate) fn render(answer: &Answer, style: Style) -> Result<Printed, String> {
     match style.format {
         Format::Simple => Ok(simple::render(answer, style)),
@@ -199,7 +199,7 @@ fn encoded(answer: &Answer) -> Option<Vec<u8>> {
     }
 }
 
-/// The name of what happened.
+/// The name of an event's type.
 fn event_type(event: &api::mvccpb::Event) -> &'static str {
     event.r#type().as_str_name()
 }
@@ -246,7 +246,7 @@ fn snapshot_row(summary: &SnapshotSummary) -> Vec<String> {
     cells
 }
 
-/// A size for people: `20 kB`, `1.5 MB` (powers of 1000).
+/// A human-readable size: `20 kB`, `1.5 MB` (powers of 1000).
 pub(crate) fn bytes(size: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if size < 10 {
@@ -261,7 +261,7 @@ pub(crate) fn bytes(size: u64) -> String {
     // One digit after the point, rounded half up, in whole tenths: no floating point needed.
     let tenths = (u128::from(size) * 10 + u128::from(divisor) / 2) / u128::from(divisor);
     if tenths >= 100 {
-        // Printed without the tenth, rounded half to even as the reference does.
+        // Printed without decimals, rounded half to even as in etcdctl.
         let (whole, rest) = (tenths / 10, tenths % 10);
         let up = rest > 5 || (rest == 5 && whole % 2 == 1);
         return format!("{} {}", whole + u128::from(up), UNITS[unit]);

@@ -1,4 +1,4 @@
-//! The simple format: for eyes, and for scripts that read two lines per key.
+//! The simple format: plain text, with two lines per key.
 
 use std::fmt::Write as _;
 
@@ -94,7 +94,7 @@ pub(super) fn render(answer: &Answer, style: Style) -> Printed {
     printed
 }
 
-/// The line above a former value.
+/// The line above a version in `get --history`.
 fn heading(version: &Version) -> String {
     let mut text = format!("revision {}, version {}", version.kv.mod_revision, version.kv.version);
     if version.kv.lease != 0 {

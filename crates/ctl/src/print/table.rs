@@ -1,4 +1,4 @@
-//! The table format: a grid for people. Only lists of members, endpoints and former values have one.
+//! The table format. Only members, endpoints, snapshot summaries and key histories support it.
 
 use super::{Answer, HashKv, Version, duration, member_row, snapshot_row, status_row};
 use crate::quote::quoted;
@@ -70,7 +70,7 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
     }
 }
 
-/// The cells of a former value. What is 0 stays empty, and a value stands in quotes because it may have several lines.
+/// The cells of a version. Zero values are left empty, and the value is quoted because it may have several lines.
 fn version_row(version: &Version) -> Vec<String> {
     let Version { kv, deleted } = version;
     let unless_zero = |number: i64, text: String| if number == 0 { String::new() } else { text };
@@ -83,7 +83,7 @@ fn version_row(version: &Version) -> Vec<String> {
     ]
 }
 
-/// Draws the grid: titles centred, cells to the right. Every row must have one cell per title.
+/// Draws a table with centred titles and right-aligned cells. Every row must have one cell per title.
 pub(crate) fn grid(titles: &[&str], rows: &[Vec<String>]) -> String {
     let width = |text: &str| text.chars().count();
     let mut widths: Vec<usize> = titles.iter().map(|title| width(title)).collect();

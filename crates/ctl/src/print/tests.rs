@@ -287,7 +287,7 @@ fn changes_of_members() {
 }
 
 #[test]
-fn what_a_snapshot_holds() {
+fn snapshot_status() {
     let answer = Answer::SnapshotStatus(SnapshotSummary {
         hash: 0xfe01_cf57,
         revision: 10,
@@ -327,7 +327,8 @@ fn hashes_and_alarms() {
     check(
         &alarms,
         Format::Fields,
-        "\"ClusterID\" : 12101053776118486841\n\"MemberID\" : 15985099378392235387\n\"Revision\" : 8\n\"RaftTerm\" : 2\n\
+        "\"ClusterID\" : 12101053776118486841\n\"MemberID\" : 15985099378392235387\n\"Revision\" : 8\n\"RaftTerm\" : \
+         2\n\
          \"MemberID\" : 15985099378392235387\n\"AlarmType\" : NOSPACE\n\n",
     );
     assert!(render(&alarms, style(Format::Table)).is_err());
@@ -347,7 +348,7 @@ fn formats_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn sizes_and_durations_are_for_people() {
+fn sizes_and_durations_are_human_readable() {
     let sizes =
         [(0, "0 B"), (9, "9 B"), (10, "10 B"), (999, "999 B"), (1_000, "1.0 kB"), (9_949, "9.9 kB"), (20_480, "20 kB")];
     for (size, text) in sizes {

@@ -1,4 +1,4 @@
-//! What the verbs `auth`, `user` and `role` print, in all formats.
+//! The output of `auth`, `user` and `role`, in all formats.
 
 use std::io::Write as _;
 
@@ -15,7 +15,7 @@ use super::fields;
 use super::json::{self, Object};
 use crate::quote::quoted;
 
-/// What came back, with the names it is about.
+/// The response to an `auth`, `user` or `role` subcommand, with the names that it refers to.
 #[derive(Debug)]
 pub(crate) enum UsersAnswer {
     /// Of `auth status`.
@@ -48,7 +48,7 @@ pub(crate) enum UsersAnswer {
     Forbid { role: String, key: Bytes, range_end: Bytes, answer: pb::AuthRoleRevokePermissionResponse },
 }
 
-/// The answer in a format; `None` where etcdctl has none.
+/// Renders the response; `None` if etcdctl does not support the format for it.
 pub(crate) fn render(answer: &UsersAnswer, format: Format) -> Option<Vec<u8>> {
     match format {
         Format::Simple => Some(simple(answer)),
@@ -118,7 +118,7 @@ fn permissions(name: &str, all: &[Permission]) -> Vec<u8> {
     out
 }
 
-/// etcdctl prints some answers in this format and refuses others.
+/// etcdctl supports the fields format only for some responses.
 fn in_fields(answer: &UsersAnswer) -> Option<Vec<u8>> {
     let mut out = fields::header(header(answer));
     match answer {
@@ -166,7 +166,7 @@ fn in_json(answer: &UsersAnswer) -> String {
     object.finish() + "\n"
 }
 
-/// Does the same with the answer whatever it is.
+/// Evaluates the same expression on the response of any variant.
 macro_rules! of_each {
     ($answer:expr, $found:ident => $do:expr) => {
         match $answer {

@@ -1,10 +1,10 @@
-//! What members say is wrong, in an operator's words: each problem once, with what to do.
+//! Groups the alarms and errors that members report, so that each problem appears once, with advice.
 
 use std::collections::BTreeSet;
 
 use api::etcdserverpb::StatusResponse;
 
-/// A member whose data takes this part of its quota, in percent, is out of quota and not of disk.
+/// If a member uses this percentage of its quota, NOSPACE is attributed to the quota and not to the disk.
 const QUOTA_USED_PERCENT: i64 = 80;
 
 /// An alarm of a member, as the status of each member lists it.
@@ -25,7 +25,7 @@ fn parse(line: &str) -> Option<Alarm> {
     }
 }
 
-/// The alarms that are up, and what else the members complain about.
+/// Splits the reported errors into active alarms and other errors, without duplicates.
 pub(super) fn sort<'a>(errors: impl Iterator<Item = &'a String>) -> (BTreeSet<Alarm>, BTreeSet<&'a str>) {
     let (mut alarms, mut others) = (BTreeSet::new(), BTreeSet::new());
     for error in errors {
@@ -44,21 +44,21 @@ impl Alarm {
         }
     }
 
-    /// The alarm of the member `name`, which answered with `status` if it runs.
+    /// Describes this alarm of the member `name`, and what to do. `status` is present if the member responded.
     pub(super) fn advice(self, name: &str, status: Option<&StatusResponse>) -> String {
         let is_out_of_quota = |status: &StatusResponse| {
             status.db_size_quota > 0 && status.db_size >= status.db_size_quota / 100 * QUOTA_USED_PERCENT
         };
         match (self, status) {
-            // As in etcd, the number of no member stands for the cluster.
+            // As in etcd, member ID 0 means the whole cluster.
             (Self::Corrupt(0), _) => String::from(
-                "members hold different data, and it is unknown which are right (alarm CORRUPT): start those that do not \
-                 run, so that a majority can tell; or find out with snapshots of each, replace the wrong ones, then \
-                 clear the alarm with `sinew alarm disarm`",
+                "members have different data, and it is unknown which are correct (alarm CORRUPT): start the stopped \
+                 members so that a majority can decide; or compare snapshots of each member, replace the corrupt \
+                 ones, then clear the alarm with `sinew alarm disarm`",
             ),
             (Self::Corrupt(_), _) => format!(
-                "{name} holds other data than the others (alarm CORRUPT): replace it, then clear the alarm with `sinew \
-                 alarm disarm`"
+                "{name} has different data than the other members (alarm CORRUPT): replace it, then clear the alarm \
+                 with `sinew alarm disarm`"
             ),
             (Self::NoSpace(_), Some(status)) if is_out_of_quota(status) => format!(
                 "{name} has used up its quota (alarm NOSPACE): delete keys and compact history, or raise \
@@ -69,7 +69,8 @@ impl Alarm {
                  and compact history"
             ),
             (Self::NoSpace(_), None) => format!(
-                "{name} was out of space when it stopped (alarm NOSPACE): start it, or clear the alarm with `sinew alarm \
+                "{name} was out of space when it stopped (alarm NOSPACE): start it, or clear the alarm with `sinew \
+                 alarm \
                  disarm`"
             ),
         }
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_all_members_say_is_one_problem() {
+    fn duplicate_reports_are_merged() {
         let said = ["memberID:10 alarm:NOSPACE ", "etcdserver: no leader", "memberID:10 alarm:NOSPACE "];
         let said = said.map(str::to_owned);
         let (alarms, others) = sort(said.iter().chain(&said));
@@ -99,7 +100,7 @@ mod tests {
         let unlimited = StatusResponse { db_size: 850, db_size_quota: -1, ..StatusResponse::default() };
         assert!(advice(Some(unlimited)).contains("disk"));
         assert!(advice(None).contains("when it stopped"));
-        assert!(Alarm::Corrupt(1).advice("db-1", None).starts_with("db-1 holds other data"));
-        assert!(!Alarm::Corrupt(0).advice("db-1", None).contains("db-1"), "nobody is blamed");
+        assert!(Alarm::Corrupt(1).advice("db-1", None).starts_with("db-1 has different data"));
+        assert!(!Alarm::Corrupt(0).advice("db-1", None).contains("db-1"), "no member is named");
     }
 }

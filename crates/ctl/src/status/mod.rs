@@ -1,8 +1,8 @@
-//! `sinew status`: the questions an operator asks first, in that order.
+//! `sinew status`: a summary of the cluster's health for operators.
 //!
-//! Is it available? How many failures from trouble is it? Who leads? Who lags? What is moving? Everything comes from
-//! the members themselves (`Maintenance.Status` of each, `Cluster.MemberList`) and one read through a quorum, so
-//! "available" is observed, not concluded.
+//! It reports availability, the number of further failures tolerated, the leader, lagging members and problems. The
+//! data comes from the members (`Maintenance.Status` of each, `Cluster.MemberList`) and from one linearizable read, so
+//! availability is observed and not inferred.
 
 mod alarms;
 
@@ -12,28 +12,26 @@ use std::time::Duration;
 
 use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
 use bytes::Bytes;
+use connect::server_error::{ServerError, is_rejection};
 use connect::{Client, Failure, Format, Settings, for_each};
 use tokio::time::Instant;
 
 use crate::print::{Object, bytes, duration, grid, list};
 use alarms::Alarm;
 
-/// Behind the leader by more than this many entries, a member counts as lagging: a healthy one is within a few batches.
+/// A member that is more entries behind than this is lagging. A healthy one is within a few batches.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// How a member begins to name partitions that have no leader.
-const LEADERLESS: &str = "no leader in ";
-
-/// Asks the cluster and prints what it is like.
+/// Queries the cluster and prints its status.
 ///
 /// # Errors
-/// No member answers, or the cluster is not available, for writes as well.
+/// No member responds, or the cluster is not available for both reads and writes.
 pub(crate) async fn run(settings: &Settings, out: &mut dyn Write) -> Result<(), Failure> {
     let text = match settings.style.format {
         Format::Simple | Format::Table => Report::text,
         Format::Json => Report::json,
         Format::Fields | Format::Protobuf => {
-            return Err(Failure::Usage("status is printed with -w simple, table or json".to_owned()));
+            return Err(Failure::Usage("status supports only -w simple, table or json".to_owned()));
         }
     };
     let report = Report::gather(settings).await?;
@@ -42,21 +40,21 @@ pub(crate) async fn run(settings: &Settings, out: &mut dyn Write) -> Result<(), 
     if report.is_available() { Ok(()) } else { Err(Failure::Silent) }
 }
 
-/// What was found out.
+/// The status of the cluster.
 struct Report {
     cluster: u64,
     members: Vec<Seen>,
-    /// How long a read through a quorum took, or why there was none.
+    /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
 
-/// Why a member has no address for clients: members tell each other theirs when they connect.
+/// The reason shown for a member without a client URL. Members exchange their client URLs when they connect.
 pub(crate) const UNREACHED: &str = "has not been reached yet";
 
 /// One member.
 struct Seen {
     member: Member,
-    /// The URL asked; empty if it has none.
+    /// The URL that was queried; empty if the member has none.
     url: String,
     status: Result<StatusResponse, String>,
 }
@@ -64,7 +62,7 @@ struct Seen {
 impl Report {
     async fn gather(settings: &Settings) -> Result<Self, Failure> {
         let client = Client::new(settings);
-        // From the member's own state: the list must also come when there is no quorum.
+        // A serializable read, because the list is also needed when there is no quorum.
         let known = client.members(false).await.map_err(with_advice)?;
         let mut members = known.members;
         members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
@@ -79,17 +77,16 @@ impl Report {
                 client.status().await.map_err(reason)
             }
         });
-        // Hardly any key lies in this range, but one could in any partition.
+        // This range is almost certainly empty, but reading it involves every partition.
         let (key, range_end) = (Bytes::from_static(b"health"), Bytes::from_static(b"health!"));
         let read = async {
             let started = Instant::now();
-            let answer =
-                client.range(RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() }).await;
-            match answer.map_err(reason) {
+            let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+            match client.range(request).await {
                 Ok(_) => Ok(started.elapsed()),
-                // Whoever may not read has been told so through the quorum.
-                Err(text) if text == "etcdserver: permission denied" => Ok(started.elapsed()),
-                Err(text) => Err(text),
+                // Permissions are checked through the quorum, so a denial also proves availability.
+                Err(failure) if failure.server_error() == Some(ServerError::PermissionDenied) => Ok(started.elapsed()),
+                Err(failure) => Err(reason(failure)),
             }
         };
         let (statuses, read) = tokio::join!(statuses, read);
@@ -107,11 +104,12 @@ impl Report {
         self.read.is_ok() && !self.refuses_writes() && self.leaderless_partitions().is_none()
     }
 
-    /// What all members say of partitions without a leader. One that has not heard yet says it alone.
+    /// The report of leaderless partitions, if all members have one. A single member may just be out of date.
     fn leaderless_partitions(&self) -> Option<&str> {
-        let said = |status: &StatusResponse| status.errors.iter().any(|error| error.starts_with(LEADERLESS));
-        let first = self.statuses().next().filter(|_| self.statuses().all(said))?;
-        first.errors.iter().map(String::as_str).find(|error| error.starts_with(LEADERLESS))
+        let is_leaderless = |error: &&String| ServerError::parse(error) == Some(ServerError::PartitionsWithoutLeader);
+        let mut reports = self.statuses().map(|status| status.errors.iter().find(is_leaderless));
+        let first = reports.next()??;
+        reports.all(|report| report.is_some()).then_some(first)
     }
 
     fn alarms(&self) -> BTreeSet<Alarm> {
@@ -141,7 +139,7 @@ impl Report {
         self.members.iter().filter_map(|seen| seen.status.as_ref().ok())
     }
 
-    /// The leader that the members of the newest term name.
+    /// The leader according to the members with the highest term.
     fn leader(&self) -> Option<u64> {
         let newest = self.statuses().map(|status| status.raft_term).max()?;
         self.statuses()
@@ -154,7 +152,7 @@ impl Report {
         self.statuses().filter_map(|status| status.header).map(|header| header.revision).max().unwrap_or(0)
     }
 
-    /// The furthest log position any member knows to be decided.
+    /// The highest commit index of any member.
     fn head(&self) -> u64 {
         self.statuses().map(|status| status.raft_index).max().unwrap_or(0)
     }
@@ -168,7 +166,7 @@ impl Report {
         known.map_or_else(|| format!("{id:x}"), |seen| seen.member.name.clone())
     }
 
-    /// What is under way, one line each.
+    /// Learners and lagging members, one line each.
     fn movements(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for seen in &self.members {
@@ -177,31 +175,30 @@ impl Report {
             if seen.member.is_learner {
                 lines.push(format!("{name} is a learner, {lag} entries behind"));
             } else if lag > LAG_ENTRIES_MAX {
-                lines.push(format!("{name} catches up, {lag} entries behind"));
+                lines.push(format!("{name} is catching up, {lag} entries behind"));
             }
         }
         lines
     }
 
-    /// What needs somebody's attention, one line each.
+    /// Problems that need an operator's attention, one line each.
     fn troubles(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for seen in &self.members {
             let name = self.name(seen.member.id);
             match &seen.status {
-                Err(reason) if is_refusal(reason) => {
-                    lines.push(format!("{name} runs, and does not tell how it is: {reason}"));
+                Err(reason) if is_rejection(reason) => {
+                    lines.push(format!("{name} is running but rejected the status request: {reason}"));
                 }
-                Err(reason) => {
-                    lines.push(format!("{name} does not answer: {reason}; start it, or replace it if its data is lost"))
-                }
+                Err(reason) => lines
+                    .push(format!("{name} does not respond: {reason}; start it, or replace it if its data is lost")),
                 Ok(status) => {
                     let (_, others) = alarms::sort(status.errors.iter());
-                    lines.extend(others.iter().map(|error| match *error {
-                        "etcdserver: no leader" => {
-                            format!("{name} knows no leader: see that a majority of the members runs and is reachable")
+                    lines.extend(others.iter().map(|error| match ServerError::parse(error) {
+                        Some(ServerError::NoLeader) => {
+                            format!("{name} has no leader: check that a majority of members is running and reachable")
                         }
-                        other => format!("{name}: {other}"),
+                        _ => format!("{name}: {error}"),
                     }));
                 }
             }
@@ -213,20 +210,22 @@ impl Report {
         lines
     }
 
-    /// The answer to the first question. "Yes" means that nobody has to do anything.
+    /// The availability line. "yes" means that no action is needed.
     fn availability(&self) -> String {
         let (alive, voters) = (self.voters_alive(), self.voters());
-        let answer = format!("{alive} of {voters} voters answer");
+        let voters_up = format!("{alive} of {voters} voters respond");
         match &self.read {
-            Err(reason) => format!("NO, {answer}; {reason}"),
+            Err(reason) => format!("NO, {voters_up}; {reason}"),
             Ok(_) if self.refuses_writes() => {
-                format!("FOR READS ONLY, {answer}; writes that need space are refused, see below")
+                format!("FOR READS ONLY, {voters_up}; writes that need space are refused, see below")
             }
-            Ok(_) if let Some(partitions) = self.leaderless_partitions() => format!("IN PARTS, {answer}; {partitions}"),
+            Ok(_) if let Some(partitions) = self.leaderless_partitions() => {
+                format!("IN PARTS, {voters_up}; {partitions}")
+            }
             Ok(_) if alive < voters && self.failures_left() == 0 => {
-                format!("AT RISK, {answer}; requests succeed until the next member fails")
+                format!("AT RISK, {voters_up}; requests succeed until the next member fails")
             }
-            Ok(took) => format!("yes, {answer}; a read through the quorum took {}", duration(*took)),
+            Ok(took) => format!("yes, {voters_up}; a read through the quorum took {}", duration(*took)),
         }
     }
 
@@ -253,8 +252,8 @@ impl Report {
                 text.push_str(&format!("{:<16}{line}\n", if number == 0 { title } else { "" }));
             }
         };
-        lines("Moving", self.movements(), "nothing");
-        lines("Trouble", self.troubles(), "none");
+        lines("In progress", self.movements(), "nothing");
+        lines("Problems", self.troubles(), "none");
         text.push('\n');
         text.push_str(&self.table());
         text
@@ -339,10 +338,10 @@ impl Report {
     }
 }
 
-/// Tells a client without a user how to name one.
+/// Explains how to authenticate if the request had no user.
 fn with_advice(failure: Failure) -> Failure {
     match failure {
-        Failure::Request(reason) if reason == mvcc::Reject::UserEmpty.to_string() => {
+        Failure::Request(reason) if ServerError::parse(&reason) == Some(ServerError::UserNameEmpty) => {
             Failure::Request(format!("{reason}; authentication is enabled: add --user NAME, or set SINEW_USER"))
         }
         other => other,
@@ -354,11 +353,6 @@ fn reason(failure: Failure) -> String {
         Failure::Request(reason) | Failure::Usage(reason) => reason,
         Failure::Silent | Failure::Exit(_) => "unknown".to_owned(),
     }
-}
-
-/// Whether a member did answer, but not to us: because of a user, or of a certificate.
-fn is_refusal(reason: &str) -> bool {
-    ["etcdserver: ", "certificate", "TLS"].iter().any(|sign| reason.contains(sign))
 }
 
 #[cfg(test)]
@@ -392,16 +386,16 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_cluster_reads_well() {
+    fn report_of_a_healthy_cluster() {
         let report = report(vec![seen(1, Some(9), false), seen(2, Some(9), false), seen(3, Some(8), false)], true);
         let expected = "\
 Cluster         c
-Available       yes, 3 of 3 voters answer; a read through the quorum took 2ms
+Available       yes, 3 of 3 voters respond; a read through the quorum took 2ms
 Can still lose  1 member
 Leader          m1, term 2
 Revision        7
-Moving          nothing
-Trouble         none
+In progress     nothing
+Problems        none
 
 +------+----+----------+---------+---------+--------+---------+-----+--------------------+
 | NAME | ID |   ROLE   | VERSION | DB SIZE | IN USE | APPLIED | LAG |      ENDPOINT      |
@@ -415,7 +409,7 @@ Trouble         none
     }
 
     #[test]
-    fn failures_left_counts_answering_voters() {
+    fn failures_left_counts_responding_voters() {
         let voters = |alive: usize, all: usize| {
             let members = (1..=all).map(|id| seen(id as u64, (id <= alive).then_some(9), false)).collect();
             report(members, true).failures_left()
@@ -426,7 +420,7 @@ Trouble         none
     }
 
     #[test]
-    fn trouble_and_movement_are_named() {
+    fn problems_and_lagging_members_are_reported() {
         let members = vec![
             seen(1, Some(5_000), false),
             seen(2, Some(10), false),
@@ -434,22 +428,27 @@ Trouble         none
             seen(4, Some(4_000), true),
         ];
         let report = report(members, true);
-        assert_eq!(report.movements(), ["m2 catches up, 4990 entries behind", "m4 is a learner, 1000 entries behind"]);
-        let silent = "m3 does not answer: Connection refused; start it, or replace it if its data is lost";
+        assert_eq!(
+            report.movements(),
+            ["m2 is catching up, 4990 entries behind", "m4 is a learner, 1000 entries behind"]
+        );
+        let silent = "m3 does not respond: Connection refused; start it, or replace it if its data is lost";
         assert_eq!(report.troubles(), [silent]);
     }
 
     #[test]
-    fn nobody_is_told_to_replace_a_member_that_only_refuses_to_answer() {
-        for reason in ["etcdserver: user name is empty", "it refuses our certificate: revoked", "it speaks TLS there"] {
+    fn a_member_that_rejects_the_request_is_not_reported_as_down() {
+        for reason in
+            ["etcdserver: user name is empty", "it refuses our certificate: revoked", "the server requires TLS"]
+        {
             let refusing = Seen { status: Err(reason.to_owned()), ..seen(2, None, false) };
             let told = report(vec![seen(1, Some(9), false), refusing], true).troubles();
-            assert_eq!(told, [format!("m2 runs, and does not tell how it is: {reason}")]);
+            assert_eq!(told, [format!("m2 is running but rejected the status request: {reason}")]);
         }
     }
 
     #[test]
-    fn available_is_a_plain_yes_only_if_nobody_has_to_do_anything() {
+    fn availability_is_yes_only_if_no_action_is_needed() {
         let three = |third| vec![seen(1, Some(9), false), seen(2, Some(9), false), seen(3, third, false)];
         assert!(report(three(Some(9)), true).availability().starts_with("yes, 3 of 3"));
         let risky = report(three(None), true);
@@ -458,7 +457,7 @@ Trouble         none
 
         let mut members = three(Some(9));
         for seen in &mut members {
-            seen.status.as_mut().expect("it answers").errors = vec!["memberID:2 alarm:NOSPACE ".to_owned()];
+            seen.status.as_mut().expect("it responds").errors = vec!["memberID:2 alarm:NOSPACE ".to_owned()];
         }
         let full = report(members, true);
         assert!(full.availability().starts_with("FOR READS ONLY, 3 of 3") && !full.is_available());
@@ -469,16 +468,16 @@ Trouble         none
     }
 
     #[test]
-    fn an_unavailable_cluster_says_so() {
+    fn report_of_an_unavailable_cluster() {
         let report = report(vec![seen(1, Some(9), false), seen(2, None, false), seen(3, None, false)], false);
-        assert!(report.text().contains("Available       NO, 1 of 3 voters answer; etcdserver: no leader\n"));
+        assert!(report.text().contains("Available       NO, 1 of 3 voters respond; etcdserver: no leader\n"));
         let json: serde_json::Value = serde_json::from_str(&report.json()).expect("JSON");
         assert_eq!(json["available"], false);
         assert_eq!(json["failures_left"], 0);
         assert_eq!(json["members"][1]["role"], "silent");
         assert_eq!(
             json["trouble"][0],
-            "m2 does not answer: Connection refused; start it, or replace it if its data is lost"
+            "m2 does not respond: Connection refused; start it, or replace it if its data is lost"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! `txn begin`: a transaction that is typed line by line. It reads at one snapshot, and writes when it commits.
+//! `txn begin`: an interactive transaction. It reads from one snapshot, and buffers its writes until the commit.
 
 use std::io::Read;
 
@@ -15,16 +15,16 @@ use super::lines::{Lines, check_count};
 use super::{may_write, parse_operation};
 use crate::streams::Streams;
 
-/// The exit code when nobody can tell whether a transaction was committed. After 1 a script may run it again.
+/// The exit code for an unknown outcome. After exit code 1, a script may safely retry the transaction.
 const UNKNOWN_OUTCOME: u8 = 3;
-/// Marks what this program says itself, in place of a server.
+/// The prefix of a status that this client generated because it could not connect.
 const UNREACHED: &str = "sinew: ";
 
-/// The cluster, as the flags say it is reached.
+/// The cluster, as a [`Store`] for the client library.
 #[derive(Debug)]
 struct Reached(Client);
 
-/// What became of a request that failed is in the words alone.
+/// Converts a failure to a status with the code `Unknown`, which `failed` prints without a code.
 fn status(failure: Failure) -> Status {
     match failure {
         Failure::Usage(reason) | Failure::Request(reason) => Status::unknown(reason),
@@ -41,7 +41,7 @@ impl Store for Reached {
         let kind = if may_write(&request) { Kind::Write } else { Kind::Read };
         self.0.try_txn(kind, request).await.map_err(|trouble| match trouble {
             Trouble::Refused(status) => status,
-            // Nothing was sent. The text says it all.
+            // Nothing was sent, so the request was certainly not applied.
             Trouble::Unreachable(reason) => Status::failed_precondition(format!("{UNREACHED}{reason}")),
         })
     }
@@ -64,7 +64,7 @@ fn failed(error: client::Error) -> Failure {
 
 const HELP: &str = "get, put, del, commit or abort";
 
-/// Runs `txn begin`. `is_typed`: somebody sits at the input.
+/// Runs `txn begin`. `is_typed` means that standard input is a terminal.
 pub(crate) async fn run(
     isolation: Isolation,
     id: Option<&str>,
@@ -73,7 +73,9 @@ pub(crate) async fn run(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     if settings.ack == Ack::All {
-        return Err(Failure::Usage("txn begin waits for a majority; --ack all goes with txn in three sections".into()));
+        return Err(Failure::Usage(
+            "txn begin always waits for a majority; --ack all requires a three-section txn".into(),
+        ));
     }
     let client = client::Client::over(Reached(Client::new(settings)));
     let mut txn = client.begin_with(isolation).await.map_err(failed)?;
@@ -108,7 +110,7 @@ pub(crate) async fn run(
                         streams.out.write_all(b"\n")
                     })
                 })?,
-                // What was typed wrongly can be typed again; what comes from a file cannot.
+                // On a terminal the user can correct the line. Other input cannot be corrected.
                 Err(Failure::Usage(reason)) if is_typed => writeln!(streams.err, "{reason}")?,
                 Err(Failure::Usage(reason)) => {
                     return Err(Failure::Usage(format!("{reason}; nothing was written")));
@@ -126,15 +128,17 @@ pub(crate) async fn run(
     match (outcome?, id) {
         (Outcome::Done(revision), _) => committed(revision, streams),
         (Outcome::NotDone, _) => Err(Failure::Request(
-            "not committed, and it never will be: others have changed what it depends on, or its request was lost"
-                .into(),
+            "not committed, and it never will be: it conflicts with another write, or its request was lost".into(),
         )),
         (Outcome::Unknown, Some(id)) => unknown(
-            &format!("nobody can tell now whether it was committed; ask within ten minutes: txn outcome {id}"),
+            &format!(
+                "it is unknown whether the transaction was committed; check within ten minutes with: txn outcome {id}"
+            ),
             streams,
         ),
         (Outcome::Unknown, None) => unknown(
-            "nobody can tell whether it was committed: read its keys; only with --id does it leave a record",
+            "it is unknown whether the transaction was committed; read its keys to find out (the outcome is recorded \
+             only with --id)",
             streams,
         ),
     }
@@ -157,23 +161,23 @@ fn check_end(input: &mut Lines<impl Read>, end: &str) -> Result<(), Failure> {
 
 /// Runs `txn outcome`.
 pub(crate) async fn outcome(id: &str, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    // Whoever has lost a lock, or a member, needs the answer most.
+    // Fences and `--ack all` are dropped: the outcome is needed most after losing a lock or a member.
     let plain = Settings { fences: Vec::new(), ack: Ack::Majority, ..settings.clone() };
     let client = client::Client::over(Reached(Client::new(&plain)));
     match client.outcome(&TxnId::new(id)).await.map_err(failed) {
         Ok(Recorded::Done(revision)) => committed(revision, streams),
         Ok(Recorded::NotRecently) => Err(Failure::Request(
-            "not committed in the last ten minutes, and a commit that is on its way will be refused; the record of an \
-             older one may have expired. Only names given with `txn begin --id` are known here"
+            "not committed in the last ten minutes, and a commit that is still in flight will be rejected; the record \
+             of an older commit may have expired. Only IDs given with `txn begin --id` are recorded"
                 .to_owned(),
         )),
-        Err(Failure::Request(reason)) => unknown(&format!("the outcome could not be asked for: {reason}"), streams),
+        Err(Failure::Request(reason)) => unknown(&format!("cannot determine the outcome: {reason}"), streams),
         Err(failure) => Err(failure),
     }
 }
 
 fn unknown(reason: &str, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    // With standard error closed the exit code still says it.
+    // If standard error is closed, the exit code still reports the outcome.
     let _ = writeln!(streams.err, "Error: {reason}");
     Err(Failure::Exit(UNKNOWN_OUTCOME))
 }
@@ -184,12 +188,12 @@ fn committed(revision: i64, streams: &mut Streams<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Does what a line says. Answers with what it reads.
+/// Executes one line, and returns the key-value pairs that it read.
 async fn step(txn: &mut Transaction<Reached>, line: &str) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let plain = |is_plain: bool| match is_plain {
         true => Ok(()),
         false => {
-            Err(Failure::Usage(format!("{line}: here keys, values, ranges and --prefix can be given, nothing else")))
+            Err(Failure::Usage(format!("{line}: only keys, values, ranges and --prefix are supported in txn begin")))
         }
     };
     match parse_operation(line).map_err(Failure::Usage)?.request {

@@ -1,4 +1,4 @@
-//! `txn`: reads compares and operations from standard input, in etcdctl's little language.
+//! `txn`: parses conditions and operations from standard input, in etcdctl's syntax.
 //!
 //! Three sections, each ended by an empty line:
 //!
@@ -70,7 +70,7 @@ impl TxnArgs {
     }
 }
 
-/// Reads the request from the input, without asking for its sections.
+/// Reads the request from the input, without prompts.
 pub(crate) fn read(streams: &mut Streams<'_>) -> Result<TxnRequest, Failure> {
     TxnArgs { interactive: false, verb: None }.request(streams)
 }
@@ -96,7 +96,7 @@ fn parse_change(line: &str) -> Result<RequestOp, String> {
     }
 }
 
-/// Reads lines up to an empty one. The input must not end before: half a transaction is not what was meant.
+/// Reads lines up to an empty one. An earlier end of input is an error, so that a truncated transaction is not run.
 fn section<T>(
     input: &mut Lines<impl Read>,
     interactive: bool,
@@ -129,7 +129,7 @@ fn section<T>(
 
 /// Parses `target("key") op "value"`.
 fn parse_compare(line: &str) -> Result<Compare, String> {
-    let malformed = || format!("malformed comparison: {line}; write for example mod(\"key\") > \"0\"");
+    let malformed = || format!("malformed comparison: {line}; expected for example mod(\"key\") > \"0\"");
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
     let (key, rest) = unquote(rest.trim_start()).ok_or_else(malformed)?;
     let rest = rest.trim_start().strip_prefix(')').ok_or_else(malformed)?.trim_start();
@@ -143,7 +143,7 @@ fn parse_compare(line: &str) -> Result<Compare, String> {
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
         "<" => CompareResult::Less,
-        _ => return Err(format!("malformed comparison: {line} (unknown operator {operator}; write =, !=, < or >)")),
+        _ => return Err(format!("malformed comparison: {line} (unknown operator {operator}; use =, !=, < or >)")),
     };
     let invalid = || format!("invalid txn compare request: {line}");
     let number = |parse: fn(&str) -> Option<i64>| std::str::from_utf8(&value).ok().and_then(parse).ok_or_else(invalid);
@@ -156,7 +156,7 @@ fn parse_compare(line: &str) -> Result<Compare, String> {
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(parse_hex)?)),
         other => {
             return Err(format!(
-                "malformed comparison: {line} (unknown target {other}; write value, version, create, mod or lease)"
+                "malformed comparison: {line} (unknown target {other}; use value, version, create, mod or lease)"
             ));
         }
     };
@@ -186,7 +186,7 @@ enum Operation {
 pub(crate) fn parse_operation(line: &str) -> Result<RequestOp, String> {
     let words = split_words(line)?;
     if words.len() < 2 {
-        return Err(format!("invalid txn request: {line}; write put KEY VALUE, get KEY or del KEY"));
+        return Err(format!("invalid txn request: {line}; use put KEY VALUE, get KEY or del KEY"));
     }
     let command = go_style(<Line as clap::CommandFactory>::command()).no_binary_name(true);
     let parsed = command.try_get_matches_from(words).and_then(|matches| Line::from_arg_matches(&matches));
@@ -196,7 +196,7 @@ pub(crate) fn parse_operation(line: &str) -> Result<RequestOp, String> {
         format!("invalid txn request: {line} ({})", reason.trim_start_matches("error: "))
     })?;
     let request = match parsed.operation {
-        // No value comes from the input here: the input is the transaction.
+        // A value cannot be read from the input here, because the input is the transaction.
         Operation::Put(put) => put.request(&mut std::io::empty()).map(Request::RequestPut),
         Operation::Get(get) => get.request().map(Request::RequestRange),
         Operation::Del(del) => del.request().map(Request::RequestDeleteRange),
@@ -215,7 +215,7 @@ pub(crate) fn split_words(line: &str) -> Result<Vec<OsString>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
     while !rest.is_empty() {
-        let open = || format!("invalid txn request: {line} (a quote is not closed, or a backslash does not fit)");
+        let open = || format!("invalid txn request: {line} (a quote is not closed, or an escape sequence is invalid)");
         if rest.starts_with('"') {
             let (bytes, after) = unquote(rest).ok_or_else(open)?;
             words.push(OsString::from_vec(bytes));

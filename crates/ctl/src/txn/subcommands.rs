@@ -1,5 +1,5 @@
-//! The verbs of `txn`: `begin` and `outcome` for those who type transactions, `list`, `show` and `resolve` for
-//! operators of several partitions.
+//! The subcommands of `txn`: `begin` and `outcome` for interactive transactions, and `list`, `show` and `resolve` for
+//! operating cross-partition transactions.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use super::interactive;
 use crate::streams::Streams;
 
-/// How often it is looked whether a transaction has ended, and for how long.
+/// The interval and number of polls while waiting for a transaction to finish.
 const LOOK: Duration = Duration::from_millis(100);
 const LOOKS_MAX: usize = 50;
 
-/// What can be done about transactions, beside sending one.
+/// The subcommands of `txn`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum TxnCommand {
     /// Start an interactive transaction: enter get, put and del on one snapshot, then commit or abort
@@ -52,15 +52,17 @@ pub(crate) enum TxnCommand {
     },
 }
 
-/// Runs them.
+/// Runs a subcommand of `txn`.
 pub(crate) async fn run(verb: &TxnCommand, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let is_json = match settings.style.format {
         Format::Json if matches!(verb, TxnCommand::Begin { .. } | TxnCommand::Outcome { .. }) => {
-            return Err(Failure::Usage("txn begin and txn outcome print text; the exit code tells the outcome".into()));
+            return Err(Failure::Usage(
+                "txn begin and txn outcome support only -w simple; the exit code reports the outcome".into(),
+            ));
         }
         Format::Json => true,
         Format::Simple => false,
-        _ => return Err(Failure::Usage("transactions are shown as simple or json".to_owned())),
+        _ => return Err(Failure::Usage("txn list, show and resolve support only -w simple or json".to_owned())),
     };
     let client = Client::new(settings);
     let found = match verb {
@@ -93,7 +95,7 @@ pub(crate) async fn run(verb: &TxnCommand, settings: &Settings, streams: &mut St
         true => writeln!(streams.out, "{}", found.iter().map(as_json).collect::<Value>())?,
         false => {
             write!(streams.out, "{}", table(&found))?;
-            // Both sides of a wait tell of it.
+            // Both transactions of a wait report it.
             let waits: String = found.iter().map(who_waits).collect();
             let lines: BTreeSet<&str> = waits.lines().collect();
             lines.iter().try_for_each(|line| writeln!(streams.out, "{line}"))?;
@@ -111,14 +113,14 @@ fn named(id: &str) -> ListTransactionsRequest {
 }
 
 fn only(mut found: Vec<Transaction>, id: &str) -> Result<Transaction, Failure> {
-    let unknown = || format!("no transaction {id} is known there: it was forgotten, or never was");
+    let unknown = || format!("no transaction {id} is known: it never existed, or its record has expired");
     found.pop().ok_or_else(|| Failure::Request(unknown()))
 }
 
-/// The transactions of an answer, after a warning if that may be incomplete.
+/// Returns the transactions of a response, after a warning if the list may be incomplete.
 fn warned(answer: ListTransactionsResponse, streams: &mut Streams<'_>) -> Result<Vec<Transaction>, Failure> {
     for member in answer.silent {
-        writeln!(streams.err, "Warning: member {member:x} did not answer; what only it knows is missing")?;
+        writeln!(streams.err, "Warning: member {member:x} did not respond; the output may be incomplete")?;
     }
     Ok(answer.transactions)
 }
@@ -139,18 +141,18 @@ fn table(transactions: &[Transaction]) -> String {
         let age = if txn.age_ms == 0 { "over".to_owned() } else { format!("{:.1} s", txn.age_ms as f64 / 1000.0) };
         let parts: Vec<_> = txn.parts.iter().map(|part| format!("{} {}", part.partition, state(part))).collect();
         let (id, protocol, parts) = (&txn.id, &txn.commit_protocol, parts.join(", "));
-        // A String takes everything.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(out, "{id:<34} {:<16x} {age:>8} {protocol:<12} {:>8}  {parts}", txn.coordinator, txn.waiting);
     }
     out
 }
 
-/// Who waits for whom, a line for each pair and partition.
+/// The lock waits of a transaction, one line for each pair of transactions and partition.
 pub(crate) fn who_waits(txn: &Transaction) -> String {
     let mut out = String::new();
     for part in &txn.parts {
         let (id, partition) = (&txn.id, part.partition);
-        // A String takes everything.
+        // Writing to a `String` cannot fail.
         for other in &part.waits_for {
             let _ = writeln!(out, "{id} waits for {other} in partition {partition}");
         }
@@ -158,7 +160,11 @@ pub(crate) fn who_waits(txn: &Transaction) -> String {
             let _ = writeln!(out, "{other} waits for {id} in partition {partition}");
         }
         if part.waiting_writes > 0 {
-            let _ = writeln!(out, "requests of partition {partition} alone wait for {id}: {}", part.waiting_writes);
+            let _ = writeln!(
+                out,
+                "single-partition requests in partition {partition} waiting for {id}: {}",
+                part.waiting_writes
+            );
         }
     }
     out
@@ -198,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transactions_are_told_to_people() {
+    fn transactions_are_formatted_as_a_table() {
         let part = |partition, state: State, revision| TransactionPart {
             partition,
             state: state.into(),

@@ -1,4 +1,4 @@
-//! `watch`: from words to watches, and what is done with what they say.
+//! `watch`: parses the arguments, prints events, and runs a command for each.
 //!
 //! Invariant: each event is printed once, whatever happens to the connection; see [`resume`].
 
@@ -21,7 +21,7 @@ use crate::quote::quoted;
 use crate::streams::Streams;
 use crate::{kv, txn};
 
-/// Lines read ahead of what is done with them.
+/// The number of input lines that are read ahead.
 const LINES_AHEAD: usize = 64;
 
 /// Arguments of `watch`.
@@ -67,14 +67,14 @@ pub struct WatchArgs {
     command: Vec<OsString>,
 }
 
-/// A watch to be, and what to run for each of its events.
+/// A watch to create, and the command to run for each of its events.
 #[derive(Debug, Clone, PartialEq)]
 struct Plan {
     create: WatchCreateRequest,
     command: Vec<OsString>,
 }
 
-/// Key and range end that stand in the environment.
+/// The key and range end from the environment.
 #[derive(Debug, Default)]
 struct Preset(Vec<OsString>);
 
@@ -118,7 +118,7 @@ impl WatchArgs {
         Ok(Plan { create, command: self.command.clone() })
     }
 
-    /// Reads the words behind `watch` on a line.
+    /// Parses the arguments of an interactive `watch` line.
     fn from_line(words: Vec<OsString>) -> Result<Self, String> {
         let grammar = go_style(Self::augment_args(clap::Command::new("watch").no_binary_name(true)));
         let matches = grammar.try_get_matches_from(words).map_err(|error| error.to_string())?;
@@ -126,7 +126,7 @@ impl WatchArgs {
     }
 }
 
-/// What a line asks for.
+/// A command of the interactive mode.
 enum Order {
     Watch(Box<Plan>),
     Progress,
@@ -194,7 +194,7 @@ async fn show(
     }
     let answer = Answer::Watch(response);
     streams.show(&answer, settings)?;
-    let Answer::Watch(response) = answer else { unreachable!("made above") };
+    let Answer::Watch(response) = answer else { unreachable!("constructed above") };
     let Some((program, arguments)) = command.split_first() else { return Ok(()) };
     for event in &response.events {
         let kv = event.kv.clone().unwrap_or_default();
@@ -205,7 +205,7 @@ async fn show(
         process.env("ETCD_WATCH_EVENT_TYPE", quoted(kind.as_bytes()));
         process.env("ETCD_WATCH_KEY", quoted(&kv.key));
         process.env("ETCD_WATCH_VALUE", quoted(&kv.value));
-        // On a thread of its own: it may take long, and the connection must stay alive.
+        // Run on a separate thread: the command may take long, and the connection must stay alive.
         let ran = tokio::task::spawn_blocking(move || process.status()).await;
         let said = match ran.map_err(|error| error.to_string()) {
             Ok(Ok(status)) if status.success() => continue,
@@ -245,7 +245,7 @@ fn order(line: &str, preset: &Preset) -> Result<Order, String> {
     }
 }
 
-/// The lines of standard input, read by a thread of their own: reading them cannot be interrupted.
+/// Reads the lines of standard input on a separate thread, because the read cannot be interrupted.
 fn lines() -> Result<mpsc::Receiver<String>, Failure> {
     let (sender, lines) = mpsc::channel(LINES_AHEAD);
     let read = move || {
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn words_become_a_watch() {
+    fn arguments_become_a_watch() {
         let words = ["a", "--prefix", "--rev=7", "--prev-kv", "--progress-notify=false", "--", "echo", "-n"];
         let plan = plan(&words).expect("fine");
         let expected = WatchCreateRequest {
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_orders() {
+    fn interactive_commands_are_parsed() {
         let preset = Preset::default();
         assert!(matches!(order("watch \"a b\" --rev 3", &preset), Ok(Order::Watch(plan)) if plan.create.key == "a b"));
         assert!(matches!(order("progress", &preset), Ok(Order::Progress)));

@@ -1,7 +1,7 @@
 //! Watches that outlive their connection.
 //!
-//! Invariant: a watch is asked for again at the revision behind the last one it was told of. Responses hold whole
-//! revisions, so nothing is left out and nothing comes twice, whichever endpoint answers.
+//! Invariant: a watch is resumed at the revision after the last one that it received. Responses contain whole
+//! revisions, so no event is missed or repeated, whichever endpoint serves it.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -16,19 +16,19 @@ use tokio::time::{Instant, sleep};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// Requests that may wait for the connection.
+/// The capacity of the request queue.
 const REQUESTS_AHEAD: usize = 1024;
-/// Pause between two rounds over all endpoints.
+/// The delay after all endpoints have failed.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 
-/// Watches at one of several endpoints.
+/// A set of watches that fails over between endpoints.
 pub(crate) struct Follower {
     client: Client,
     endpoints: Vec<String>,
-    /// The endpoint to be asked next.
+    /// The index of the next endpoint to try.
     at: usize,
     dial_timeout: Duration,
-    /// By number; on the wire the number is one higher. Each stands as it would be asked for again.
+    /// The request that would resume each watch, indexed by its number. The watch ID is the number plus one.
     watches: Vec<Option<WatchCreateRequest>>,
     connection: Option<Connection>,
     was_connected: bool,
@@ -40,11 +40,11 @@ struct Connection {
     endpoint: String,
 }
 
-/// What a watch says.
+/// A response, and the watch that it belongs to.
 pub(crate) struct Followed {
-    /// Which one; none if it concerns all.
+    /// The number of the watch; `None` if the response concerns all watches.
     pub(crate) number: Option<usize>,
-    /// Events, progress or the end.
+    /// Events, a progress notification or a cancellation.
     pub(crate) response: WatchResponse,
 }
 
@@ -68,7 +68,7 @@ impl Follower {
         self.watches.push(Some(create));
     }
 
-    /// Asks how far all watches are; the answer comes like any other.
+    /// Requests a progress notification for all watches. It arrives like any other response.
     pub(crate) fn ask_progress(&mut self) {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
@@ -77,16 +77,16 @@ impl Follower {
         let request = WatchRequest { request_union: Some(request) };
         let sent = self.connection.as_ref().map(|connection| connection.requests.try_send(request));
         if matches!(sent, Some(Err(_))) {
-            // Asked for again with the next connection.
+            // The watches are recreated on the next connection.
             self.connection = None;
         }
     }
 
-    /// The next thing that a watch says. May be dropped and called again.
+    /// Waits for the next response. Cancel-safe.
     pub(crate) async fn next(&mut self, err: &mut dyn Write) -> Result<Followed, Failure> {
         loop {
             if self.watches.iter().all(Option::is_none) {
-                // Nothing to wait for, until somebody adds a watch.
+                // There is nothing to wait for until a watch is added.
                 std::future::pending::<()>().await;
             }
             if self.connection.is_none() {
@@ -106,11 +106,11 @@ impl Follower {
             if is_final(&lost) && !self.client.can_reauthenticate(&lost) {
                 return Err(Failure::Request(describe(&lost)));
             }
-            writeln!(err, "lost {endpoint} ({}), going on elsewhere", describe(&lost))?;
+            writeln!(err, "lost {endpoint} ({}), reconnecting", describe(&lost))?;
         }
     }
 
-    /// Takes note of what a response says about its watch. Creations are nobody's business.
+    /// Advances the resume revision of a watch. Creation responses are not passed on.
     fn take(&mut self, response: WatchResponse) -> Option<Followed> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let last = response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
@@ -120,7 +120,8 @@ impl Follower {
             }
             return Some(Followed { number: None, response });
         }
-        // A refused creation bears no number; creations are answered in order, and an accepted one is no longer asked.
+        // A rejected creation has no watch ID. Creations are processed in order, so it is attributed to the first
+        // active watch.
         let number =
             usize::try_from(response.watch_id - 1).ok().or_else(|| self.watches.iter().position(Option::is_some));
         let watch = self.watches.get_mut(number?)?;
@@ -139,7 +140,7 @@ impl Follower {
         Some(Followed { number, response })
     }
 
-    /// Goes round the endpoints until one takes the watches: within the dial timeout at first, for ever later.
+    /// Tries the endpoints in turn until one accepts the watches. Only the first connection has a timeout.
     async fn connect(&mut self, err: &mut dyn Write) -> Result<(), Failure> {
         let give_up = Instant::now() + self.dial_timeout;
         let mut reported = BTreeSet::new();
@@ -151,7 +152,7 @@ impl Follower {
                 match self.attempt(&endpoint).await {
                     Ok(connection) => {
                         if self.was_connected {
-                            writeln!(err, "going on at {endpoint}")?;
+                            writeln!(err, "resumed at {endpoint}")?;
                         }
                         self.was_connected = true;
                         self.connection = Some(connection);
@@ -180,14 +181,14 @@ impl Follower {
         let (requests, outgoing) = mpsc::channel(REQUESTS_AHEAD.max(self.watches.len()));
         for create in self.watches.iter().flatten() {
             let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
-            requests.try_send(request).expect("the channel has room for all watches");
+            requests.try_send(request).expect("the channel has capacity for all watches");
         }
         let responses = self.client.watch(endpoint, ReceiverStream::new(outgoing)).await?;
         Ok(Connection { requests, responses, endpoint: endpoint.to_owned() })
     }
 }
 
-/// Whether no other endpoint would say anything else.
+/// Whether every other endpoint would return the same error.
 fn is_final(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -227,18 +228,18 @@ mod tests {
     }
 
     #[test]
-    fn each_watch_is_resumed_behind_what_it_was_told() {
+    fn each_watch_resumes_after_its_last_event() {
         let mut follower = follower(2);
         assert!(follower.take(WatchResponse { created: true, ..says(1, 10, &[]) }).is_none());
         assert!(follower.take(WatchResponse { created: true, ..says(2, 12, &[]) }).is_none());
         assert_eq!(starts(&follower), [11, 13]);
-        // Events of the past: the header is further than they are.
+        // Historical events: the revision in the header is higher than theirs.
         assert_eq!(follower.take(says(1, 40, &[20, 21])).and_then(|followed| followed.number), Some(0));
         assert_eq!(starts(&follower), [22, 13]);
         assert_eq!(follower.take(says(-1, 30, &[])).map(|followed| followed.number), Some(None));
         assert_eq!(starts(&follower), [31, 31]);
         assert!(follower.take(WatchResponse { created: true, ..says(1, 50, &[]) }).is_none());
-        assert_eq!(starts(&follower), [31, 31], "a resumed watch keeps its place");
+        assert_eq!(starts(&follower), [31, 31], "a resumed watch keeps its start revision");
         assert!(follower.take(WatchResponse { canceled: true, ..says(2, 0, &[]) }).is_some());
         assert_eq!(follower.watches.iter().flatten().count(), 1);
     }

@@ -1,0 +1,120 @@
+//! Recognizes server errors by their text.
+//!
+//! The etcd API uses one gRPC code for many errors, so the text is the only way to distinguish them. Invariant: only
+//! texts that are fixed by etcd or sent by a release of Sinew are listed here, and callers match on [`ServerError`].
+
+use tonic::Status;
+
+/// The error of `Authenticate` if authentication is disabled.
+pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+
+/// A server error that the client handles specially.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerError {
+    /// Authentication is disabled.
+    AuthNotEnabled,
+    /// The token has expired, or users or roles have changed since it was issued.
+    StaleToken,
+    /// Authentication is enabled, and the request has no user.
+    UserNameEmpty,
+    /// The user lacks a required permission.
+    PermissionDenied,
+    /// Authentication cannot be enabled without a root user.
+    RootUserMissing,
+    /// Authentication cannot be enabled unless the root user has the root role.
+    RootRoleMissing,
+    /// A role with this name exists.
+    RoleExists,
+    /// The member is not a voter.
+    NotSupportedForLearner,
+    /// The membership change would leave the cluster without a quorum.
+    NotEnoughStartedMembers,
+    /// The learner has not caught up with the leader.
+    LearnerNotReady,
+    /// The cluster has the maximum number of learners.
+    TooManyLearners,
+    /// Another member has this peer URL.
+    PeerUrlExists,
+    /// The member has no leader.
+    NoLeader,
+    /// Some partitions have no leader. Reported in the `errors` of a status response.
+    PartitionsWithoutLeader,
+    /// The request timed out, and may have been applied.
+    TimedOut,
+    /// The requested revision is compacted.
+    Compacted,
+    /// The range is too large to delete in one request.
+    DeleteTooLarge,
+    /// The server does not implement the method.
+    Unimplemented,
+}
+
+/// The start of each error's text. Servers may append details.
+const PREFIXES: [(&str, ServerError); 19] = [
+    (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
+    ("etcdserver: invalid auth token", ServerError::StaleToken),
+    ("etcdserver: revision of auth store is old", ServerError::StaleToken),
+    ("etcdserver: user name is empty", ServerError::UserNameEmpty),
+    ("etcdserver: permission denied", ServerError::PermissionDenied),
+    ("etcdserver: root user does not exist", ServerError::RootUserMissing),
+    ("etcdserver: root user does not have root role", ServerError::RootRoleMissing),
+    ("etcdserver: role name already exists", ServerError::RoleExists),
+    ("etcdserver: rpc not supported for learner", ServerError::NotSupportedForLearner),
+    ("etcdserver: re-configuration failed due to not enough started members", ServerError::NotEnoughStartedMembers),
+    ("etcdserver: can only promote a learner member which is in sync with leader", ServerError::LearnerNotReady),
+    ("etcdserver: too many learner members in cluster", ServerError::TooManyLearners),
+    ("etcdserver: Peer URLs already exists", ServerError::PeerUrlExists),
+    ("etcdserver: no leader", ServerError::NoLeader),
+    ("etcdserver: request timed out", ServerError::TimedOut),
+    ("etcdserver: mvcc: required revision has been compacted", ServerError::Compacted),
+    // Sent only by Sinew.
+    ("etcdserver: too much to delete", ServerError::DeleteTooLarge),
+    ("no leader in ", ServerError::PartitionsWithoutLeader),
+    // The gRPC code, as `describe` formats it.
+    ("rpc error: code = Unimplemented", ServerError::Unimplemented),
+];
+
+impl ServerError {
+    /// Recognizes the message of a status.
+    pub fn of(status: &Status) -> Option<Self> {
+        Self::parse(status.message())
+    }
+
+    /// Recognizes a message from a server, or the output of [`describe`](crate::client::describe).
+    pub fn parse(message: &str) -> Option<Self> {
+        PREFIXES.iter().find(|(prefix, _)| message.starts_with(prefix)).map(|&(_, error)| error)
+    }
+}
+
+/// Whether a message has the prefix of etcd's errors.
+pub(crate) fn has_etcd_prefix(message: &str) -> bool {
+    message.starts_with("etcdserver: ")
+}
+
+/// Whether an error shows that the server is running: it rejected the request, or the TLS negotiation failed. The
+/// latter is a heuristic, because TLS errors reach the client only as text.
+pub fn is_rejection(message: &str) -> bool {
+    ["etcdserver: ", "certificate", "TLS"].iter().any(|marker| message.contains(marker))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::describe;
+
+    #[test]
+    fn no_prefix_hides_another() {
+        for (text, error) in PREFIXES {
+            assert_eq!(ServerError::parse(text), Some(error), "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_are_recognized_after_formatting() {
+        let parse = |status| ServerError::parse(&describe(&status));
+        assert_eq!(parse(Status::unimplemented("")), Some(ServerError::Unimplemented));
+        let too_large = Status::invalid_argument("etcdserver: too much to delete at once: at most 128 MiB");
+        assert_eq!(parse(too_large), Some(ServerError::DeleteTooLarge));
+        assert_eq!(parse(Status::unknown("the key is named etcdserver: no leader")), None);
+    }
+}
