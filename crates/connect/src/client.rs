@@ -43,11 +43,11 @@ use tonic_prost::ProstCodec;
 use crate::identity::Identity;
 use crate::security::Security;
 use crate::server_error::{ServerError, has_etcd_prefix};
-use crate::transport::{self, Dialler, LastWords};
+use crate::transport::{self, Dialler, TlsRejection};
 use crate::{Failure, Settings};
 
 /// The delay after all endpoints have failed.
-const ROUND_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The maximum number of keys per request when a range is deleted in parts.
 const PART_KEYS_MAX: i64 = 10_000;
@@ -69,7 +69,7 @@ pub struct Client {
     command_timeout: Duration,
     security: Security,
     /// The TLS error of a server that rejected the connection.
-    last_words: LastWords,
+    tls_rejection: TlsRejection,
     identity: Identity,
     /// The token obtained for the password, cached until a server rejects it.
     token: Arc<Mutex<Option<String>>>,
@@ -82,18 +82,18 @@ pub struct Client {
 }
 
 /// Why one attempt failed.
-pub enum Trouble {
+pub enum AttemptError {
     /// No connection could be established; nothing was sent.
     Unreachable(String),
     /// The request failed with this status.
     Refused(Status),
 }
 
-impl From<Trouble> for Failure {
-    fn from(trouble: Trouble) -> Self {
-        match trouble {
-            Trouble::Unreachable(reason) => Self::Request(reason),
-            Trouble::Refused(status) => Self::Request(describe(&status)),
+impl From<AttemptError> for Failure {
+    fn from(error: AttemptError) -> Self {
+        match error {
+            AttemptError::Unreachable(reason) => Self::Request(reason),
+            AttemptError::Refused(status) => Self::Request(describe(&status)),
         }
     }
 }
@@ -106,7 +106,7 @@ impl Client {
             dial_timeout: settings.dial_timeout,
             command_timeout: settings.command_timeout,
             security: settings.security.clone(),
-            last_words: LastWords::default(),
+            tls_rejection: TlsRejection::default(),
             identity: settings.identity.clone(),
             token: Arc::default(),
             fences: settings.fences.clone(),
@@ -118,13 +118,13 @@ impl Client {
     }
 
     /// All endpoints, beginning with the one that was reached last.
-    fn in_turn(&self) -> impl Iterator<Item = (usize, &String)> {
+    fn endpoints_in_order(&self) -> impl Iterator<Item = (usize, &String)> {
         let first = self.first.load(Ordering::Relaxed) % self.endpoints.len().max(1);
         self.endpoints.iter().enumerate().cycle().skip(first).take(self.endpoints.len())
     }
 
     /// Makes the next request start with another endpoint, because the current one stopped responding.
-    pub fn turn_away(&self) {
+    pub fn skip_endpoint(&self) {
         self.first.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -187,7 +187,7 @@ impl Client {
     }
 
     /// Runs a transaction, and distinguishes an unreachable cluster from a failed request.
-    pub async fn try_txn(&self, kind: Kind, request: TxnRequest) -> Result<TxnResponse, Trouble> {
+    pub async fn try_txn(&self, kind: Kind, request: TxnRequest) -> Result<TxnResponse, AttemptError> {
         let send = async |channel, request| self.kv(channel).txn(request).await;
         self.try_call(kind, request, send).await
     }
@@ -231,11 +231,11 @@ impl Client {
     /// Connects to the first reachable endpoint and builds a request without a timeout, for blocking calls and streams.
     pub async fn connected<M>(&self, message: M) -> Result<(Channel, Request<M>), Failure> {
         let mut unreachable = Vec::new();
-        for (at, endpoint) in self.in_turn() {
+        for (at, endpoint) in self.endpoints_in_order() {
             match self.connect(endpoint).await {
                 Ok(channel) => {
                     self.first.store(at, Ordering::Relaxed);
-                    let request = self.dress(&channel, message).await;
+                    let request = self.with_new_token(&channel, message).await;
                     let request = request.map_err(|status| Failure::Request(self.explain(status)))?;
                     return Ok((channel, request));
                 }
@@ -358,12 +358,12 @@ impl Client {
         &self,
         endpoint: &str,
         requests: ReceiverStream<WatchRequest>,
-    ) -> Result<Streaming<WatchResponse>, Trouble> {
-        let channel = self.connect(endpoint).await.map_err(Trouble::Unreachable)?;
-        let mut request = self.dress(&channel, requests).await.map_err(|status| self.trouble(status))?;
+    ) -> Result<Streaming<WatchResponse>, AttemptError> {
+        let channel = self.connect(endpoint).await.map_err(AttemptError::Unreachable)?;
+        let mut request = self.with_new_token(&channel, requests).await.map_err(|status| self.classify(status))?;
         let mut client = WatchClient::new(channel).max_decoding_message_size(self.receive_bytes_max);
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        client.watch(request).await.map(Response::into_inner).map_err(|status| self.trouble(status))
+        client.watch(request).await.map(Response::into_inner).map_err(|status| self.classify(status))
     }
 
     fn kv(&self, channel: Channel) -> KvClient<Channel> {
@@ -385,31 +385,31 @@ impl Client {
         kind: Kind,
         message: M,
         send: impl AsyncFn(Channel, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Trouble> {
-        let whole = self.rounds(kind, message, send);
-        let late = |_| Err(Trouble::Refused(Status::deadline_exceeded("the command timed out")));
-        timeout(self.command_timeout, whole).await.unwrap_or_else(late)
+    ) -> Result<R, AttemptError> {
+        let attempts = self.try_endpoints(kind, message, send);
+        let timed_out = |_| Err(AttemptError::Refused(Status::deadline_exceeded("the command timed out")));
+        timeout(self.command_timeout, attempts).await.unwrap_or_else(timed_out)
     }
 
     /// Tries the endpoints in turn until one responds or the dial timeout expires.
-    async fn rounds<M: Clone, R>(
+    async fn try_endpoints<M: Clone, R>(
         &self,
         kind: Kind,
         message: M,
         send: impl AsyncFn(Channel, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Trouble> {
-        let give_up = Instant::now() + self.dial_timeout;
+    ) -> Result<R, AttemptError> {
+        let deadline = Instant::now() + self.dial_timeout;
         loop {
             let mut unreachable = Vec::new();
             let mut refused = None;
-            for (at, endpoint) in self.in_turn() {
+            for (at, endpoint) in self.endpoints_in_order() {
                 match self.attempt(endpoint, message.clone(), &send).await {
-                    Ok(answer) => {
+                    Ok(response) => {
                         self.first.store(at, Ordering::Relaxed);
-                        return Ok(answer);
+                        return Ok(response);
                     }
-                    Err(Trouble::Unreachable(reason)) => unreachable.push(format!("{endpoint}: {reason}")),
-                    Err(Trouble::Refused(status))
+                    Err(AttemptError::Unreachable(reason)) => unreachable.push(format!("{endpoint}: {reason}")),
+                    Err(AttemptError::Refused(status))
                         if kind == Kind::Read && status.code() == Code::Unavailable
                             || self.endpoints.len() > 1
                                 && ServerError::of(&status) == Some(ServerError::NotSupportedForLearner) =>
@@ -419,13 +419,13 @@ impl Client {
                     Err(refused) => return Err(refused),
                 }
             }
-            if Instant::now() + ROUND_PAUSE >= give_up {
+            if Instant::now() + RETRY_BACKOFF >= deadline {
                 return Err(match refused {
-                    Some(status) => Trouble::Refused(status),
-                    None => Trouble::Unreachable(format!("cannot connect ({})", unreachable.join("; "))),
+                    Some(status) => AttemptError::Refused(status),
+                    None => AttemptError::Unreachable(format!("cannot connect ({})", unreachable.join("; "))),
                 });
             }
-            sleep(ROUND_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -434,51 +434,51 @@ impl Client {
         endpoint: &str,
         message: M,
         send: impl AsyncFn(Channel, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Trouble> {
-        let channel = self.connect(endpoint).await.map_err(Trouble::Unreachable)?;
+    ) -> Result<R, AttemptError> {
+        let channel = self.connect(endpoint).await.map_err(AttemptError::Unreachable)?;
         loop {
-            let (token, is_new) = self.token_once(&channel).await.map_err(|status| self.trouble(status))?;
-            let mut request = self.dressed(token, message.clone()).map_err(Trouble::Refused)?;
+            let (token, is_new) = self.cached_token(&channel).await.map_err(|status| self.classify(status))?;
+            let mut request = self.with_metadata(token, message.clone()).map_err(AttemptError::Refused)?;
             // The server uses the same deadline as the client.
             request.set_timeout(self.command_timeout);
             match send(channel.clone(), request).await {
                 // The request was not applied. Authenticate again and retry.
-                Err(status) if !is_new && is_about_the_token(&status) => *self.token.lock() = None,
-                answer => return answer.map(Response::into_inner).map_err(|status| self.trouble(status)),
+                Err(status) if !is_new && is_stale_token(&status) => *self.token.lock() = None,
+                response => return response.map(Response::into_inner).map_err(|status| self.classify(status)),
             }
         }
     }
 
     /// Distinguishes a rejected connection from a rejected request.
-    fn trouble(&self, status: Status) -> Trouble {
-        match self.last_words.take() {
-            Some(words) => Trouble::Unreachable(words),
-            None if wants_tls(&status) => Trouble::Unreachable(SPEAK_TLS.to_owned()),
-            None => Trouble::Refused(status),
+    fn classify(&self, status: Status) -> AttemptError {
+        match self.tls_rejection.take() {
+            Some(reason) => AttemptError::Unreachable(reason),
+            None if requires_tls(&status) => AttemptError::Unreachable(TLS_REQUIRED.to_owned()),
+            None => AttemptError::Refused(status),
         }
     }
 
     /// Describes the failure of a request on a channel from [`Client::connected`], including a rejected certificate.
     pub fn explain(&self, status: Status) -> String {
-        match self.trouble(status) {
-            Trouble::Unreachable(reason) => format!("cannot connect: {reason}"),
-            Trouble::Refused(status) => describe(&status),
+        match self.classify(status) {
+            AttemptError::Unreachable(reason) => format!("cannot connect: {reason}"),
+            AttemptError::Refused(status) => describe(&status),
         }
     }
 
     /// Whether the server rejected only the token, and the next connection can obtain a new one.
     pub fn can_reauthenticate(&self, status: &Status) -> bool {
-        matches!(self.identity, Identity::Password { .. }) && is_about_the_token(status)
+        matches!(self.identity, Identity::Password { .. }) && is_stale_token(status)
     }
 
     /// Builds a request with a new token. Used for streams, which outlive a cached token.
-    async fn dress<M>(&self, channel: &Channel, message: M) -> Result<Request<M>, Status> {
+    async fn with_new_token<M>(&self, channel: &Channel, message: M) -> Result<Request<M>, Status> {
         let token = self.token(channel.clone()).await?;
-        self.dressed(token, message)
+        self.with_metadata(token, message)
     }
 
     /// Returns the cached token or obtains one, and whether it is new.
-    async fn token_once(&self, channel: &Channel) -> Result<(Option<String>, bool), Status> {
+    async fn cached_token(&self, channel: &Channel) -> Result<(Option<String>, bool), Status> {
         if let Some(token) = self.token.lock().clone() {
             return Ok((Some(token), false));
         }
@@ -488,7 +488,7 @@ impl Client {
     }
 
     /// Builds a request with `token` and this client's fences, acknowledgement mode and consistency level.
-    pub fn dressed<M>(&self, token: Option<String>, message: M) -> Result<Request<M>, Status> {
+    pub fn with_metadata<M>(&self, token: Option<String>, message: M) -> Result<Request<M>, Status> {
         let mut request = Request::new(message);
         if let Some(token) = token {
             let token = MetadataValue::try_from(token)
@@ -502,7 +502,7 @@ impl Client {
             request.metadata_mut().insert(Ack::METADATA, MetadataValue::from_static("all"));
         }
         if let Some(level) = self.consistency {
-            name_level(&mut request, level);
+            set_consistency(&mut request, level);
         }
         Ok(request)
     }
@@ -512,7 +512,7 @@ impl Client {
         let (target, dialler) = self.target(endpoint)?;
         let channel = target.connect_with_connector(dialler).await.map_err(|error| root_cause(&error))?;
         // The kernel accepts connections even for a process that is suspended.
-        if self.endpoints.len() > 1 && timeout(self.dial_timeout, answers(&channel)).await.is_err() {
+        if self.endpoints.len() > 1 && timeout(self.dial_timeout, wait_for_response(&channel)).await.is_err() {
             return Err("no response".to_owned());
         }
         Ok(channel)
@@ -524,7 +524,7 @@ impl Client {
         let endpoint = Endpoint::from_shared(target.url()).map_err(|error| root_cause(&error))?;
         Ok((
             transport::tuned(endpoint).connect_timeout(self.dial_timeout),
-            Dialler::new(target.tls, self.last_words.clone()),
+            Dialler::new(target.tls, self.tls_rejection.clone()),
         ))
     }
 
@@ -545,7 +545,7 @@ impl Client {
 }
 
 /// Waits for any response to a health check, including `Unimplemented`.
-async fn answers(channel: &Channel) {
+async fn wait_for_response(channel: &Channel) {
     let mut grpc = Grpc::new(channel.clone());
     if grpc.ready().await.is_ok() {
         let health = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
@@ -554,44 +554,45 @@ async fn answers(channel: &Channel) {
 }
 
 /// Whether the token has expired, or users or roles have changed since it was issued.
-fn is_about_the_token(status: &Status) -> bool {
+fn is_stale_token(status: &Status) -> bool {
     ServerError::of(status) == Some(ServerError::StaleToken)
 }
 
 /// The error for a plaintext connection to a TLS port.
-const SPEAK_TLS: &str = "the server requires TLS; use https:// in the endpoint, and pass --cacert, --cert and --key";
+const TLS_REQUIRED: &str = "the server requires TLS; use https:// in the endpoint, and pass --cacert, --cert and --key";
 
 /// Whether the server closed a plaintext connection because it requires TLS.
-fn wants_tls(status: &Status) -> bool {
+fn requires_tls(status: &Status) -> bool {
     let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     let mut reasons = causes.filter_map(|cause| cause.downcast_ref::<h2::Error>()?.reason());
     reasons.any(|reason| reason == h2::Reason::INADEQUATE_SECURITY)
 }
 
 /// Sets the consistency level of a read.
-pub fn name_level<M>(request: &mut Request<M>, level: Consistency) {
+pub fn set_consistency<M>(request: &mut Request<M>, level: Consistency) {
     let value = MetadataValue::try_from(level.to_string()).expect("a consistency level is printable text");
     request.metadata_mut().insert(Consistency::METADATA, value);
 }
 
 /// Formats a status for the user: an etcd error as its text alone, any other with its code.
 pub fn describe(status: &Status) -> String {
-    if wants_tls(status) {
-        return format!("cannot connect: {SPEAK_TLS}");
+    if requires_tls(status) {
+        return format!("cannot connect: {TLS_REQUIRED}");
     }
     let message = status.message();
     // tonic reports its own timeout with this message.
-    let is_late = status.code() == Code::DeadlineExceeded || message == tonic::TimeoutExpired(()).to_string();
+    let is_timeout = status.code() == Code::DeadlineExceeded || message == tonic::TimeoutExpired(()).to_string();
     // Scripts recognize an unknown outcome by this output.
-    let is_late = is_late || status.code() == Code::Internal && ServerError::of(status) == Some(ServerError::TimedOut);
-    if is_late && !message.starts_with("sinew: ") {
+    let is_timeout =
+        is_timeout || status.code() == Code::Internal && ServerError::of(status) == Some(ServerError::TimedOut);
+    if is_timeout && !message.starts_with("sinew: ") {
         "context deadline exceeded".to_owned()
     } else if has_etcd_prefix(message) {
         message.to_owned()
     } else {
         // tonic reports only that the connection failed; the cause is in the source chain.
-        let why = std::error::Error::source(status).map(root_cause);
-        format!("rpc error: code = {:?} desc = {}", status.code(), why.as_deref().unwrap_or(message))
+        let cause = std::error::Error::source(status).map(root_cause);
+        format!("rpc error: code = {:?} desc = {}", status.code(), cause.as_deref().unwrap_or(message))
     }
 }
 

@@ -9,11 +9,11 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use crate::Failure;
 
 /// Disables terminal echo until it is dropped.
-struct Hidden(Option<Termios>);
+struct EchoGuard(Option<Termios>);
 
-impl Hidden {
+impl EchoGuard {
     /// Has no effect if standard input is not a terminal.
-    fn begin() -> Self {
+    fn new() -> Self {
         let before = tcgetattr(io::stdin()).ok();
         if let Some(mut hidden) = before.clone() {
             hidden.local_modes.remove(LocalModes::ECHO);
@@ -24,7 +24,7 @@ impl Hidden {
     }
 }
 
-impl Drop for Hidden {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
         if let Some(before) = &self.0 {
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
@@ -33,16 +33,16 @@ impl Drop for Hidden {
 }
 
 /// Reads one line without echo. The prompt goes to standard error, so that it does not mix with the output.
-pub fn password(question: &str) -> Result<String, Failure> {
-    let mut screen = io::stderr();
-    write!(screen, "{question}")?;
-    screen.flush()?;
+pub fn password(prompt: &str) -> Result<String, Failure> {
+    let mut stderr = io::stderr();
+    write!(stderr, "{prompt}")?;
+    stderr.flush()?;
     let mut line = String::new();
     {
-        let _hidden = Hidden::begin();
+        let _guard = EchoGuard::new();
         io::stdin().lock().read_line(&mut line)?;
     }
-    writeln!(screen)?;
+    writeln!(stderr)?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 

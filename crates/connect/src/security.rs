@@ -36,7 +36,7 @@ pub struct TlsArgs {
 #[derive(Debug, Clone, Default)]
 pub struct Security {
     /// Whether endpoints without a scheme use TLS.
-    is_default: bool,
+    uses_tls_by_default: bool,
     settings: Settings,
     /// Loaded on first use, because the system's trust store is large.
     loaded: Arc<OnceLock<Result<Arc<Tls>, String>>>,
@@ -72,8 +72,8 @@ impl TlsArgs {
             believes_all: self.insecure_skip_tls_verify,
             ..Settings::default()
         };
-        let is_default = has_files || self.insecure_transport == Some(false);
-        let security = Security { is_default, settings, ..Security::default() };
+        let uses_tls_by_default = has_files || self.insecure_transport == Some(false);
+        let security = Security { uses_tls_by_default, settings, ..Security::default() };
         if has_files {
             security.tls()?;
         }
@@ -97,7 +97,7 @@ impl Security {
         let (is_secure, address) = match (endpoint.strip_prefix("https://"), endpoint.strip_prefix("http://")) {
             (Some(address), _) => (true, address),
             (None, Some(address)) => (false, address),
-            (None, None) => (self.is_default, endpoint),
+            (None, None) => (self.uses_tls_by_default, endpoint),
         };
         let address = address.trim_end_matches('/');
         match address.rsplit_once(':') {
@@ -124,17 +124,17 @@ mod tests {
     #[test]
     fn scheme_takes_precedence_over_certificate_flags() {
         let plain = Security::default();
-        let believes = Settings { believes_all: true, ..Settings::default() };
-        let secure = Security { is_default: true, settings: believes.clone(), ..Security::default() };
-        let asked = Security { settings: believes, ..Security::default() };
+        let insecure = Settings { believes_all: true, ..Settings::default() };
+        let secure = Security { uses_tls_by_default: true, settings: insecure.clone(), ..Security::default() };
+        let explicit = Security { settings: insecure, ..Security::default() };
         for (security, endpoint, url) in [
             (&plain, "127.0.0.1:2379", "http://127.0.0.1:2379"),
             (&plain, "http://host:1/", "http://host:1"),
             (&plain, "[::1]:2379", "http://[::1]:2379"),
             (&secure, "host:1", "https://host:1"),
             (&secure, "http://host:1", "http://host:1"),
-            (&asked, "host:1", "http://host:1"),
-            (&asked, "https://host:1", "https://host:1"),
+            (&explicit, "host:1", "http://host:1"),
+            (&explicit, "https://host:1", "https://host:1"),
         ] {
             assert_eq!(security.target(endpoint).map(|target| target.url()), Ok(url.to_owned()), "{endpoint}");
         }
@@ -149,8 +149,8 @@ mod tests {
         assert!(half.security().is_err_and(|error| error.contains("--key")));
         let missing = TlsArgs { cacert: Some("/nowhere/ca.crt".into()), ..TlsArgs::default() };
         assert!(missing.security().is_err_and(|error| error.contains("/nowhere/ca.crt")));
-        assert!(TlsArgs::default().security().is_ok_and(|security| !security.is_default));
-        let asked = TlsArgs { insecure_transport: Some(false), ..TlsArgs::default() };
-        assert!(asked.security().is_ok_and(|security| security.is_default));
+        assert!(TlsArgs::default().security().is_ok_and(|security| !security.uses_tls_by_default));
+        let explicit = TlsArgs { insecure_transport: Some(false), ..TlsArgs::default() };
+        assert!(explicit.security().is_ok_and(|security| security.uses_tls_by_default));
     }
 }

@@ -95,7 +95,7 @@ impl Globals {
     /// # Errors
     /// A value is invalid, or a flag is not supported.
     pub fn settings(self) -> Result<Settings, Failure> {
-        self.refuse_what_is_missing()?;
+        self.reject_unsupported()?;
         let format = match self.write_out.as_deref().unwrap_or("simple") {
             "simple" => Format::Simple,
             "fields" => Format::Fields,
@@ -131,7 +131,7 @@ impl Globals {
     }
 
     /// Ignoring these flags would send requests to the wrong cluster.
-    fn refuse_what_is_missing(&self) -> Result<(), Failure> {
+    fn reject_unsupported(&self) -> Result<(), Failure> {
         if self.discovery_srv.is_some() || self.discovery_srv_name.is_some() {
             return Err(Failure::Usage(
                 "--discovery-srv is not supported; list the endpoints with --endpoints".to_owned(),

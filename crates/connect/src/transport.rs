@@ -58,9 +58,9 @@ pub async fn dial(address: &str, tls: Option<&Tls>) -> io::Result<Socket> {
 /// The TLS error with which a server rejected an established connection. With TLS 1.3 a client learns only after the
 /// handshake that its certificate was rejected, and the layers above discard the reason.
 #[derive(Debug, Clone, Default)]
-pub struct LastWords(Arc<Mutex<Option<String>>>);
+pub struct TlsRejection(Arc<Mutex<Option<String>>>);
 
-impl LastWords {
+impl TlsRejection {
     /// Takes the error, so that it is reported once.
     pub(crate) fn take(&self) -> Option<String> {
         self.0.lock().take()
@@ -69,22 +69,22 @@ impl LastWords {
 
 /// A socket that records a TLS error if it precedes all data, in which case the server has processed no request.
 #[derive(Debug)]
-pub struct Line {
+pub struct TrackedSocket {
     socket: Socket,
-    is_heard: bool,
-    words: LastWords,
+    has_received: bool,
+    rejection: TlsRejection,
 }
 
-impl AsyncRead for Line {
+impl AsyncRead for TrackedSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut this.socket).poll_read(context, buffer));
         match &read {
-            Ok(()) => this.is_heard |= buffer.filled().len() > before,
+            Ok(()) => this.has_received |= buffer.filled().len() > before,
             // rustls reports TLS errors, as opposed to network errors, with this kind.
-            Err(error) if !this.is_heard && error.kind() == io::ErrorKind::InvalidData => {
-                *this.words.0.lock() = Some(error.to_string());
+            Err(error) if !this.has_received && error.kind() == io::ErrorKind::InvalidData => {
+                *this.rejection.0.lock() = Some(error.to_string());
             }
             Err(_) => {}
         }
@@ -92,7 +92,7 @@ impl AsyncRead for Line {
     }
 }
 
-impl AsyncWrite for Line {
+impl AsyncWrite for TrackedSocket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().socket).poll_write(context, bytes)
     }
@@ -122,18 +122,18 @@ impl AsyncWrite for Line {
 #[derive(Debug, Clone, Default)]
 pub struct Dialler {
     tls: Option<Arc<Tls>>,
-    words: LastWords,
+    rejection: TlsRejection,
 }
 
 impl Dialler {
     /// Creates a connector that uses TLS if `tls` is given.
-    pub fn new(tls: Option<Arc<Tls>>, words: LastWords) -> Self {
-        Self { tls, words }
+    pub fn new(tls: Option<Arc<Tls>>, rejection: TlsRejection) -> Self {
+        Self { tls, rejection }
     }
 }
 
 impl Service<Uri> for Dialler {
-    type Response = TokioIo<Line>;
+    type Response = TokioIo<TrackedSocket>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -142,11 +142,11 @@ impl Service<Uri> for Dialler {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (tls, words) = (self.tls.clone(), self.words.clone());
+        let (tls, rejection) = (self.tls.clone(), self.rejection.clone());
         Box::pin(async move {
             let address = uri.authority().ok_or_else(|| io::Error::other("the endpoint has no address"))?;
             let socket = dial(address.as_str(), tls.as_deref()).await?;
-            Ok(TokioIo::new(Line { socket, is_heard: false, words }))
+            Ok(TokioIo::new(TrackedSocket { socket, has_received: false, rejection }))
         })
     }
 }

@@ -10,7 +10,7 @@ use connect::{Client, Failure, Format, Settings};
 use tokio::time::Instant;
 
 use crate::endpoint::cluster_endpoints;
-use crate::print::{Answer, duration};
+use crate::print::{Output, duration};
 use crate::streams::Streams;
 
 /// Arguments of `alarm`.
@@ -29,7 +29,7 @@ Examples:
   sinew alarm disarm")]
 pub struct AlarmArgs {
     #[command(subcommand)]
-    verb: AlarmCommand,
+    subcommand: AlarmCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -60,7 +60,7 @@ pub struct DefragArgs {
 )]
 pub struct DowngradeArgs {
     #[command(subcommand)]
-    verb: DowngradeCommand,
+    subcommand: DowngradeCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -95,14 +95,14 @@ pub(crate) async fn alarm(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let mut answer = client.alarms().await?;
-    if matches!(arguments.verb, AlarmCommand::Disarm) {
-        for AlarmMember { member_id, alarm } in std::mem::take(&mut answer.alarms) {
+    let mut response = client.alarms().await?;
+    if matches!(arguments.subcommand, AlarmCommand::Disarm) {
+        for AlarmMember { member_id, alarm } in std::mem::take(&mut response.alarms) {
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
-            answer.alarms.extend(client.alarm(request).await?.alarms);
+            response.alarms.extend(client.alarm(request).await?.alarms);
         }
     }
-    streams.show(&Answer::Alarms(answer), settings)
+    streams.show(&Output::Alarms(response), settings)
 }
 
 /// Runs `defrag`.
@@ -144,13 +144,13 @@ pub(crate) async fn downgrade(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let (word, action, version) = match &arguments.verb {
+    let (word, action, version) = match &arguments.subcommand {
         DowngradeCommand::Validate { version } => ("validate", DowngradeAction::Validate, version.clone()),
         DowngradeCommand::Enable { version } => ("enable", DowngradeAction::Enable, version.clone()),
         DowngradeCommand::Cancel => ("cancel", DowngradeAction::Cancel, String::new()),
     };
-    let answer = Client::new(settings).downgrade(DowngradeRequest { action: action as i32, version }).await?;
-    writeln!(streams.out, "Downgrade {word} success, cluster version {}", answer.version)?;
+    let response = Client::new(settings).downgrade(DowngradeRequest { action: action as i32, version }).await?;
+    writeln!(streams.out, "Downgrade {word} success, cluster version {}", response.version)?;
     Ok(())
 }
 

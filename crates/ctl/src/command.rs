@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use connect::{Client, Failure, Format, Settings};
 
-use crate::print::Answer;
+use crate::print::Output;
 use crate::snapshot::SnapshotFiles;
 use crate::streams::Streams;
 use crate::{
@@ -69,18 +69,18 @@ pub enum Command {
 /// # Errors
 /// The arguments are invalid, or the request failed.
 pub(crate) async fn run(
-    verb: Command,
+    command: Command,
     mut settings: Settings,
     snapshots: &dyn SnapshotFiles,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     // Checked before the request, so that a write is not applied and then reported as an error. Add every new
     // subcommand that has no table format.
-    let has_rows = matches!(&verb, Command::Get(arguments) if arguments.history);
+    let has_rows = matches!(&command, Command::Get(arguments) if arguments.history);
     if settings.style.format == Format::Table
         && !has_rows
         && matches!(
-            verb,
+            command,
             Command::Put(_)
                 | Command::Get(_)
                 | Command::Del(_)
@@ -96,43 +96,45 @@ pub(crate) async fn run(
     {
         return Err(Failure::Usage("table not supported as output format".to_owned()));
     }
-    match verb {
+    match command {
         Command::Put(arguments) if arguments.is_old_value() => {
-            history::put_back(&arguments, &settings, snapshots, streams).await
+            history::restore_value(&arguments, &settings, snapshots, streams).await
         }
         Command::Put(arguments) => {
             let request = arguments.request(streams.input)?;
-            let answer = Client::new(&settings).put(request).await?;
-            streams.show(&Answer::Put(answer), &settings)
+            let response = Client::new(&settings).put(request).await?;
+            streams.show(&Output::Put(response), &settings)
         }
-        Command::Get(arguments) if arguments.is_about_past() => {
+        Command::Get(arguments) if arguments.is_historical() => {
             history::get(&arguments, settings, snapshots, streams).await
         }
         Command::Get(arguments) => {
             let request = arguments.any_request()?;
             settings.consistency = arguments.level()?;
             arguments.check_format(&mut settings.style)?;
-            let answer = Client::new(&settings).range(request).await?;
-            streams.show(&Answer::Get(answer), &settings)
+            let response = Client::new(&settings).range(request).await?;
+            streams.show(&Output::Get(response), &settings)
         }
         Command::Del(arguments) => {
             let request = arguments.request()?;
-            arguments.give_time_to_think(streams.err).await?;
+            arguments.wait_unless_confirmed(streams.err).await?;
             let client = Client::new(&settings);
-            let answer = match arguments.in_parts {
+            let response = match arguments.in_parts {
                 true => client.delete_in_parts(request).await?,
-                false => client.delete(request).await.map_err(kv::hint_at_parts)?,
+                false => client.delete(request).await.map_err(kv::suggest_in_parts)?,
             };
-            streams.show(&Answer::Delete(answer), &settings)
+            streams.show(&Output::Delete(response), &settings)
         }
-        Command::Txn(txn::TxnArgs { interactive: true, verb: Some(_) }) => Err(Failure::Usage(
+        Command::Txn(txn::TxnArgs { interactive: true, subcommand: Some(_) }) => Err(Failure::Usage(
             "-i prompts for a three-section transaction and cannot be used with a subcommand".to_owned(),
         )),
-        Command::Txn(txn::TxnArgs { verb: Some(verb), .. }) => txn::subcommands::run(&verb, &settings, streams).await,
+        Command::Txn(txn::TxnArgs { subcommand: Some(subcommand), .. }) => {
+            txn::subcommands::run(&subcommand, &settings, streams).await
+        }
         Command::Txn(arguments) => {
             let request = arguments.request(streams)?;
-            let answer = Client::new(&settings).txn(request).await?;
-            streams.show(&Answer::Txn(answer), &settings)
+            let response = Client::new(&settings).txn(request).await?;
+            streams.show(&Output::Txn(response), &settings)
         }
         Command::Explain(arguments) => explain::run(&arguments, &settings, streams).await,
         Command::Watch(arguments) => watch::run(&arguments, &settings, streams).await,

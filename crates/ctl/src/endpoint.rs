@@ -7,7 +7,7 @@ use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, for_each};
 use tokio::time::Instant;
 
-use crate::print::{Answer, HashKv, Health, Status};
+use crate::print::{HashKv, Health, Output, Status};
 use crate::streams::Streams;
 
 /// Arguments of `endpoint`.
@@ -21,7 +21,7 @@ pub struct EndpointArgs {
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
-    verb: EndpointCommand,
+    subcommand: EndpointCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -47,7 +47,7 @@ pub(crate) async fn run(
     if arguments.cluster {
         settings.endpoints = cluster_endpoints(&settings).await?;
     }
-    match arguments.verb {
+    match arguments.subcommand {
         EndpointCommand::Health => health(&settings, streams).await,
         EndpointCommand::Status => status(&settings, streams).await,
         EndpointCommand::Hashkv { rev } => hash_kv(&settings, rev, streams).await,
@@ -68,9 +68,9 @@ pub(crate) async fn cluster_endpoints(settings: &Settings) -> Result<Vec<String>
 async fn health(settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
     let list = for_each(&settings.endpoints, |endpoint| probe(client.only(&endpoint), endpoint)).await;
-    let sick = list.iter().any(|health| health.error.is_some());
-    streams.show(&Answer::Health(list), settings)?;
-    if sick { Err(Failure::Request("unhealthy cluster".to_owned())) } else { Ok(()) }
+    let is_unhealthy = list.iter().any(|health| health.error.is_some());
+    streams.show(&Output::Health(list), settings)?;
+    if is_unhealthy { Err(Failure::Request("unhealthy cluster".to_owned())) } else { Ok(()) }
 }
 
 async fn probe(client: Client, endpoint: String) -> Health {
@@ -90,14 +90,14 @@ async fn probe(client: Client, endpoint: String) -> Health {
 }
 
 async fn alarms(client: &Client) -> Option<String> {
-    let Ok(answer) = client.alarms().await else {
+    let Ok(response) = client.alarms().await else {
         return Some("Unable to fetch the alarm list".to_owned());
     };
-    if answer.alarms.is_empty() {
+    if response.alarms.is_empty() {
         return None;
     }
     let mut text = "Active Alarm(s): ".to_owned();
-    for alarm in &answer.alarms {
+    for alarm in &response.alarms {
         text.push_str(match alarm.alarm() {
             AlarmType::Nospace => "NOSPACE ",
             AlarmType::Corrupt => "CORRUPT ",
@@ -109,14 +109,14 @@ async fn alarms(client: &Client) -> Option<String> {
 
 async fn status(settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let asked = for_each(&settings.endpoints, |endpoint| {
+    let results = for_each(&settings.endpoints, |endpoint| {
         let client = client.only(&endpoint);
         async move { (endpoint, client.status().await) }
     })
     .await;
     let mut list = Vec::new();
     let mut failed = false;
-    for (endpoint, result) in asked {
+    for (endpoint, result) in results {
         match result {
             Ok(response) => list.push(Status { endpoint, response }),
             Err(Failure::Request(reason) | Failure::Usage(reason)) => {
@@ -126,7 +126,7 @@ async fn status(settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Fa
             Err(Failure::Silent | Failure::Exit(_)) => failed = true,
         }
     }
-    streams.show(&Answer::Status(list), settings)?;
+    streams.show(&Output::Status(list), settings)?;
     if failed { Err(Failure::Silent) } else { Ok(()) }
 }
 
@@ -143,6 +143,6 @@ async fn hash_kv(settings: &Settings, revision: i64, streams: &mut Streams<'_>) 
             Err(other) => failure = Err(other),
         }
     }
-    streams.show(&Answer::HashKv(list), settings)?;
+    streams.show(&Output::HashKv(list), settings)?;
     failure
 }

@@ -18,8 +18,8 @@ use crate::txn;
 use crate::txn::subcommands;
 
 /// The interval and number of polls while waiting for all partitions to release their locks.
-const LOOK: Duration = Duration::from_millis(20);
-const LOOKS_MAX: usize = 25;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLLS_MAX: usize = 25;
 
 /// Arguments of `explain`.
 #[derive(Debug, Args)]
@@ -50,7 +50,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     let client = Client::new(settings);
     if let Some(id) = &args.id {
         let found = subcommands::one(&client, id).await?;
-        let shown = if is_json { format!("{}\n", subcommands::as_json(&found)) } else { explained(&found) };
+        let shown = if is_json { format!("{}\n", subcommands::as_json(&found)) } else { describe(&found) };
         return Ok(write!(streams.out, "{shown}")?);
     }
     let request = txn::read(streams)?;
@@ -58,12 +58,12 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     touched.add(&request);
     let writes = txn::may_write(&request);
     let before = client.txn(TxnRequest::default()).await?.header.unwrap_or_default().revision;
-    let begun = Instant::now();
-    let answer = client.txn(request).await?;
-    let took = begun.elapsed();
-    let header = answer.header.unwrap_or_default();
+    let started = Instant::now();
+    let response = client.txn(request).await?;
+    let took = started.elapsed();
+    let header = response.header.unwrap_or_default();
     let revision = header.revision;
-    let branch = if answer.succeeded { "success" } else { "failure" };
+    let branch = if response.succeeded { "success" } else { "failure" };
     let partitions = partitions_of(&client, touched.keys).await?;
     // A read, or a single-partition request that changes nothing, returns the revision of another transaction.
     let may_span = partitions.len() > 1 || touched.has_ranges;
@@ -85,7 +85,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
             writeln!(streams.out, "{json}")?;
         }
         Some(found) => {
-            let (took, shown) = (ms(micros(took)), explained(&found));
+            let (took, shown) = (ms(micros(took)), describe(&found));
             write!(streams.out, "the {branch} branch ran; response time {took}\n{shown}")?;
         }
         // The transaction needed no cross-partition commit.
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
                 });
                 writeln!(streams.out, "{json}")?;
             } else {
-                write!(streams.out, "{}", alone(branch, took, revision, &partitions, may_span && !writes))?;
+                write!(streams.out, "{}", describe_local(branch, took, revision, &partitions, may_span && !writes))?;
             }
         }
     }
@@ -106,16 +106,16 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
 
 /// Returns the cross-partition transaction that committed at `revision`, once it has finished in all partitions.
 async fn committed_at(client: &Client, revision: i64) -> Result<Option<Transaction>, Failure> {
-    let mut looks = 0;
+    let mut polls = 0;
     loop {
         let which = ListTransactionsRequest { id: String::new(), revision };
         let found = client.transactions(which).await?.transactions.pop();
         let is_over = |part: &TransactionPart| part.leader == 0 || part.finished_us.is_some();
-        looks += 1;
-        if found.as_ref().is_none_or(|found| found.parts.iter().all(is_over)) || looks == LOOKS_MAX {
+        polls += 1;
+        if found.as_ref().is_none_or(|found| found.parts.iter().all(is_over)) || polls == POLLS_MAX {
             return Ok(found);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -156,7 +156,13 @@ fn ms(micros: u64) -> String {
 }
 
 /// Describes a transaction without a record of a cross-partition commit.
-fn alone(branch: &str, took: Duration, revision: i64, partitions: &BTreeSet<u32>, reads_across: bool) -> String {
+fn describe_local(
+    branch: &str,
+    took: Duration,
+    revision: i64,
+    partitions: &BTreeSet<u32>,
+    reads_across: bool,
+) -> String {
     let took = ms(micros(took));
     let what = match *partitions.iter().collect::<Vec<_>>() {
         [] => "the transaction has no keys".to_owned(),
@@ -169,7 +175,7 @@ fn alone(branch: &str, took: Duration, revision: i64, partitions: &BTreeSet<u32>
 }
 
 /// Describes a cross-partition transaction.
-fn explained(txn: &Transaction) -> String {
+fn describe(txn: &Transaction) -> String {
     let mut out = format!("transaction {}, {} commit\n", txn.id, txn.commit_protocol);
     // Writing to a `String` cannot fail.
     let _ = match txn.tries {
@@ -203,7 +209,7 @@ fn explained(txn: &Transaction) -> String {
             subcommands::state(part),
         );
     }
-    out + &subcommands::who_waits(txn)
+    out + &subcommands::lock_waits(txn)
 }
 
 #[cfg(test)]
@@ -238,7 +244,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            explained(&txn),
+            describe(&txn),
             "transaction ab-1, parallel commit\n\
              member ab: 5.2 ms to the decision, rounds: 2, attempts: 2, earlier attempts yielded to older requests\n\
              partition  leader                locks  revision      vote      free  state\n\
@@ -251,7 +257,13 @@ mod tests {
     #[test]
     fn one_partition_needs_no_cross_partition_commit() {
         let shown = |partitions: &[u32]| {
-            alone("success", Duration::from_millis(2), 9, &partitions.iter().copied().collect(), partitions.len() > 1)
+            describe_local(
+                "success",
+                Duration::from_millis(2),
+                9,
+                &partitions.iter().copied().collect(),
+                partitions.len() > 1,
+            )
         };
         assert!(
             shown(&[4]).ends_with("revision 9: all keys are in partition 4, so no cross-partition commit was needed\n")

@@ -17,7 +17,7 @@ use api::etcdserverpb::{
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
-use connect::client::{Trouble, describe};
+use connect::client::{AttemptError, describe};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
 use tokio::sync::mpsc;
@@ -25,14 +25,14 @@ use tokio::time::{Instant, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
 use crate::kv::{GetArgs, PutArgs};
-use crate::print::{Answer, History, Version};
+use crate::print::{History, Output, Version};
 use crate::quote::quoted;
 use crate::snapshot::{SnapshotFiles, SnapshotKeys};
 use crate::streams::Streams;
 
 /// How long a historical watch may be idle before progress is requested. The interval doubles up to the maximum.
-const QUIET: Duration = Duration::from_millis(100);
-const QUIET_MAX: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The number of progress notifications required. etcd before 3.5.8 may send one before it has read the history.
 const CONFIRMATIONS: u32 = 2;
 /// The capacity of the request queue.
@@ -70,7 +70,7 @@ pub(crate) async fn get(
         None => Source::Cluster(Box::new(Client::new(&settings))),
     };
     if !arguments.history {
-        return streams.show(&Answer::Get(source.range(request).await?), &settings);
+        return streams.show(&Output::Get(source.range(request).await?), &settings);
     }
     let (history, floor) = history(&source, &request, &settings).await?;
     if history.versions.is_empty() {
@@ -83,7 +83,7 @@ pub(crate) async fn get(
             )?,
         }
     }
-    streams.show(&Answer::History(history), &settings)
+    streams.show(&Output::History(history), &settings)
 }
 
 /// Returns the retained versions of a key, and the oldest readable revision.
@@ -110,15 +110,15 @@ async fn history(source: &Source, request: &RangeRequest, settings: &Settings) -
                 Err(failure) => return Err(failure),
             }
         }
-        let risen = match source {
-            Source::Cluster(client) => follow(client, settings, &request.key, from, &mut versions).await?,
+        let new_floor = match source {
+            Source::Cluster(client) => collect(client, settings, &request.key, from, &mut versions).await?,
             Source::File(saved) => {
                 let events = saved.events(from).map_err(|status| Failure::Request(describe(&status)))?;
                 events.into_iter().for_each(|event| versions.take(event));
                 None
             }
         };
-        match risen {
+        match new_floor {
             Some(higher) => floor = higher,
             None => return Ok((History { header: now.header, versions: versions.newest_first() }, floor)),
         }
@@ -183,7 +183,7 @@ impl Versions {
 
 /// Collects the events of a key starting at revision `from`, from the first endpoint that delivers all of them. If
 /// `from` is compacted, returns the oldest revision that is not.
-async fn follow(
+async fn collect(
     client: &Client,
     settings: &Settings,
     key: &Bytes,
@@ -191,50 +191,49 @@ async fn follow(
     versions: &mut Versions,
 ) -> Result<Option<i64>, Failure> {
     let create = WatchCreateRequest { key: key.clone(), start_revision: from, ..Default::default() };
-    let mut troubles = Vec::new();
+    let mut errors = Vec::new();
     for endpoint in &settings.endpoints {
-        let mut told = versions.clone();
-        match follow_at(client, endpoint, create.clone(), settings.command_timeout, &mut told).await {
-            Ok(risen) => {
-                *versions = told;
-                return Ok(risen);
+        let mut received = versions.clone();
+        match collect_from(client, endpoint, create.clone(), settings.command_timeout, &mut received).await {
+            Ok(new_floor) => {
+                *versions = received;
+                return Ok(new_floor);
             }
-            Err(reason) => troubles.push(format!("{endpoint}: {reason}")),
+            Err(reason) => errors.push(format!("{endpoint}: {reason}")),
         }
     }
-    Err(Failure::Request(format!("cannot read the history ({})", troubles.join("; "))))
+    Err(Failure::Request(format!("cannot read the history ({})", errors.join("; "))))
 }
 
-async fn follow_at(
+async fn collect_from(
     client: &Client,
     endpoint: &str,
     create: WatchCreateRequest,
-    patience: Duration,
+    idle_timeout: Duration,
     versions: &mut Versions,
 ) -> Result<Option<i64>, String> {
     let (requests, outgoing) = mpsc::channel(REQUESTS_AHEAD);
-    let ask = |union| requests.try_send(WatchRequest { request_union: Some(union) });
-    ask(RequestUnion::CreateRequest(create.clone())).expect("the channel is empty");
-    let mut responses =
-        client.watch(endpoint, ReceiverStream::new(outgoing)).await.map_err(|trouble| match trouble {
-            Trouble::Unreachable(reason) => reason,
-            Trouble::Refused(status) => describe(&status),
-        })?;
-    let (mut heard, mut quiet, mut confirmations, mut id) = (Instant::now(), QUIET, 0, None);
+    let send = |union| requests.try_send(WatchRequest { request_union: Some(union) });
+    send(RequestUnion::CreateRequest(create.clone())).expect("the channel is empty");
+    let mut responses = client.watch(endpoint, ReceiverStream::new(outgoing)).await.map_err(|error| match error {
+        AttemptError::Unreachable(reason) => reason,
+        AttemptError::Refused(status) => describe(&status),
+    })?;
+    let (mut last_event, mut interval, mut confirmations, mut id) = (Instant::now(), PROGRESS_INTERVAL, 0, None);
     while !versions.are_complete(confirmations >= CONFIRMATIONS) {
-        if heard.elapsed() > patience {
+        if last_event.elapsed() > idle_timeout {
             return Err(format!(
-                "no history received for {patience:?}; if the history is long, increase --command-timeout"
+                "no history received for {idle_timeout:?}; if the history is long, increase --command-timeout"
             ));
         }
-        let Ok(response) = timeout(quiet, responses.message()).await else {
+        let Ok(response) = timeout(interval, responses.message()).await else {
             // The second watch serves only as a barrier. etcd before 3.5.8 reports progress while it is still reading
             // the history, but creates no watch during that time, so the progress response has to wait too. If the
             // queue is full, earlier requests are pending and no more are needed.
             let later = WatchCreateRequest { start_revision: 0, ..create.clone() };
-            let _ = ask(RequestUnion::CreateRequest(later));
-            let _ = ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-            quiet = (quiet * 2).min(QUIET_MAX);
+            let _ = send(RequestUnion::CreateRequest(later));
+            let _ = send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            interval = (interval * 2).min(PROGRESS_INTERVAL_MAX);
             continue;
         };
         let response = response.map_err(|status| describe(&status))?.ok_or("the stream ended")?;
@@ -247,7 +246,7 @@ async fn follow_at(
         if response.created {
             id.get_or_insert(response.watch_id);
         } else if id == Some(response.watch_id) && !response.events.is_empty() {
-            (heard, quiet, confirmations) = (Instant::now(), QUIET, 0);
+            (last_event, interval, confirmations) = (Instant::now(), PROGRESS_INTERVAL, 0);
             response.events.into_iter().for_each(|event| versions.take(event));
         } else if response.events.is_empty() && response.header.is_some_and(|header| header.revision >= versions.until)
         {
@@ -259,7 +258,7 @@ async fn follow_at(
 
 /// Runs `put` with `--from-revision`, `--snapshot` or both: writes a previous value, unless the key is modified
 /// concurrently.
-pub(crate) async fn put_back(
+pub(crate) async fn restore_value(
     arguments: &PutArgs,
     settings: &Settings,
     snapshots: &dyn SnapshotFiles,
@@ -276,7 +275,7 @@ pub(crate) async fn put_back(
         None => Source::Cluster(Box::new(client.clone())),
     };
     let found = source.range(RangeRequest { key: key.clone(), revision, ..Default::default() }).await;
-    let found = found.map_err(|failure| explained(failure, revision))?;
+    let found = found.map_err(|failure| with_advice(failure, revision))?;
     let at = if revision > 0 { revision } else { found.header.map_or(0, |header| header.revision) };
     let Some(old) = found.kvs.into_iter().next() else {
         return Err(Failure::Request(format!(
@@ -293,26 +292,26 @@ pub(crate) async fn put_back(
         ..Default::default()
     };
     let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
-    let answer = client.txn(TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }).await?;
-    if !answer.succeeded {
+    let result = client.txn(TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }).await?;
+    if !result.succeeded {
         let key = quoted(&key);
         return Err(Failure::Request(format!("{key} was modified concurrently, so nothing was written; try again")));
     }
-    let prev_kv = answer.responses.into_iter().find_map(|operation| match operation.response {
+    let prev_kv = result.responses.into_iter().find_map(|operation| match operation.response {
         Some(Response::ResponsePut(put)) => put.prev_kv,
         _ => None,
     });
-    streams.show(&Answer::Put(PutResponse { header: answer.header, prev_kv }), settings)
+    streams.show(&Output::Put(PutResponse { header: result.header, prev_kv }), settings)
 }
 
 /// Adds context and advice to the failure of a historical read.
-fn explained(failure: Failure, revision: i64) -> Failure {
+fn with_advice(failure: Failure, revision: i64) -> Failure {
     match failure {
         failure if failure.server_error() == Some(ServerError::Compacted) => Failure::Request(format!(
             "revision {revision} is compacted; list the retained versions with `sinew get --history`, or read the \
              value from a snapshot with --snapshot FILE"
         )),
-        Failure::Request(words) => Failure::Request(format!("cannot read revision {revision}: {words}")),
+        Failure::Request(reason) => Failure::Request(format!("cannot read revision {revision}: {reason}")),
         failure => failure,
     }
 }

@@ -38,7 +38,7 @@ Restore an old value, without its lease (see also: sinew get --history):
 pub struct PutArgs {
     /// Key and value; without VALUE, the value is read from standard input
     #[arg(value_name = "KEY [VALUE]")]
-    words: Vec<OsString>,
+    operands: Vec<OsString>,
     /// Attach the key to this lease (ID in hexadecimal)
     #[arg(long, value_name = "ID", default_value = "0", hide_default_value = true)]
     lease: String,
@@ -67,7 +67,7 @@ impl PutArgs {
 
     /// Builds the request that restores a previous value. The caller fills in the value.
     pub(crate) fn old_value_request(&self) -> Result<PutRequest, Failure> {
-        match &self.words[..] {
+        match &self.operands[..] {
             [key] if !self.ignore_value => Ok(self.with_value(key, Vec::new(), self.lease()?)),
             _ => {
                 Err(usage("--from-revision and --snapshot supply the value; give only the key, without --ignore-value"))
@@ -80,17 +80,17 @@ impl PutArgs {
         if self.is_old_value() {
             return Err(usage("--from-revision and --snapshot cannot be part of a transaction"));
         }
-        let Some(key) = self.words.first() else {
+        let Some(key) = self.operands.first() else {
             return Err(usage("put command needs 1 argument and input from stdin or 2 arguments"));
         };
-        if self.ignore_value && self.words.len() > 1 {
+        if self.ignore_value && self.operands.len() > 1 {
             return Err(usage("put command needs only 1 argument when 'ignore-value' is set"));
         }
-        if self.words.len() > 2 {
+        if self.operands.len() > 2 {
             return Err(usage("too many arguments for put; put a value with spaces in quotes"));
         }
         let lease = self.lease()?;
-        let value = match self.words.get(1) {
+        let value = match self.operands.get(1) {
             _ if self.ignore_value => Vec::new(),
             Some(value) => bytes_of(value),
             None => {
@@ -145,7 +145,7 @@ impl PutArgs {
 pub struct GetArgs {
     /// Key, and optionally the exclusive end of a range
     #[arg(value_name = "KEY [RANGE_END]")]
-    words: Vec<OsString>,
+    operands: Vec<OsString>,
     /// Get all keys that start with KEY
     #[arg(long)]
     prefix: bool,
@@ -199,7 +199,7 @@ pub struct GetArgs {
 
 impl GetArgs {
     /// Whether this reads the history of a key or a snapshot file.
-    pub(crate) fn is_about_past(&self) -> bool {
+    pub(crate) fn is_historical(&self) -> bool {
         self.history || self.snapshot.is_some()
     }
 
@@ -212,7 +212,7 @@ impl GetArgs {
 
     /// Builds the request for use inside a transaction.
     pub(crate) fn request(&self) -> Result<RangeRequest, Failure> {
-        if self.is_about_past() {
+        if self.is_historical() {
             return Err(usage("--history and --snapshot cannot be part of a transaction"));
         }
         if self.level()?.is_some() {
@@ -237,13 +237,13 @@ impl GetArgs {
     }
 
     fn range_request(&self) -> Result<RangeRequest, Failure> {
-        if self.words.is_empty() || self.words.len() > 2 {
+        if self.operands.is_empty() || self.operands.len() > 2 {
             return Err(usage("get command needs one argument as key and an optional argument as range_end"));
         }
         if self.keys_only && self.count_only {
             return Err(usage("`--keys-only` and `--count-only` cannot be set at the same time, choose one"));
         }
-        let (key, range_end) = span(&self.words, self.prefix, self.from_key)?;
+        let (key, range_end) = span(&self.operands, self.prefix, self.from_key)?;
         if self.max_create_rev > 0 && self.min_create_rev > self.max_create_rev {
             return Err(usage("--min-create-rev is greater than --max-create-rev, so nothing can match"));
         }
@@ -317,7 +317,7 @@ Examples:
 pub struct DelArgs {
     /// Key, and optionally the exclusive end of a range
     #[arg(value_name = "KEY [RANGE_END]")]
-    words: Vec<OsString>,
+    operands: Vec<OsString>,
     /// Delete all keys that start with KEY
     #[arg(long)]
     prefix: bool,
@@ -336,10 +336,10 @@ pub struct DelArgs {
 }
 
 /// Suggests `--in-parts` if the range is too large for one request.
-pub(crate) fn hint_at_parts(failure: Failure) -> Failure {
+pub(crate) fn suggest_in_parts(failure: Failure) -> Failure {
     match failure {
-        Failure::Request(words) if ServerError::parse(&words) == Some(ServerError::DeleteTooLarge) => {
-            Failure::Request(format!("{words}, or add --in-parts"))
+        Failure::Request(reason) if ServerError::parse(&reason) == Some(ServerError::DeleteTooLarge) => {
+            Failure::Request(format!("{reason}, or add --in-parts"))
         }
         failure => failure,
     }
@@ -348,16 +348,16 @@ pub(crate) fn hint_at_parts(failure: Failure) -> Failure {
 impl DelArgs {
     /// Builds the request.
     pub(crate) fn request(&self) -> Result<DeleteRangeRequest, Failure> {
-        if self.words.is_empty() || self.words.len() > 2 {
+        if self.operands.is_empty() || self.operands.len() > 2 {
             return Err(usage("del command needs one argument as key and an optional argument as range_end"));
         }
-        let (key, range_end) = span(&self.words, self.prefix, self.from_key)?;
+        let (key, range_end) = span(&self.operands, self.prefix, self.from_key)?;
         Ok(DeleteRangeRequest { key, range_end, prev_kv: self.prev_kv })
     }
 
     /// Warns and waits before deleting a range without `--range`, because the user may have meant two separate keys.
-    pub(crate) async fn give_time_to_think(&self, err: &mut dyn Write) -> Result<(), Failure> {
-        if let [from, to] = self.words.as_slice()
+    pub(crate) async fn wait_unless_confirmed(&self, err: &mut dyn Write) -> Result<(), Failure> {
+        if let [from, to] = self.operands.as_slice()
             && !self.range
         {
             writeln!(

@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use crate::kv::parse_hex;
-use crate::print::Answer;
+use crate::print::Output;
 use crate::streams::Streams;
 
 /// Arguments of `lease`.
@@ -24,7 +24,7 @@ use crate::streams::Streams;
   sinew lease revoke ID                    revoke the lease and delete its keys")]
 pub struct LeaseArgs {
     #[command(subcommand)]
-    verb: LeaseCommand,
+    subcommand: LeaseCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -70,24 +70,24 @@ fn lease_id(text: &str) -> Result<i64, Failure> {
 /// Runs `lease`.
 pub(crate) async fn run(arguments: &LeaseArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let answer = match &arguments.verb {
+    let output = match &arguments.subcommand {
         LeaseCommand::Grant { ttl } => {
             let ttl = ttl.parse().map_err(|_| Failure::Usage(format!("bad TTL '{ttl}', expecting seconds")))?;
-            Answer::LeaseGrant(client.lease_grant(ttl).await.map_err(|failure| failed("grant", failure))?)
+            Output::LeaseGrant(client.lease_grant(ttl).await.map_err(|failure| failed("grant", failure))?)
         }
         LeaseCommand::Revoke { id } => {
             let id = lease_id(id)?;
-            Answer::LeaseRevoke(id, client.lease_revoke(id).await.map_err(|failure| failed("revoke", failure))?)
+            Output::LeaseRevoke(id, client.lease_revoke(id).await.map_err(|failure| failed("revoke", failure))?)
         }
         LeaseCommand::Timetolive { id, keys } => {
-            Answer::LeaseTimeToLive(client.lease_time_to_live(lease_id(id)?, *keys).await?, *keys)
+            Output::LeaseTimeToLive(client.lease_time_to_live(lease_id(id)?, *keys).await?, *keys)
         }
-        LeaseCommand::List => Answer::Leases(client.leases().await?),
+        LeaseCommand::List => Output::Leases(client.leases().await?),
         LeaseCommand::KeepAlive { id, once } => {
             return keep_alive(&client, lease_id(id)?, *once, settings, streams).await;
         }
     };
-    streams.show(&answer, settings)
+    streams.show(&output, settings)
 }
 
 async fn keep_alive(
@@ -99,8 +99,8 @@ async fn keep_alive(
 ) -> Result<(), Failure> {
     let mut renewals = Renewals::open(client, id).await?;
     loop {
-        let answer = renewals.next().await?;
-        let ttl = answer.ttl;
+        let response = renewals.next().await?;
+        let ttl = response.ttl;
         if ttl <= 0 && once {
             return Err(Failure::Request("etcdserver: requested lease not found".to_owned()));
         }
@@ -110,7 +110,7 @@ async fn keep_alive(
             }
             return Ok(());
         }
-        streams.show(&Answer::LeaseKeepAlive(answer), settings)?;
+        streams.show(&Output::LeaseKeepAlive(response), settings)?;
         if once {
             return Ok(());
         }
@@ -127,9 +127,9 @@ pub(crate) fn pause(ttl_s: i64) -> Duration {
 pub(crate) struct Renewals {
     id: i64,
     requests: mpsc::Sender<LeaseKeepAliveRequest>,
-    answers: Streaming<LeaseKeepAliveResponse>,
+    responses: Streaming<LeaseKeepAliveResponse>,
     /// Whether a request is awaiting its response.
-    is_asked: bool,
+    is_pending: bool,
 }
 
 impl Renewals {
@@ -139,18 +139,18 @@ impl Renewals {
         let (channel, request) = client.connected(ReceiverStream::new(outgoing)).await?;
         let sent = requests.try_send(LeaseKeepAliveRequest { id });
         sent.map_err(|_| ended())?;
-        let answers = LeaseClient::new(channel).lease_keep_alive(request).await;
-        let answers = answers.map_err(|status| Failure::Request(describe(&status)))?.into_inner();
-        Ok(Self { id, requests, answers, is_asked: true })
+        let responses = LeaseClient::new(channel).lease_keep_alive(request).await;
+        let responses = responses.map_err(|status| Failure::Request(describe(&status)))?.into_inner();
+        Ok(Self { id, requests, responses, is_pending: true })
     }
 
     /// Renews the lease and waits for the response.
     pub(crate) async fn next(&mut self) -> Result<LeaseKeepAliveResponse, Failure> {
-        if !std::mem::replace(&mut self.is_asked, false) {
+        if !std::mem::replace(&mut self.is_pending, false) {
             self.requests.send(LeaseKeepAliveRequest { id: self.id }).await.map_err(|_| ended())?;
         }
-        let answer = self.answers.message().await.map_err(|status| Failure::Request(describe(&status)))?;
-        answer.ok_or_else(ended)
+        let response = self.responses.message().await.map_err(|status| Failure::Request(describe(&status)))?;
+        response.ok_or_else(ended)
     }
 }
 

@@ -44,13 +44,13 @@ pub use top::TopArgs;
 ///
 /// # Errors
 /// The flags are invalid, or the subcommand failed.
-pub fn run(verb: Command, globals: Globals, snapshots: &dyn SnapshotFiles) -> Result<(), Failure> {
-    if matches!(&verb, Command::Job(job) if job.needs_init()) {
+pub fn run(command: Command, globals: Globals, snapshots: &dyn SnapshotFiles) -> Result<(), Failure> {
+    if matches!(&command, Command::Job(job) if job.needs_init()) {
         return runtime()?.block_on(job::run_as_init());
     }
     let settings = globals.settings()?;
     let mut streams = Streams { input: &mut io::stdin(), out: &mut io::stdout().lock(), err: &mut io::stderr() };
-    runtime()?.block_on(command::run(verb, settings, snapshots, &mut streams))
+    runtime()?.block_on(command::run(command, settings, snapshots, &mut streams))
 }
 
 /// Runs `sinew status`.

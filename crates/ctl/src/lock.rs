@@ -16,7 +16,7 @@ use connect::{Client, Failure, Settings};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::kv::bytes_of;
-use crate::print::Answer;
+use crate::print::Output;
 use crate::session::Session;
 use crate::streams::Streams;
 
@@ -61,7 +61,7 @@ Examples:
 pub struct ElectArgs {
     /// Name of the election, and the value to publish as its leader
     #[arg(value_name = "NAME [VALUE]")]
-    words: Vec<OsString>,
+    operands: Vec<OsString>,
     /// Observe the election instead of campaigning
     #[arg(long, short = 'l')]
     listen: bool,
@@ -78,8 +78,8 @@ pub(crate) async fn lock(arguments: &LockArgs, settings: &Settings, streams: &mu
     let request = LockRequest { name: bytes_of(name).into(), lease: session.lease };
     let acquire = async {
         let (channel, request) = client.connected(request).await?;
-        let answer = LockClient::new(channel).lock(request).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
+        let response = LockClient::new(channel).lock(request).await;
+        response.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     };
     let held = match session.run(acquire, stop()).await {
         Ok(held) => held,
@@ -91,7 +91,7 @@ pub(crate) async fn lock(arguments: &LockArgs, settings: &Settings, streams: &mu
     };
     if command.is_empty() {
         let found = own_key(&client, &held.key).await?;
-        streams.show(&Answer::Get(found), settings)?;
+        streams.show(&Output::Get(found), settings)?;
         return hold(session).await;
     }
     let token = own_key(&client, &held.key).await?.kvs[0].create_revision;
@@ -117,7 +117,7 @@ pub(crate) async fn elect(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let (name, value) = match (&arguments.words[..], arguments.listen) {
+    let (name, value) = match (&arguments.operands[..], arguments.listen) {
         ([name], true) => return observe(&client, bytes_of(name).into(), settings, streams).await,
         (_, true) => return Err(usage("elect -l takes one election name argument")),
         ([name, value], false) => (bytes_of(name), bytes_of(value)),
@@ -127,34 +127,35 @@ pub(crate) async fn elect(
     let request = CampaignRequest { name: name.into(), lease: session.lease, value: value.into() };
     let campaign = async {
         let (channel, request) = client.connected(request).await?;
-        let answer = ElectionClient::new(channel).campaign(request).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
+        let response = ElectionClient::new(channel).campaign(request).await;
+        response.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     };
     let leader = match session.run(campaign, stop()).await {
-        Ok(answer) => answer.leader.unwrap_or_default(),
+        Ok(response) => response.leader.unwrap_or_default(),
         Err(failure) => {
             session.close().await.unwrap_or_default();
             return Err(failure);
         }
     };
     let found = own_key(&client, &leader.key).await?;
-    streams.show(&Answer::Get(found), settings)?;
+    streams.show(&Output::Get(found), settings)?;
     hold(session).await
 }
 
 /// Prints every leader, and every value it proclaims, until stopped.
 async fn observe(client: &Client, name: Bytes, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let (channel, request) = client.connected(LeaderRequest { name }).await?;
-    let answers = ElectionClient::new(channel).observe(request).await;
-    let mut answers = answers.map_err(|status| Failure::Request(describe(&status)))?.into_inner();
+    let responses = ElectionClient::new(channel).observe(request).await;
+    let mut responses = responses.map_err(|status| Failure::Request(describe(&status)))?.into_inner();
     loop {
-        let answer = tokio::select! {
-            answer = answers.message() => answer.map_err(|status| Failure::Request(describe(&status)))?,
+        let response = tokio::select! {
+            response = responses.message() => response.map_err(|status| Failure::Request(describe(&status)))?,
             () = stop() => return Ok(()),
         };
-        let Some(answer) = answer else { return Err(Failure::Request("the server closed the stream".to_owned())) };
-        let found = RangeResponse { header: answer.header, kvs: answer.kv.into_iter().collect(), ..Default::default() };
-        streams.show(&Answer::Get(found), settings)?;
+        let Some(response) = response else { return Err(Failure::Request("the server closed the stream".to_owned())) };
+        let found =
+            RangeResponse { header: response.header, kvs: response.kv.into_iter().collect(), ..Default::default() };
+        streams.show(&Output::Get(found), settings)?;
     }
 }
 
@@ -174,14 +175,14 @@ async fn own_key(client: &Client, key: &Bytes) -> Result<RangeResponse, Failure>
 }
 
 /// Runs a command to completion and returns its exit code.
-async fn execute(words: Vec<OsString>, key: &Bytes, revision: i64, token: i64) -> Result<u8, Failure> {
+async fn execute(operands: Vec<OsString>, key: &Bytes, revision: i64, token: i64) -> Result<u8, Failure> {
     use std::os::unix::ffi::OsStringExt as _;
     use std::os::unix::process::ExitStatusExt as _;
-    let shown = words[0].to_string_lossy().into_owned();
-    let mut command = Command::new(&words[0]);
+    let shown = operands[0].to_string_lossy().into_owned();
+    let mut command = Command::new(&operands[0]);
     let text = |bytes: Vec<u8>| OsString::from_vec(bytes);
     command
-        .args(&words[1..])
+        .args(&operands[1..])
         .env("ETCD_LOCK_KEY", text(key.to_vec()))
         .env("ETCD_LOCK_REV", revision.to_string())
         .env("SINEW_FENCE", text([key, format!("={token}").as_bytes()].concat()));
@@ -213,14 +214,14 @@ mod tests {
 
     #[test]
     fn flags_before_the_command_are_ours_and_those_behind_it_are_its_own() {
-        for words in [
+        for operands in [
             &["lock", "--ttl", "5", "nightly", "sh", "-c", "exit 7"][..],
             &["lock", "nightly", "--ttl=5", "sh", "-c", "exit 7"],
             &["lock", "nightly", "--ttl", "5", "--", "sh", "-c", "exit 7"],
         ] {
-            let Line { lock } = Line::try_parse_from(words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-            assert_eq!((lock.name.as_os_str(), lock.ttl), ("nightly".as_ref(), 5), "{words:?}");
-            assert_eq!(lock.command, ["sh", "-c", "exit 7"], "{words:?}");
+            let Line { lock } = Line::try_parse_from(operands).unwrap_or_else(|error| panic!("{operands:?}: {error}"));
+            assert_eq!((lock.name.as_os_str(), lock.ttl), ("nightly".as_ref(), 5), "{operands:?}");
+            assert_eq!(lock.command, ["sh", "-c", "exit 7"], "{operands:?}");
         }
         let Line { lock } = Line::try_parse_from(["lock", "nightly", "env", "--ttl=9"]).expect("a command with a flag");
         assert_eq!((lock.ttl, lock.command.len()), (10, 2));

@@ -6,7 +6,7 @@ use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
 
 use crate::admin::member_id;
-use crate::print::Answer;
+use crate::print::Output;
 use crate::quote::quoted;
 use crate::streams::Streams;
 
@@ -20,7 +20,7 @@ use crate::streams::Streams;
 it has received the data. With --learner, it does not vote until it is promoted.")]
 pub struct MemberArgs {
     #[command(subcommand)]
-    verb: MemberCommand,
+    subcommand: MemberCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -65,21 +65,21 @@ enum MemberCommand {
 /// Runs `member`.
 pub(crate) async fn run(arguments: &MemberArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let changes = !matches!(arguments.verb, MemberCommand::List { .. });
+    let changes = !matches!(arguments.subcommand, MemberCommand::List { .. });
     if changes && settings.style.format == Format::Table {
         return Err(Failure::Usage("table not supported as output format".to_owned()));
     }
-    match &arguments.verb {
+    match &arguments.subcommand {
         MemberCommand::List { consistency } => {
             let linearizable = !is_serializable(consistency)?;
-            let answer = client.members(linearizable).await?;
-            streams.show(&Answer::Members(answer), settings)
+            let response = client.members(linearizable).await?;
+            streams.show(&Output::Members(response), settings)
         }
         MemberCommand::Add { name, peer_urls, learner } => {
             let request = MemberAddRequest { peer_urls: urls(peer_urls), is_learner: *learner };
-            let answer = client.member_add(request).await.map_err(advise)?;
-            let environment = environment(name, peer_urls, &answer);
-            streams.show(&Answer::MemberAdd(answer), settings)?;
+            let response = client.member_add(request).await.map_err(advise)?;
+            let environment = environment(name, peer_urls, &response);
+            streams.show(&Output::MemberAdd(response), settings)?;
             if settings.style.format == Format::Simple {
                 streams.out.write_all(environment.as_bytes())?;
             }
@@ -87,19 +87,19 @@ pub(crate) async fn run(arguments: &MemberArgs, settings: &Settings, streams: &m
         }
         MemberCommand::Promote { id } => {
             let id = member_id(id)?;
-            let answer = client.member_promote(id).await.map_err(advise)?;
-            streams.show(&Answer::MemberPromote(id, answer), settings)
+            let response = client.member_promote(id).await.map_err(advise)?;
+            streams.show(&Output::MemberPromote(id, response), settings)
         }
         MemberCommand::Remove { id } => {
             let id = member_id(id)?;
-            let answer = client.member_remove(id).await.map_err(advise)?;
-            streams.show(&Answer::MemberRemove(id, answer), settings)
+            let response = client.member_remove(id).await.map_err(advise)?;
+            streams.show(&Output::MemberRemove(id, response), settings)
         }
         MemberCommand::Update { id, peer_urls } => {
             let id = member_id(id)?;
             let request = MemberUpdateRequest { id, peer_urls: urls(peer_urls) };
-            let answer = client.member_update(request).await.map_err(advise)?;
-            streams.show(&Answer::MemberUpdate(id, answer), settings)
+            let response = client.member_update(request).await.map_err(advise)?;
+            streams.show(&Output::MemberUpdate(id, response), settings)
         }
     }
 }
@@ -109,9 +109,9 @@ fn urls(list: &str) -> Vec<String> {
 }
 
 /// The environment variables for starting the new member, as etcdctl prints them.
-fn environment(name: &str, peer_urls: &str, answer: &api::etcdserverpb::MemberAddResponse) -> String {
-    let new = answer.member.as_ref().map_or(0, |member| member.id);
-    let named = answer.members.iter().flat_map(|member| {
+fn environment(name: &str, peer_urls: &str, response: &api::etcdserverpb::MemberAddResponse) -> String {
+    let new = response.member.as_ref().map_or(0, |member| member.id);
+    let named = response.members.iter().flat_map(|member| {
         let shown = if member.id == new { name } else { member.name.as_str() };
         member.peer_urls.iter().map(move |url| format!("{shown}={url}"))
     });
@@ -166,7 +166,7 @@ mod tests {
             ..Member::default()
         };
         let new = member(2, "", "http://b:2380");
-        let answer = MemberAddResponse {
+        let response = MemberAddResponse {
             member: Some(new.clone()),
             members: vec![member(1, "one", "http://a:2380"), new],
             ..MemberAddResponse::default()
@@ -177,6 +177,6 @@ ETCD_INITIAL_CLUSTER=\"one=http://a:2380,two=http://b:2380\"
 ETCD_INITIAL_ADVERTISE_PEER_URLS=\"http://b:2380\"
 ETCD_INITIAL_CLUSTER_STATE=\"existing\"
 ";
-        assert_eq!(environment("two", "http://b:2380", &answer), expected);
+        assert_eq!(environment("two", "http://b:2380", &response), expected);
     }
 }

@@ -13,7 +13,8 @@ use crate::streams::Streams;
 
 /// Arguments of `partition`.
 #[derive(Debug, Args)]
-#[command(after_help = "By default, the first segment of a key is its directory: users/ for users/7. All keys of a
+#[command(
+    after_help = "By default, the first part of a key (up to a /) is its directory: users/ for users/7. All keys of a
 directory are stored in one partition, so writing them together is cheapest. A rule changes
 this for a prefix: use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
 running one.
@@ -21,10 +22,11 @@ running one.
 Examples:
   sinew partition list
   sinew partition show users/7 /registry/pods/default/web
-  sinew partition rule add events/=keys")]
+  sinew partition rule add events/=keys"
+)]
 pub struct PartitionArgs {
     #[command(subcommand)]
-    verb: PartitionCommand,
+    subcommand: PartitionCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -46,10 +48,10 @@ enum PartitionCommand {
 enum RuleCommand {
     /// Add a rule for a prefix that has no keys yet
     Add {
-        /// PREFIX=PARTS groups keys by PARTS segments; PREFIX=keys places each key separately
+        /// PREFIX=PARTS groups keys by that many parts; PREFIX=keys places each key separately
         rule: String,
     },
-    /// List the rules, longest prefix first; without rules, keys are grouped by their first segment
+    /// List the rules, longest prefix first; without rules, keys are grouped by their first part
     List,
 }
 
@@ -65,7 +67,7 @@ pub(crate) async fn run(
         _ => return Err(Failure::Usage("partition supports only -w simple or json".to_owned())),
     };
     let client = Client::new(settings);
-    match &arguments.verb {
+    match &arguments.subcommand {
         PartitionCommand::List => {
             let listed = client.partitions().await?;
             if is_json {

@@ -14,8 +14,8 @@ pub struct PartitionFlags {
     /// [default: 1, or the cluster's existing number]
     #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
     partitions: Option<PartitionCount>,
-    /// Which keys under a prefix are stored together: /registry/=2 groups keys by two segments, users/=keys places each
-    /// key separately. An empty prefix matches all keys [default: group by the first segment]
+    /// Which keys under a prefix are stored together: /registry/=2 groups keys by two parts, users/=keys places each
+    /// key separately. An empty prefix matches all keys [default: group by the first part]
     #[arg(long, value_name = "PREFIX=PARTS", value_delimiter = ',', help_heading = "Cluster")]
     partition_rule: Vec<Rule>,
     /// Commit protocol for cross-partition transactions: parallel, two-phase or three-phase; a request can override it

@@ -12,9 +12,9 @@ use connect::{Client, Failure, Settings};
 use mvcc::end_of_prefix;
 
 use crate::kv::bytes_of;
-use crate::print::UsersAnswer;
+use crate::print::AuthOutput;
 use crate::streams::Streams;
-use crate::users::ask;
+use crate::users::call_auth;
 
 /// Arguments of `role`.
 #[derive(Debug, Args)]
@@ -25,7 +25,7 @@ use crate::users::ask;
   sinew role revoke-permission readers --prefix config/")]
 pub struct RoleArgs {
     #[command(subcommand)]
-    verb: RoleCommand,
+    subcommand: RoleCommand,
 }
 
 /// Which keys a permission is for.
@@ -118,26 +118,28 @@ fn kind(text: &str) -> Result<Type, Failure> {
 /// Runs `role`.
 pub(crate) async fn run(arguments: &RoleArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let answer = match &arguments.verb {
+    let output = match &arguments.subcommand {
         RoleCommand::Add { name } => {
             let add = pb::AuthRoleAddRequest { name: name.clone() };
-            UsersAnswer::RoleAdd(name.clone(), ask!(client, Kind::Write, role_add, add)?)
+            AuthOutput::RoleAdd(name.clone(), call_auth!(client, Kind::Write, role_add, add)?)
         }
         RoleCommand::Delete { name } => {
             let delete = pb::AuthRoleDeleteRequest { role: name.clone() };
-            UsersAnswer::RoleDelete(name.clone(), ask!(client, Kind::Write, role_delete, delete)?)
+            AuthOutput::RoleDelete(name.clone(), call_auth!(client, Kind::Write, role_delete, delete)?)
         }
         RoleCommand::Get { name } => {
             let get = pb::AuthRoleGetRequest { role: name.clone() };
-            UsersAnswer::RoleGet(name.clone(), ask!(client, Kind::Read, role_get, get)?)
+            AuthOutput::RoleGet(name.clone(), call_auth!(client, Kind::Read, role_get, get)?)
         }
-        RoleCommand::List => UsersAnswer::RoleList(ask!(client, Kind::Read, role_list, pb::AuthRoleListRequest {})?),
+        RoleCommand::List => {
+            AuthOutput::RoleList(call_auth!(client, Kind::Read, role_list, pb::AuthRoleListRequest {})?)
+        }
         RoleCommand::GrantPermission { role, permission, keys } => {
             let kind = kind(permission)?;
             let (key, range_end) = keys.span()?;
             let perm = Some(Permission { perm_type: kind as i32, key, range_end });
             let grant = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm };
-            UsersAnswer::Allow(role.clone(), ask!(client, Kind::Write, role_grant_permission, grant)?)
+            AuthOutput::GrantPermission(role.clone(), call_auth!(client, Kind::Write, role_grant_permission, grant)?)
         }
         RoleCommand::RevokePermission { role, keys } => {
             let (key, range_end) = keys.span()?;
@@ -146,11 +148,11 @@ pub(crate) async fn run(arguments: &RoleArgs, settings: &Settings, streams: &mut
                 key: key.clone(),
                 range_end: range_end.clone(),
             };
-            let answer = ask!(client, Kind::Write, role_revoke_permission, revoke)?;
-            UsersAnswer::Forbid { role: role.clone(), key, range_end, answer }
+            let response = call_auth!(client, Kind::Write, role_revoke_permission, revoke)?;
+            AuthOutput::RevokePermission { role: role.clone(), key, range_end, response }
         }
     };
-    streams.show_users(&answer, settings)
+    streams.show_auth(&output, settings)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub(crate) struct Session {
     client: Client,
     pub(crate) lease: i64,
     lost: watch::Receiver<bool>,
-    keeper: JoinHandle<()>,
+    renewer: JoinHandle<()>,
 }
 
 impl Session {
@@ -27,12 +27,12 @@ impl Session {
     /// Starts renewing an existing lease.
     pub(crate) fn of(client: &Client, id: i64, ttl_s: i64) -> Self {
         let (sender, lost) = watch::channel(false);
-        let keeper_client = client.clone();
-        let keeper = tokio::spawn(async move {
-            keep(&keeper_client, id, ttl_s).await;
+        let renewer_client = client.clone();
+        let renewer = tokio::spawn(async move {
+            keep_alive(&renewer_client, id, ttl_s).await;
             sender.send_replace(true);
         });
-        Self { client: client.clone(), lease: id, lost, keeper }
+        Self { client: client.clone(), lease: id, lost, renewer }
     }
 
     /// Whether the lease may have expired.
@@ -62,31 +62,31 @@ impl Session {
 
     /// Revokes the lease, which deletes the keys attached to it.
     pub(crate) async fn close(self) -> Result<(), Failure> {
-        self.keeper.abort();
+        self.renewer.abort();
         self.client.lease_revoke(self.lease).await.map(drop)
     }
 }
 
 /// Renews a lease until it no longer exists, or until no renewal has succeeded for a whole TTL.
-async fn keep(client: &Client, id: i64, ttl_s: i64) {
-    let life = pause(ttl_s) * 3;
+async fn keep_alive(client: &Client, id: i64, ttl_s: i64) {
+    let ttl = pause(ttl_s) * 3;
     let mut renewed = Instant::now();
     loop {
         // Reconnect after each failure, so that another endpoint is tried.
-        let Some(left) = (renewed + life).checked_duration_since(Instant::now()) else { return };
+        let Some(left) = (renewed + ttl).checked_duration_since(Instant::now()) else { return };
         if let Ok(Ok(mut renewals)) = timeout(left, Renewals::open(client, id)).await {
-            let mut asked = Instant::now();
-            while let Some(left) = (renewed + life).checked_duration_since(Instant::now()) {
-                match timeout(left.min(life / 4), renewals.next()).await {
-                    Ok(Ok(answer)) if answer.ttl > 0 => renewed = asked,
+            let mut sent_at = Instant::now();
+            while let Some(left) = (renewed + ttl).checked_duration_since(Instant::now()) {
+                match timeout(left.min(ttl / 4), renewals.next()).await {
+                    Ok(Ok(response)) if response.ttl > 0 => renewed = sent_at,
                     Ok(Ok(_)) => return,
                     Ok(Err(_)) | Err(_) => {
-                        client.turn_away();
+                        client.skip_endpoint();
                         break;
                     }
                 }
                 sleep(pause(ttl_s)).await;
-                asked = Instant::now();
+                sent_at = Instant::now();
             }
         }
         sleep(pause(ttl_s) / 4).await;

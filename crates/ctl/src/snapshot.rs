@@ -13,7 +13,7 @@ use connect::{Failure, Settings};
 use tonic::Status;
 
 use crate::partition_flags::PartitionFlags;
-use crate::print::{Answer, SnapshotSummary};
+use crate::print::{Output, SnapshotSummary};
 use crate::streams::Streams;
 
 /// The default of `--bump-revision`, as recommended by etcd.
@@ -51,7 +51,7 @@ from the old one are reported as compacted. It keeps the partitions and rules of
 unless --partitions or --partition-rule is given.")]
 pub struct SnapshotArgs {
     #[command(subcommand)]
-    verb: SnapshotCommand,
+    subcommand: SnapshotCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -62,7 +62,7 @@ enum SnapshotCommand {
         /// Output file; with --every, the output directory
         file: PathBuf,
         #[command(flatten)]
-        series: SeriesArgs,
+        periodic: PeriodicArgs,
     },
     /// Verify a snapshot file and show its hash, revision, key count and size
     Status {
@@ -113,7 +113,7 @@ struct RestoreArgs {
 
 /// The flags for periodic snapshots.
 #[derive(Debug, Clone, Args)]
-struct SeriesArgs {
+struct PeriodicArgs {
     /// Save a snapshot into the directory FILE at this interval, until stopped
     #[arg(long, value_name = "DURATION", value_parser = go_duration, requires = "keep")]
     every: Option<Duration>,
@@ -184,26 +184,27 @@ pub(crate) async fn run(
     snapshots: &dyn SnapshotFiles,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    match &arguments.verb {
-        SnapshotCommand::Save { file, series } => {
-            let schedule = series.every.zip(series.keep).map(|(every, keep)| SaveSchedule { every, keep });
+    match &arguments.subcommand {
+        SnapshotCommand::Save { file, periodic } => {
+            let schedule = periodic.every.zip(periodic.keep).map(|(every, keep)| SaveSchedule { every, keep });
             snapshots.save(file, schedule, settings, streams).await
         }
-        SnapshotCommand::Status { file } => streams.show(&Answer::SnapshotStatus(snapshots.summary(file)?), settings),
+        SnapshotCommand::Status { file } => streams.show(&Output::SnapshotStatus(snapshots.summary(file)?), settings),
         SnapshotCommand::Restore(arguments) => {
             if arguments.skip_hash_check {
                 writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
             }
             let RestoreArgs { file, partitions, bump_revision, .. } = arguments;
-            let restore = Restore { file, serve_flags: words(arguments), partitions, bump_revision: *bump_revision };
+            let restore =
+                Restore { file, serve_flags: serve_flags(arguments), partitions, bump_revision: *bump_revision };
             snapshots.restore(&restore, streams)
         }
     }
 }
 
 /// The flags of `sinew serve` that identify the member.
-fn words(arguments: &RestoreArgs) -> Vec<String> {
-    let mut words = vec![format!("--name={}", arguments.name)];
+fn serve_flags(arguments: &RestoreArgs) -> Vec<String> {
+    let mut serve_flags = vec![format!("--name={}", arguments.name)];
     // Nothing listens on these URLs; they only have to be consistent with the advertised ones. An https URL would
     // require a certificate.
     let listened = arguments.initial_advertise_peer_urls.as_ref().map(|urls| urls.replace("https://", "http://"));
@@ -215,6 +216,6 @@ fn words(arguments: &RestoreArgs) -> Vec<String> {
         ("initial-advertise-peer-urls", &arguments.initial_advertise_peer_urls),
         ("listen-peer-urls", &listened),
     ];
-    words.extend(given.iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value.as_ref()?))));
-    words
+    serve_flags.extend(given.iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value.as_ref()?))));
+    serve_flags
 }

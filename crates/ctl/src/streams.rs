@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 
 use connect::{Failure, Settings};
 
-use crate::print::{Answer, UsersAnswer, render};
+use crate::print::{AuthOutput, Output, render};
 
 /// The standard streams of a subcommand. Tests replace them.
 pub struct Streams<'a> {
@@ -18,8 +18,8 @@ pub struct Streams<'a> {
 
 impl Streams<'_> {
     /// Prints a result.
-    pub(crate) fn show(&mut self, answer: &Answer, settings: &Settings) -> Result<(), Failure> {
-        let printed = render(answer, settings.style).map_err(Failure::Usage)?;
+    pub(crate) fn show(&mut self, output: &Output, settings: &Settings) -> Result<(), Failure> {
+        let printed = render(output, settings.style).map_err(Failure::Usage)?;
         self.err.write_all(printed.err.as_bytes())?;
         self.out.write_all(&printed.out)?;
         self.out.flush()?;
@@ -27,8 +27,8 @@ impl Streams<'_> {
     }
 
     /// Prints the result of `auth`, `user` or `role`.
-    pub(crate) fn show_users(&mut self, answer: &UsersAnswer, settings: &Settings) -> Result<(), Failure> {
-        let printed = crate::print::users::render(answer, settings.style.format);
+    pub(crate) fn show_auth(&mut self, output: &AuthOutput, settings: &Settings) -> Result<(), Failure> {
+        let printed = crate::print::users::render(output, settings.style.format);
         let unsupported = || Failure::Usage("fields not supported as output format".to_owned());
         self.out.write_all(&printed.ok_or_else(unsupported)?)?;
         Ok(self.out.flush()?)

@@ -25,7 +25,7 @@ const NAME_COLUMNS: usize = 56;
 /// Arguments of `top`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Rates cover the last ten seconds. A prefix is the first two slash-separated segments of a key.
+Rates cover the last ten seconds. A prefix is the first two slash-separated parts of a key.
 Stored sizes are estimated once a minute from a sample of a few thousand keys.
 
 Examples:
@@ -108,7 +108,7 @@ impl Report {
         let members = client.members(false).await?.members;
         let urls: Vec<String> =
             members.iter().map(|member| member.client_urls.first().cloned().unwrap_or_default()).collect();
-        let asked = for_each(&urls, |url| {
+        let results = for_each(&urls, |url| {
             let client = client.only(&url);
             async move {
                 match url.is_empty() {
@@ -117,28 +117,28 @@ impl Report {
                 }
             }
         });
-        let (mut answers, mut silent) = (Vec::new(), Vec::new());
-        for (member, answer) in members.iter().zip(asked.await) {
-            match answer {
-                Ok(answer) => answers.push(answer),
+        let (mut responses, mut silent) = (Vec::new(), Vec::new());
+        for (member, response) in members.iter().zip(results.await) {
+            match response {
+                Ok(response) => responses.push(response),
                 Err(reason) => silent.push(format!("no data from {}: {reason}", member.name)),
             }
         }
-        if answers.is_empty() {
+        if responses.is_empty() {
             return Err(Failure::Request(silent.join("; ")));
         }
-        Ok(Self { silent, ..Self::merged(answers, limit as usize) })
+        Ok(Self { silent, ..Self::merged(responses, limit as usize) })
     }
 
-    fn merged(answers: Vec<TopResponse>, limit: usize) -> Self {
-        let mut report = Self { members: answers.len(), ..Self::default() };
+    fn merged(responses: Vec<TopResponse>, limit: usize) -> Self {
+        let mut report = Self { members: responses.len(), ..Self::default() };
         let mut prefixes = BTreeMap::<Bytes, Prefix>::new();
         let (mut largest, mut clients) = (BTreeMap::<Bytes, u64>::new(), BTreeMap::<String, Caller>::new());
-        for answer in answers {
-            report.reads += answer.reads_per_second;
-            report.writes += answer.writes_per_second;
-            report.connections += answer.connections;
-            for prefix in answer.prefixes {
+        for response in responses {
+            report.reads += response.reads_per_second;
+            report.writes += response.writes_per_second;
+            report.connections += response.connections;
+            for prefix in response.prefixes {
                 let sum = prefixes.entry(prefix.prefix.clone()).or_default();
                 sum.prefix = prefix.prefix;
                 sum.reads_per_second += prefix.reads_per_second;
@@ -146,7 +146,7 @@ impl Report {
                 sum.written_bytes_per_second += prefix.written_bytes_per_second;
                 (sum.keys, sum.bytes) = (sum.keys, sum.bytes).max((prefix.keys, prefix.bytes));
             }
-            let stored = answer.stored.unwrap_or_default();
+            let stored = response.stored.unwrap_or_default();
             if stored.keys >= report.keys {
                 (report.keys, report.bytes, report.keys_seen) = (stored.keys, stored.bytes, stored.keys_seen);
             }
@@ -154,7 +154,7 @@ impl Report {
                 let known = largest.entry(found.key).or_default();
                 *known = found.bytes.max(*known);
             }
-            for caller in answer.callers {
+            for caller in response.callers {
                 let sum = clients.entry(caller.address.clone()).or_default();
                 sum.address = caller.address;
                 sum.connections += caller.connections;
@@ -308,7 +308,7 @@ mod tests {
 
     use super::*;
 
-    fn answer(prefix: &'static str, reads: f64, keys_seen: u64) -> TopResponse {
+    fn response(prefix: &'static str, reads: f64, keys_seen: u64) -> TopResponse {
         let found = Prefix {
             prefix: prefix.into(),
             reads_per_second: reads,
@@ -333,7 +333,7 @@ mod tests {
     #[test]
     fn rates_of_members_add_up_and_sizes_do_not() {
         let mut report =
-            Report::merged(vec![answer("a/", 100.0, 90), answer("a/", 20.0, 90), answer("b/", 0.0, 90)], 5);
+            Report::merged(vec![response("a/", 100.0, 90), response("a/", 20.0, 90), response("b/", 0.0, 90)], 5);
         report.silent.push("no data from n3: Connection refused".to_owned());
         let expected = "\
 Members 3   reads/s 120   writes/s 1.5   connections 6

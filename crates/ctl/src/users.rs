@@ -10,7 +10,7 @@ use connect::flags::go_bool;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, prompt};
 
-use crate::print::UsersAnswer;
+use crate::print::AuthOutput;
 use crate::streams::Streams;
 
 /// Arguments of `auth`.
@@ -21,7 +21,7 @@ use crate::streams::Streams;
 Every client command then requires --user, or SINEW_USER and SINEW_PASSWORD.")]
 pub struct AuthArgs {
     #[command(subcommand)]
-    verb: AuthCommand,
+    subcommand: AuthCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -43,7 +43,7 @@ enum AuthCommand {
   sinew user get alice --detail")]
 pub struct UserArgs {
     #[command(subcommand)]
-    verb: UserCommand,
+    subcommand: UserCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -106,7 +106,7 @@ enum UserCommand {
 }
 
 /// Calls one method of the `Auth` service.
-macro_rules! ask {
+macro_rules! call_auth {
     ($client:expr, $kind:expr, $call:ident, $message:expr) => {
         $client
             .call($kind, $message, async |channel, request| {
@@ -115,23 +115,23 @@ macro_rules! ask {
             .await
     };
 }
-pub(crate) use ask;
+pub(crate) use call_auth;
 
 /// Runs `auth`.
 pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
-    match arguments.verb {
+    match arguments.subcommand {
         AuthCommand::Enable => {
             enable(&client).await?;
             writeln!(streams.out, "Authentication Enabled")?;
         }
         AuthCommand::Disable => {
-            ask!(client, Kind::Write, auth_disable, pb::AuthDisableRequest {})?;
+            call_auth!(client, Kind::Write, auth_disable, pb::AuthDisableRequest {})?;
             writeln!(streams.out, "Authentication Disabled")?;
         }
         AuthCommand::Status => {
-            let answer = ask!(client, Kind::Read, auth_status, pb::AuthStatusRequest {})?;
-            streams.show_users(&UsersAnswer::Status(answer), settings)?;
+            let response = call_auth!(client, Kind::Read, auth_status, pb::AuthStatusRequest {})?;
+            streams.show_auth(&AuthOutput::Status(response), settings)?;
         }
     }
     Ok(())
@@ -139,7 +139,7 @@ pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mu
 
 /// Enables authentication. Like etcdctl, first grants the root role to the root user if necessary.
 async fn enable(client: &Client) -> Result<(), Failure> {
-    let enable = async || ask!(client, Kind::Write, auth_enable, pb::AuthEnableRequest {}).map(drop);
+    let enable = async || call_auth!(client, Kind::Write, auth_enable, pb::AuthEnableRequest {}).map(drop);
     match enable().await {
         Err(failure) if failure.server_error() == Some(ServerError::RootRoleMissing) => {}
         Err(Failure::Request(reason)) if ServerError::parse(&reason) == Some(ServerError::RootUserMissing) => {
@@ -148,12 +148,12 @@ async fn enable(client: &Client) -> Result<(), Failure> {
         other => return other,
     }
     let root = || "root".to_owned();
-    match ask!(client, Kind::Write, role_add, pb::AuthRoleAddRequest { name: root() }) {
+    match call_auth!(client, Kind::Write, role_add, pb::AuthRoleAddRequest { name: root() }) {
         Err(failure) if failure.server_error() == Some(ServerError::RoleExists) => {}
         other => drop(other?),
     }
     let grant = pb::AuthUserGrantRoleRequest { user: root(), role: root() };
-    ask!(client, Kind::Write, user_grant_role, grant)?;
+    call_auth!(client, Kind::Write, user_grant_role, grant)?;
     enable().await
 }
 
@@ -171,14 +171,14 @@ fn piped_password(streams: &mut Streams<'_>) -> Result<String, Failure> {
     Ok(password.to_owned())
 }
 
-fn ask_for_new(name: &str, interactive: bool, streams: &mut Streams<'_>) -> Result<String, Failure> {
+fn read_new_password(name: &str, interactive: bool, streams: &mut Streams<'_>) -> Result<String, Failure> {
     if interactive { prompt::new_password(name) } else { piped_password(streams) }
 }
 
 /// Runs `user`.
 pub(crate) async fn user(arguments: &UserArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let answer = match &arguments.verb {
+    let output = match &arguments.subcommand {
         UserCommand::Add { name, interactive, new_user_password, no_password } => {
             let (name, password) = match (no_password, new_user_password, name.split_once(':')) {
                 (true, ..) => (name.as_str(), String::new()),
@@ -187,41 +187,43 @@ pub(crate) async fn user(arguments: &UserArgs, settings: &Settings, streams: &mu
                     return Err(Failure::Usage("empty user name is not allowed".to_owned()));
                 }
                 (false, None, Some((name, password))) => (name, password.to_owned()),
-                (false, None, None) => (name.as_str(), ask_for_new(name, *interactive, streams)?),
+                (false, None, None) => (name.as_str(), read_new_password(name, *interactive, streams)?),
             };
             let options = Some(UserAddOptions { no_password: *no_password });
             let add = pb::AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() };
-            UsersAnswer::UserAdd(name.to_owned(), ask!(client, Kind::Write, user_add, add)?)
+            AuthOutput::UserAdd(name.to_owned(), call_auth!(client, Kind::Write, user_add, add)?)
         }
         UserCommand::Delete { name } => {
             let delete = pb::AuthUserDeleteRequest { name: name.clone() };
-            UsersAnswer::UserDelete(name.clone(), ask!(client, Kind::Write, user_delete, delete)?)
+            AuthOutput::UserDelete(name.clone(), call_auth!(client, Kind::Write, user_delete, delete)?)
         }
         UserCommand::Get { name, detail } => {
-            let answer = ask!(client, Kind::Read, user_get, pb::AuthUserGetRequest { name: name.clone() })?;
+            let response = call_auth!(client, Kind::Read, user_get, pb::AuthUserGetRequest { name: name.clone() })?;
             if *detail {
-                return show_roles(&client, name, answer.roles, settings, streams).await;
+                return show_roles(&client, name, response.roles, settings, streams).await;
             }
-            UsersAnswer::UserGet(name.clone(), answer)
+            AuthOutput::UserGet(name.clone(), response)
         }
-        UserCommand::List => UsersAnswer::UserList(ask!(client, Kind::Read, user_list, pb::AuthUserListRequest {})?),
+        UserCommand::List => {
+            AuthOutput::UserList(call_auth!(client, Kind::Read, user_list, pb::AuthUserListRequest {})?)
+        }
         UserCommand::Passwd { name, interactive } => {
-            let password = ask_for_new(name, *interactive, streams)?;
+            let password = read_new_password(name, *interactive, streams)?;
             let change = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
-            UsersAnswer::Password(ask!(client, Kind::Write, user_change_password, change)?)
+            AuthOutput::Password(call_auth!(client, Kind::Write, user_change_password, change)?)
         }
         UserCommand::GrantRole { user, role } => {
             let grant = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-            let answer = ask!(client, Kind::Write, user_grant_role, grant)?;
-            UsersAnswer::Grant(user.clone(), role.clone(), answer)
+            let response = call_auth!(client, Kind::Write, user_grant_role, grant)?;
+            AuthOutput::Grant(user.clone(), role.clone(), response)
         }
         UserCommand::RevokeRole { user, role } => {
             let revoke = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
-            let answer = ask!(client, Kind::Write, user_revoke_role, revoke)?;
-            UsersAnswer::Revoke(user.clone(), role.clone(), answer)
+            let response = call_auth!(client, Kind::Write, user_revoke_role, revoke)?;
+            AuthOutput::Revoke(user.clone(), role.clone(), response)
         }
     };
-    streams.show_users(&answer, settings)
+    streams.show_auth(&output, settings)
 }
 
 async fn show_roles(
@@ -234,8 +236,8 @@ async fn show_roles(
     writeln!(streams.out, "User: {name}")?;
     for role in roles {
         writeln!(streams.out)?;
-        let answer = ask!(client, Kind::Read, role_get, pb::AuthRoleGetRequest { role: role.clone() })?;
-        streams.show_users(&UsersAnswer::RoleGet(role, answer), settings)?;
+        let response = call_auth!(client, Kind::Read, role_get, pb::AuthRoleGetRequest { role: role.clone() })?;
+        streams.show_auth(&AuthOutput::RoleGet(role, response), settings)?;
     }
     Ok(())
 }

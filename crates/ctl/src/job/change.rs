@@ -4,7 +4,7 @@ use clap::Args;
 use connect::{Failure, Settings};
 use jobs::{Control, JobState};
 
-use super::connection::Link;
+use super::connection::Connection;
 use super::{lifecycle, now_ms};
 use crate::streams::Streams;
 
@@ -39,8 +39,8 @@ pub(crate) struct CancelArgs {
 }
 
 /// Starts the state change that `control` requests.
-async fn change(link: &Link, name: &str, control: &Control) -> Result<(), Failure> {
-    lifecycle::change(link, name, |known| control.step(known, now_ms()).map_err(Failure::Request)).await
+async fn change(connection: &Connection, name: &str, control: &Control) -> Result<(), Failure> {
+    lifecycle::change(connection, name, |known| control.step(known, now_ms()).map_err(Failure::Request)).await
 }
 
 /// Runs `job retry`.
@@ -49,9 +49,9 @@ pub(super) async fn retry(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let link = Link::new(settings);
-    change(&link, &arguments.job, &Control::Retry { cancelled: arguments.cancelled }).await?;
-    let known = lifecycle::until(&link, &arguments.job, |state| state != JobState::Retrying).await?;
+    let connection = Connection::new(settings);
+    change(&connection, &arguments.job, &Control::Retry { cancelled: arguments.cancelled }).await?;
+    let known = lifecycle::until(&connection, &arguments.job, |state| state != JobState::Retrying).await?;
     let state = known.map_or(JobState::Removing, |known| known.job.state);
     let which = if arguments.cancelled { "failed and cancelled" } else { "failed" };
     Ok(writeln!(streams.out, "{}: its {which} tasks are ready again, and it is {state}", arguments.job)?)
@@ -63,10 +63,10 @@ pub(super) async fn cancel(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let link = Link::new(settings);
+    let connection = Connection::new(settings);
     let control = Control::Cancel { reason: arguments.reason.clone(), lets_finish: arguments.let_finish };
-    change(&link, &arguments.job, &control).await?;
-    let ended = lifecycle::until(&link, &arguments.job, |state| state != JobState::Cancelling).await?;
+    change(&connection, &arguments.job, &control).await?;
+    let ended = lifecycle::until(&connection, &arguments.job, |state| state != JobState::Cancelling).await?;
     let counts = ended.and_then(|known| known.job.report).unwrap_or_default();
     let (cancelled, committed) = (counts.cancelled, counts.committed);
     Ok(writeln!(streams.out, "{}: {cancelled} tasks cancelled, {committed} were committed before", arguments.job)?)
@@ -74,7 +74,7 @@ pub(super) async fn cancel(
 
 /// Runs `job pause`.
 pub(super) async fn pause(arguments: &NameArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    change(&Link::new(settings), &arguments.job, &Control::Pause).await?;
+    change(&Connection::new(settings), &arguments.job, &Control::Pause).await?;
     Ok(writeln!(streams.out, "{}: paused; continue with `sinew job resume {}`", arguments.job, arguments.job)?)
 }
 
@@ -84,7 +84,7 @@ pub(super) async fn resume(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    change(&Link::new(settings), &arguments.job, &Control::Resume).await?;
+    change(&Connection::new(settings), &arguments.job, &Control::Resume).await?;
     Ok(writeln!(streams.out, "{}: goes on", arguments.job)?)
 }
 
@@ -94,8 +94,8 @@ pub(super) async fn remove(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let link = Link::new(settings);
-    change(&link, &arguments.job, &Control::Remove).await?;
-    lifecycle::until(&link, &arguments.job, |_| false).await?;
+    let connection = Connection::new(settings);
+    change(&connection, &arguments.job, &Control::Remove).await?;
+    lifecycle::until(&connection, &arguments.job, |_| false).await?;
     Ok(writeln!(streams.out, "{}: removed", arguments.job)?)
 }

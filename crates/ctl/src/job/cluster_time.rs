@@ -8,20 +8,20 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use connect::Failure;
 use parking_lot::Mutex;
 
-use super::connection::Link;
+use super::connection::Connection;
 
 /// How long a reading is valid. It expires because the monotonic clock stops while a machine is suspended.
-const GOOD_FOR: Duration = Duration::from_secs(30);
+const READING_TTL: Duration = Duration::from_secs(30);
 
 /// The cluster's time in Unix milliseconds (`None` if the server has no job service), and when it was received.
 static LAST_READING: Mutex<Option<(Option<u64>, Instant)>> = Mutex::new(None);
 
 /// Fetches the cluster's time, unless the last reading is still valid. Returns whether the server has a job service.
-pub(super) async fn synchronize(link: &Link) -> Result<bool, Failure> {
-    if let Some((unix_ms, _)) = LAST_READING.lock().filter(|(_, at)| at.elapsed() < GOOD_FOR) {
+pub(super) async fn synchronize(connection: &Connection) -> Result<bool, Failure> {
+    if let Some((unix_ms, _)) = LAST_READING.lock().filter(|(_, at)| at.elapsed() < READING_TTL) {
         return Ok(unix_ms.is_some());
     }
-    let unix_ms = link.time().await?;
+    let unix_ms = connection.time().await?;
     *LAST_READING.lock() = Some((unix_ms, Instant::now()));
     Ok(unix_ms.is_some())
 }

@@ -1,7 +1,7 @@
 //! A persistent connection for the many small requests of the job subcommands.
 //!
-//! Invariant: [`Link::send`] never resends a request that may have been applied. It reports the outcome as unknown,
-//! because only the caller knows how to determine it.
+//! Invariant: [`Connection::send`] never resends a request that may have been applied. It reports the outcome as
+//! unknown, because only the caller knows how to determine it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,15 +30,15 @@ use tonic::{Code, Request, Status, Streaming};
 use super::convert;
 
 /// The delay before a request is retried.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A connection that is opened on first use and reopened after a failure.
 #[derive(Clone)]
-pub(super) struct Link {
+pub(super) struct Connection {
     pub(super) client: Client,
-    patience: Duration,
+    timeout: Duration,
     open: Arc<Mutex<Option<Open>>>,
-    trouble: Arc<Mutex<String>>,
+    last_error: Arc<Mutex<String>>,
 }
 
 #[derive(Clone)]
@@ -48,10 +48,10 @@ struct Open {
     metadata: MetadataMap,
 }
 
-impl Link {
+impl Connection {
     pub(super) fn new(settings: &Settings) -> Self {
-        let (client, patience) = (Client::new(settings), settings.command_timeout);
-        Self { client, patience, open: Arc::default(), trouble: Arc::default() }
+        let (client, timeout) = (Client::new(settings), settings.command_timeout);
+        Self { client, timeout, open: Arc::default(), last_error: Arc::default() }
     }
 
     async fn open(&self) -> Result<Open, Failure> {
@@ -65,14 +65,14 @@ impl Link {
     }
 
     /// Why the last failed request got no response.
-    pub(super) fn trouble(&self) -> String {
-        self.trouble.lock().clone()
+    pub(super) fn last_error(&self) -> String {
+        self.last_error.lock().clone()
     }
 
     fn failed(&self, reason: String) -> Answer {
-        *self.trouble.lock() = reason;
+        *self.last_error.lock() = reason;
         *self.open.lock() = None;
-        self.client.turn_away();
+        self.client.skip_endpoint();
         Answer::Unknown
     }
 
@@ -85,55 +85,55 @@ impl Link {
         };
         let mut request = Request::new(convert::request(txn));
         *request.metadata_mut() = open.metadata;
-        request.set_timeout(self.patience);
+        request.set_timeout(self.timeout);
         match KvClient::new(open.channel).max_decoding_message_size(usize::MAX).txn(request).await {
             Ok(response) => {
                 let response = response.into_inner();
                 let revision = response.header.as_ref().map_or(0, |header| header.revision);
                 Answer::Done(Revision(revision), convert::result(response))
             }
-            Err(status) if is_lasting(&status) => Answer::Refused(describe(&status)),
+            Err(status) if is_permanent(&status) => Answer::Refused(describe(&status)),
             Err(status) => self.failed(self.client.explain(status)),
         }
     }
 
     /// Retries a transaction until it gets a response or times out. Only for reads and idempotent steps.
-    pub(super) async fn ask(&self, txn: &Txn) -> Result<(Revision, TxnResult), Failure> {
-        let give_up = Instant::now() + self.patience;
+    pub(super) async fn send_with_retry(&self, txn: &Txn) -> Result<(Revision, TxnResult), Failure> {
+        let deadline = Instant::now() + self.timeout;
         loop {
             match self.send(txn).await {
                 Answer::Done(revision, result) => return Ok((revision, result)),
                 Answer::Refused(reason) => return Err(Failure::Request(reason)),
-                Answer::Unknown if Instant::now() >= give_up => return Err(Failure::Request(self.trouble())),
-                Answer::Unknown => sleep(PAUSE).await,
+                Answer::Unknown if Instant::now() >= deadline => return Err(Failure::Request(self.last_error())),
+                Answer::Unknown => sleep(RETRY_BACKOFF).await,
             }
         }
     }
 
     /// The cluster's time in Unix milliseconds; `None` if the server has no job service.
     pub(super) async fn time(&self) -> Result<Option<u64>, Failure> {
-        let give_up = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         loop {
             let open = self.open().await?;
             let mut request = Request::new(TimeRequest {});
             *request.metadata_mut() = open.metadata;
-            request.set_timeout(self.patience);
+            request.set_timeout(self.timeout);
             let status = match JobsClient::new(open.channel).time(request).await {
-                Ok(answer) => return Ok(Some(answer.into_inner().unix_ms)),
+                Ok(response) => return Ok(Some(response.into_inner().unix_ms)),
                 Err(status) if status.code() == Code::Unimplemented => return Ok(None),
                 Err(status) => status,
             };
-            if is_lasting(&status) || Instant::now() >= give_up {
+            if is_permanent(&status) || Instant::now() >= deadline {
                 return Err(Failure::Request(describe(&status)));
             }
             self.failed(describe(&status));
-            sleep(PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
     /// Reads a range, and returns it with the revision of the response.
     pub(super) async fn range(&self, request: RangeRequest) -> Result<(Revision, mvcc::RangeResult), Failure> {
-        let (revision, result) = self.ask(&txn::always(vec![Op::Range(request)])).await?;
+        let (revision, result) = self.send_with_retry(&txn::always(vec![Op::Range(request)])).await?;
         match result.responses.into_iter().next().map(|response| response.result) {
             Some(OpResult::Range(range)) => Ok((revision, range)),
             _ => Err(Failure::Request("the response to a range request has the wrong type".to_owned())),
@@ -150,7 +150,7 @@ impl Link {
     pub(super) async fn pages(
         &self,
         mut request: RangeRequest,
-        mut see: impl FnMut(KeyValue) -> Result<(), Failure>,
+        mut visit: impl FnMut(KeyValue) -> Result<(), Failure>,
     ) -> Result<Revision, Failure> {
         loop {
             let (revision, page) = self.range(request.clone()).await?;
@@ -158,7 +158,7 @@ impl Link {
                 request.revision = revision;
             }
             let last = page.kvs.last().map(|kv| kv.key.clone());
-            page.kvs.into_iter().try_for_each(&mut see)?;
+            page.kvs.into_iter().try_for_each(&mut visit)?;
             match last.filter(|_| page.more) {
                 Some(last) => request.key = Bytes::from([&last[..], &[0]].concat()),
                 None => return Ok(request.revision),
@@ -170,7 +170,7 @@ impl Link {
     pub(super) async fn grant(&self, ttl: i64) -> Result<(i64, i64), Failure> {
         // Not retried, so it must not use the token of the kept connection, which may have expired.
         let (channel, mut request) = self.client.connected(LeaseGrantRequest { id: 0, ttl }).await?;
-        request.set_timeout(self.patience);
+        request.set_timeout(self.timeout);
         let granted = LeaseClient::new(channel).lease_grant(request).await;
         let granted = granted.map_err(|status| Failure::Request(self.client.explain(status)))?.into_inner();
         Ok((granted.id, granted.ttl))
@@ -181,7 +181,7 @@ impl Link {
         let Ok(open) = self.open().await else { return };
         let mut request = Request::new(LeaseRevokeRequest { id });
         *request.metadata_mut() = open.metadata;
-        request.set_timeout(self.patience);
+        request.set_timeout(self.timeout);
         let _ = LeaseClient::new(open.channel).lease_revoke(request).await;
     }
 
@@ -193,8 +193,8 @@ impl Link {
         // The stream of requests stays open, or the server ends the watch.
         let mut request = Request::new(tokio_stream::once(create).chain(tokio_stream::pending()));
         *request.metadata_mut() = open.metadata;
-        let answers = WatchClient::new(open.channel).watch(request).await;
-        answers.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
+        let responses = WatchClient::new(open.channel).watch(request).await;
+        responses.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     }
 }
 
@@ -204,7 +204,7 @@ pub(super) fn is_denied(reason: &str) -> bool {
 }
 
 /// Whether a retry would fail in the same way. A stale token is not permanent: the next connection renews it.
-fn is_lasting(status: &Status) -> bool {
+fn is_permanent(status: &Status) -> bool {
     let codes = [
         Code::InvalidArgument,
         Code::PermissionDenied,

@@ -11,7 +11,7 @@ use connect::flags::go_duration;
 use jobs::{Rules, Task, keys, txn};
 use mvcc::RangeRequest;
 
-use super::connection::Link;
+use super::connection::Connection;
 use crate::streams::Streams;
 
 /// The maximum size of a task file.
@@ -147,22 +147,23 @@ impl SourceArgs {
 }
 
 /// Creates a task for each key with this prefix.
-pub(super) async fn of_keys(link: &Link, prefix: &str) -> Result<Vec<Task>, Failure> {
+pub(super) async fn tasks_from_keys(connection: &Connection, prefix: &str) -> Result<Vec<Task>, Failure> {
     keys::check_prefix(prefix).map_err(Failure::Usage)?;
     let mut tasks = Vec::new();
     let request = RangeRequest { keys_only: true, limit: PAGE, ..txn::first_of(prefix.to_owned().into(), 0) };
-    link.pages(request, |kv| {
-        let target = String::from_utf8(kv.key.to_vec()).map_err(|_| {
-            let key = kv.key.escape_ascii();
-            Failure::Request(format!(
-                "the key {key} is not UTF-8, so it cannot be the target of a task; nothing was submitted"
-            ))
-        })?;
-        jobs::input::check_count(tasks.len() + 1).map_err(Failure::Usage)?;
-        tasks.push(Task { target: Some(target), ..Task::default() });
-        Ok(())
-    })
-    .await
-    .map(|_: Revision| ())?;
+    connection
+        .pages(request, |kv| {
+            let target = String::from_utf8(kv.key.to_vec()).map_err(|_| {
+                let key = kv.key.escape_ascii();
+                Failure::Request(format!(
+                    "the key {key} is not UTF-8, so it cannot be the target of a task; nothing was submitted"
+                ))
+            })?;
+            jobs::input::check_count(tasks.len() + 1).map_err(Failure::Usage)?;
+            tasks.push(Task { target: Some(target), ..Task::default() });
+            Ok(())
+        })
+        .await
+        .map(|_: Revision| ())?;
     Ok(tasks)
 }

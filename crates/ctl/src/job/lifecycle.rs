@@ -9,15 +9,15 @@ use mvcc::Op;
 use tokio::time::sleep;
 
 use super::cluster_time::{self, now_ms};
-use super::connection::Link;
+use super::connection::Connection;
 
 /// The delay after a round that had nothing to do.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reads a job, and synchronizes [`now_ms`] with the cluster.
-pub(super) async fn job(link: &Link, name: &str) -> Result<Known, Failure> {
-    let found = link.get(keys::job(name)).await?;
-    cluster_time::synchronize(link).await?;
+pub(super) async fn job(connection: &Connection, name: &str) -> Result<Known, Failure> {
+    let found = connection.get(keys::job(name)).await?;
+    cluster_time::synchronize(connection).await?;
     let Some(found) = found else {
         return Err(Failure::Request(format!("there is no job {name:?}; list the jobs with `sinew job list`")));
     };
@@ -25,14 +25,14 @@ pub(super) async fn job(link: &Link, name: &str) -> Result<Known, Failure> {
 }
 
 /// Runs one round of maintenance for a job. Returns whether there was anything to do.
-pub(super) async fn round(link: &Link, known: &Known, prng: &mut Prng) -> Result<bool, Failure> {
-    cluster_time::synchronize(link).await?;
+pub(super) async fn round(connection: &Connection, known: &Known, prng: &mut Prng) -> Result<bool, Failure> {
+    cluster_time::synchronize(connection).await?;
     if !keeper::may_need(known, now_ms()) {
         return Ok(false);
     }
-    let (_, result) = link.ask(&keeper::look(known, prng)).await?;
+    let (_, result) = connection.send_with_retry(&keeper::look(known, prng)).await?;
     let jobs = match known.job.state {
-        JobState::Waiting | JobState::Ended => others(link).await?,
+        JobState::Waiting | JobState::Ended => all_jobs(connection).await?,
         _ => keeper::Jobs::new(),
     };
     let steps = keeper::steps(known, &jobs, result, now_ms(), prng);
@@ -40,7 +40,7 @@ pub(super) async fn round(link: &Link, known: &Known, prng: &mut Prng) -> Result
     let is_busy = !steps.is_empty();
     for step in steps {
         // If the outcome of a step is unknown, the next round determines whether it is still needed.
-        if let Answer::Refused(reason) = link.send(&step).await {
+        if let Answer::Refused(reason) = connection.send(&step).await {
             return Err(Failure::Request(reason));
         }
     }
@@ -48,55 +48,56 @@ pub(super) async fn round(link: &Link, known: &Known, prng: &mut Prng) -> Result
 }
 
 /// All jobs.
-pub(super) async fn others(link: &Link) -> Result<keeper::Jobs, Failure> {
+pub(super) async fn all_jobs(connection: &Connection) -> Result<keeper::Jobs, Failure> {
     let mut kvs = Vec::new();
     let request = mvcc::RangeRequest { limit: 1000, ..keeper::list() };
-    link.pages(request, |kv| {
-        kvs.push(kv);
-        Ok(())
-    })
-    .await?;
+    connection
+        .pages(request, |kv| {
+            kvs.push(kv);
+            Ok(())
+        })
+        .await?;
     // A corrupt job is skipped here, and reported when it is requested by name.
     Ok(keeper::listed(&kvs).0)
 }
 
 /// Runs maintenance rounds until the job reaches a matching state or is removed.
 pub(super) async fn until(
-    link: &Link,
+    connection: &Connection,
     name: &str,
     is_reached: impl Fn(JobState) -> bool,
 ) -> Result<Option<Known>, Failure> {
     let mut prng = Prng::new(now_ms());
     loop {
-        let Some(found) = link.get(keys::job(name)).await? else { return Ok(None) };
+        let Some(found) = connection.get(keys::job(name)).await? else { return Ok(None) };
         let known = Known::read(&found).map_err(|damaged| Failure::Request(damaged.to_string()))?;
         if is_reached(known.job.state) {
             return Ok(Some(known));
         }
-        if !round(link, &known, &mut prng).await? {
-            sleep(PAUSE).await;
+        if !round(connection, &known, &mut prng).await? {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Changes a job, and retries after a concurrent modification.
 pub(super) async fn change(
-    link: &Link,
+    connection: &Connection,
     name: &str,
     step: impl Fn(&Known) -> Result<mvcc::Txn, Failure>,
 ) -> Result<(), Failure> {
     loop {
-        let known = job(link, name).await?;
+        let known = job(connection, name).await?;
         let txn = step(&known)?;
         debug_assert!(txn.success.iter().any(|op| matches!(op, Op::Put(_))), "a change writes the definition");
-        match link.send(&txn).await {
+        match connection.send(&txn).await {
             Answer::Done(_, result) if result.succeeded => return Ok(()),
             Answer::Done(..) => {}
             Answer::Refused(reason) => return Err(Failure::Request(reason)),
             Answer::Unknown => {
                 return Err(Failure::Request(format!(
                     "{}; it is unknown whether the job was changed; check with `sinew job status {name}`",
-                    link.trouble()
+                    connection.last_error()
                 )));
             }
         }
@@ -105,17 +106,17 @@ pub(super) async fn change(
 
 /// Changes a job until it has left `state`. Another client may make the change first.
 pub(super) async fn change_if(
-    link: &Link,
+    connection: &Connection,
     name: &str,
     state: JobState,
     step: impl Fn(&Known) -> mvcc::Txn,
 ) -> Result<(), Failure> {
     loop {
-        let known = job(link, name).await?;
+        let known = job(connection, name).await?;
         if known.job.state != state {
             return Ok(());
         }
-        if let Answer::Refused(reason) = link.send(&step(&known)).await {
+        if let Answer::Refused(reason) = connection.send(&step(&known)).await {
             return Err(Failure::Request(reason));
         }
     }

@@ -38,13 +38,13 @@ use crate::streams::Streams;
   sinew job result rollout")]
 pub struct JobArgs {
     #[command(subcommand)]
-    verb: JobCommand,
+    subcommand: JobCommand,
 }
 
 impl JobArgs {
     /// Whether this is a worker that has to start through [`run_as_init`].
     pub(crate) fn needs_init(&self) -> bool {
-        matches!(self.verb, JobCommand::Work(_)) && signals::adopts_orphans()
+        matches!(self.subcommand, JobCommand::Work(_)) && signals::adopts_orphans()
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) async fn run(arguments: JobArgs, settings: &Settings, streams: &mut S
     if !matches!(settings.style.format, Format::Simple | Format::Json) {
         return Err(Failure::Usage("job supports only -w simple or json".to_owned()));
     }
-    match arguments.verb {
+    match arguments.subcommand {
         JobCommand::Submit(arguments) => submit::run(&arguments, settings, streams).await,
         JobCommand::Work(arguments) => work::run(&arguments, settings, streams).await,
         JobCommand::Status(arguments) => status::run(&arguments, settings, streams).await,

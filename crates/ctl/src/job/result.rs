@@ -8,9 +8,9 @@ use jobs::record::{Committed, Damaged, Past, decode, split_body};
 use jobs::{Task, txn};
 use mvcc::{KeyValue, RangeRequest};
 
-use super::connection::Link;
+use super::connection::Connection;
 use super::lifecycle;
-use super::status::about;
+use super::status::label;
 use crate::quote::printable;
 use crate::streams::Streams;
 
@@ -35,19 +35,19 @@ fn readable<T>(read: Result<T, Damaged>) -> Result<T, Failure> {
 
 /// Runs `job result`.
 pub(super) async fn run(arguments: &ResultArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let link = Link::new(settings);
-    let known = lifecycle::job(&link, &arguments.job).await?;
+    let connection = Connection::new(settings);
+    let known = lifecycle::job(&connection, &arguments.job).await?;
     let mut revision = Revision(0);
     // Lanes partition the tasks in order.
     for place in known.places() {
-        revision = lane(&link, &place, revision, arguments.failed, settings, streams).await?;
+        revision = lane(&connection, &place, revision, arguments.failed, settings, streams).await?;
     }
     Ok(streams.out.flush()?)
 }
 
 /// Prints the results of one lane at `revision`, or at the latest revision if that is 0. Returns the revision used.
 async fn lane(
-    link: &Link,
+    connection: &Connection,
     place: &jobs::Place,
     revision: Revision,
     failed: bool,
@@ -58,28 +58,28 @@ async fn lane(
     let group = if failed { Group::Failed } else { Group::Committed };
     let mut request = RangeRequest { revision, ..txn::first_of(place.group(group), PAGE) };
     loop {
-        let (revision, page) = link.range(request.clone()).await?;
+        let (revision, page) = connection.range(request.clone()).await?;
         // All at the revision of the first page.
         let revision = if request.revision.0 == 0 { revision } else { request.revision };
-        let tasks = if failed || is_json { tasks(link, place, &page.kvs).await? } else { Vec::new() };
+        let tasks = if failed || is_json { tasks(connection, place, &page.kvs).await? } else { Vec::new() };
         for (at, kv) in page.kvs.iter().enumerate() {
             let Some(Entry::State(_, index)) = place.read(&kv.key) else { continue };
-            let about = tasks.get(at).map_or_else(String::new, |task| about(task, index));
+            let label = tasks.get(at).map_or_else(String::new, |task| label(task, index));
             if failed {
                 let past: Past = readable(decode(kv))?;
                 if is_json {
-                    let line = serde_json::json!({"task": index, "about": about, "error": past.error,
+                    let line = serde_json::json!({"task": index, "about": label, "error": past.error,
                         "errors": past.errors, "losses": past.losses});
                     writeln!(streams.out, "{line}")?;
                 } else {
-                    writeln!(streams.out, "{}\t{}", printable(&about), printable(&past.error))?;
+                    writeln!(streams.out, "{}\t{}", printable(&label), printable(&past.error))?;
                 }
                 continue;
             }
             let (head, result) = readable(split_body::<Committed>(kv))?;
             if is_json {
                 let text = String::from_utf8_lossy(&result);
-                let line = serde_json::json!({"task": index, "about": about, "token": head.token, "result": text});
+                let line = serde_json::json!({"task": index, "about": label, "token": head.token, "result": text});
                 writeln!(streams.out, "{line}")?;
             } else if !result.is_empty() {
                 streams.out.write_all(&result)?;
@@ -95,14 +95,14 @@ async fn lane(
 }
 
 /// The tasks that these states belong to.
-async fn tasks(link: &Link, place: &jobs::Place, kvs: &[KeyValue]) -> Result<Vec<Task>, Failure> {
+async fn tasks(connection: &Connection, place: &jobs::Place, kvs: &[KeyValue]) -> Result<Vec<Task>, Failure> {
     let mut tasks = Vec::new();
     for part in kvs.chunks(100) {
         let keys = part.iter().filter_map(|kv| match place.read(&kv.key) {
             Some(Entry::State(_, index)) => Some(txn::get(place.task(index))),
             _ => None,
         });
-        let (_, result) = link.ask(&txn::always(keys.collect())).await?;
+        let (_, result) = connection.send_with_retry(&txn::always(keys.collect())).await?;
         for response in result.responses {
             let mvcc::OpResult::Range(range) = response.result else { continue };
             let task = range.kvs.first().map(|kv| Task::decode(kv, &Past::default())).transpose();

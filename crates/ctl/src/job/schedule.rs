@@ -8,15 +8,15 @@ use jobs::schedule::{self, Missed, Overlap, Planned, Schedule};
 use jobs::{keys, txn};
 use mvcc::RangeRequest;
 
-use super::connection::Link;
-use super::definition_flags::{RulesArgs, SourceArgs, of_keys};
+use super::connection::Connection;
+use super::definition_flags::{RulesArgs, SourceArgs, tasks_from_keys};
 use super::{now_ms, submit};
 use crate::streams::Streams;
 
 /// The maximum size of a schedule's tasks, which are copied into each job.
 const TASKS_BYTES_MAX: usize = 256 * 1024;
 /// The number of upcoming times to print.
-const SHOWN: usize = 5;
+const TIMES_SHOWN: usize = 5;
 
 /// Arguments of `job schedule`.
 #[derive(Debug, Args)]
@@ -83,19 +83,19 @@ pub(super) async fn run(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let link = Link::new(settings);
+    let connection = Connection::new(settings);
     let is_json = settings.style.format == Format::Json;
-    let Some(name) = &arguments.name else { return list(&link, None, is_json, streams).await };
+    let Some(name) = &arguments.name else { return list(&connection, None, is_json, streams).await };
     keys::check_name(name).map_err(Failure::Usage)?;
     if arguments.remove {
-        let (_, result) = link.ask(&schedule::remove(name)).await?;
+        let (_, result) = connection.send_with_retry(&schedule::remove(name)).await?;
         return match result.succeeded {
             true if is_json => Ok(writeln!(streams.out, "{}", serde_json::json!({"schedule": name, "removed": true}))?),
             true => Ok(writeln!(streams.out, "{name}: removed")?),
             false => Err(Failure::Request(format!("there is no schedule {name:?}"))),
         };
     }
-    let Some(plan) = &arguments.cron else { return list(&link, Some(name), is_json, streams).await };
+    let Some(plan) = &arguments.cron else { return list(&connection, Some(name), is_json, streams).await };
     if name.len() + cron::stamp(0).len() >= keys::NAME_MAX {
         return Err(Failure::Usage(format!("{name:?} is too long: the names of its jobs also include the time")));
     }
@@ -108,7 +108,10 @@ pub(super) async fn run(
             let tasks = arguments.rules.read(&bytes, &file.display().to_string())?;
             (tasks, jobs::input::text(&bytes).map_err(Failure::Usage)?)
         }
-        None => (of_keys(&link, arguments.source.from_keys.as_deref().unwrap_or_default()).await?, String::new()),
+        None => (
+            tasks_from_keys(&connection, arguments.source.from_keys.as_deref().unwrap_or_default()).await?,
+            String::new(),
+        ),
     };
     if text.len() > TASKS_BYTES_MAX {
         let kib = TASKS_BYTES_MAX / 1024;
@@ -136,13 +139,13 @@ pub(super) async fn run(
         let reason = "--after requires --overlap skip or allow; with wait or replace, use --after-any";
         return Err(Failure::Usage(reason.to_owned()));
     }
-    if !super::cluster_time::synchronize(&link).await? {
+    if !super::cluster_time::synchronize(&connection).await? {
         let reason = "this server does not support schedules, which require Sinew; nothing was written";
         return Err(Failure::Request(reason.to_owned()));
     }
-    submit::check(&link, &schedule.rules, &List::of(&tasks)).await?;
-    link.ask(&schedule::save(name, &schedule, text.as_bytes())).await?;
-    list(&link, Some(name), is_json, streams).await
+    submit::check(&connection, &schedule.rules, &List::of(&tasks)).await?;
+    connection.send_with_retry(&schedule::save(name, &schedule, text.as_bytes())).await?;
+    list(&connection, Some(name), is_json, streams).await
 }
 
 impl ScheduleArgs {
@@ -160,14 +163,20 @@ impl ScheduleArgs {
 }
 
 /// Shows schedules with their next times.
-async fn list(link: &Link, only: Option<&String>, is_json: bool, streams: &mut Streams<'_>) -> Result<(), Failure> {
+async fn list(
+    connection: &Connection,
+    only: Option<&String>,
+    is_json: bool,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
     let mut kvs = Vec::new();
     let request = RangeRequest { limit: 100, ..txn::first_of(keys::schedules(), 0) };
-    link.pages(request, |kv| {
-        kvs.push(kv);
-        Ok(())
-    })
-    .await?;
+    connection
+        .pages(request, |kv| {
+            kvs.push(kv);
+            Ok(())
+        })
+        .await?;
     let (planned, damaged) = schedule::read(&kvs);
     for damaged in damaged {
         writeln!(streams.err, "{damaged}")?;
@@ -187,7 +196,7 @@ fn show(planned: &Planned, is_json: bool, streams: &mut Streams<'_>) -> Result<(
     let cron = Cron::read(plan, zone).map_err(Failure::Request)?;
     // A new schedule starts from the current time.
     let since = if planned.last.time_ms == 0 { now_ms() } else { planned.last.time_ms };
-    let times = std::iter::successors(cron.next(since), |&time| cron.next(time)).take(SHOWN);
+    let times = std::iter::successors(cron.next(since), |&time| cron.next(time)).take(TIMES_SHOWN);
     if is_json {
         let line = serde_json::json!({
             "schedule": planned.name,

@@ -9,37 +9,41 @@ use connect::client::describe;
 use jobs::{Known, keys, schedule};
 use tokio::time::sleep;
 
-use super::connection::{Link, is_denied};
+use super::connection::{Connection, is_denied};
 use crate::streams::Streams;
 
 /// The delay before reconnecting.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Whether `name` refers to a schedule and not to a job.
-pub(super) async fn is_schedule(link: &Link, name: &str) -> Result<bool, Failure> {
-    Ok(link.get(keys::job(name)).await?.is_none() && link.get(keys::schedule(name)).await?.is_some())
+pub(super) async fn is_schedule(connection: &Connection, name: &str) -> Result<bool, Failure> {
+    Ok(connection.get(keys::job(name)).await?.is_none() && connection.get(keys::schedule(name)).await?.is_some())
 }
 
 /// Waits until the schedule has unfinished jobs, and retries during outages. Returns no jobs if it was removed.
-pub(super) async fn next(link: &Link, name: &str, streams: &mut Streams<'_>) -> Result<Vec<Known>, Failure> {
+pub(super) async fn next(
+    connection: &Connection,
+    name: &str,
+    streams: &mut Streams<'_>,
+) -> Result<Vec<Known>, Failure> {
     loop {
-        match wait(link, name).await {
+        match wait(connection, name).await {
             Err(Failure::Request(reason)) if !is_denied(&reason) => writeln!(streams.err, "{reason}; trying again")?,
             found => return found,
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }
 
-async fn wait(link: &Link, name: &str) -> Result<Vec<Known>, Failure> {
+async fn wait(connection: &Connection, name: &str) -> Result<Vec<Known>, Failure> {
     // A read replaces a broken connection and a stale token; a watch does not.
-    link.get(keys::schedule(name)).await?;
-    let mut changes = link.watch(keys::definitions()).await?;
+    connection.get(keys::schedule(name)).await?;
+    let mut changes = connection.watch(keys::definitions()).await?;
     while let Some(change) = changes.message().await.map_err(|status| Failure::Request(describe(&status)))?
         && !change.canceled
     {
-        let is_removed = link.get(keys::schedule(name)).await?.is_none();
-        let jobs = schedule::unfinished(name, &link.range(schedule::jobs_of(name)).await?.1.kvs);
+        let is_removed = connection.get(keys::schedule(name)).await?.is_none();
+        let jobs = schedule::unfinished(name, &connection.range(schedule::jobs_of(name)).await?.1.kvs);
         if is_removed || !jobs.is_empty() {
             return Ok(jobs);
         }

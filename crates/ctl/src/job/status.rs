@@ -12,18 +12,18 @@ use jobs::{Counts, JobState, Known, Task, count, cron, keys, txn};
 use mvcc::OpResult;
 use tokio::time::{Instant, sleep};
 
-use super::connection::Link;
+use super::connection::Connection;
 use super::{lifecycle, now_ms};
 use crate::quote::printable;
 use crate::streams::Streams;
 
 /// The refresh interval of `--watch`.
-const EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of failed tasks per lane that are scanned for errors.
-const REASONS_OF: usize = 10_000;
+const FAILED_SCANNED_MAX: usize = 10_000;
 /// The number of distinct errors to print.
 const REASONS_MAX: usize = 10;
-const BAR: usize = 20;
+const BAR_WIDTH: usize = 20;
 
 /// Arguments of `job status`.
 #[derive(Debug, Args)]
@@ -36,11 +36,11 @@ pub(crate) struct StatusArgs {
 }
 
 /// Reads a job and its task counts at one revision.
-async fn look(link: &Link, name: &str) -> Result<(Known, Counts), Failure> {
-    let known = lifecycle::job(link, name).await?;
+async fn read_counts(connection: &Connection, name: &str) -> Result<(Known, Counts), Failure> {
+    let known = lifecycle::job(connection, name).await?;
     let mut request = count::request(&known);
     request.success.push(txn::get(keys::job(name)));
-    let (_, mut result) = link.ask(&request).await?;
+    let (_, mut result) = connection.send_with_retry(&request).await?;
     let last = result.responses.pop().map(|response| response.result);
     let Some(OpResult::Range(range)) = last else {
         return Err(Failure::Request("the response contains no job definition".to_owned()));
@@ -54,21 +54,21 @@ async fn look(link: &Link, name: &str) -> Result<(Known, Counts), Failure> {
 
 /// Runs `job status`.
 pub(super) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let link = Link::new(settings);
+    let connection = Connection::new(settings);
     let is_json = settings.style.format == Format::Json;
-    let (mut earlier, begun, mut shown) = (None, Instant::now(), 0);
+    let (mut earlier, started, mut shown) = (None, Instant::now(), 0);
     loop {
-        let (known, counts) = look(&link, &arguments.job).await?;
+        let (known, counts) = read_counts(&connection, &arguments.job).await?;
         let is_over = known.job.state == JobState::Ended;
         let rate = earlier.map(|(at, before): (Instant, Counts)| {
             (counts.ended().saturating_sub(before.ended())) as f64 / at.elapsed().as_secs_f64().max(0.001)
         });
-        earlier.get_or_insert((begun, counts));
+        earlier.get_or_insert((started, counts));
         if is_json {
             writeln!(streams.out, "{}", json(&known, counts))?;
         } else if is_over {
             clear(streams, shown)?;
-            write!(streams.out, "{}", summary(&link, &known, counts).await?)?;
+            write!(streams.out, "{}", summary(&connection, &known, counts).await?)?;
         } else {
             clear(streams, shown)?;
             let text = format!("{}\n{}\n{}", progress(&known, counts, rate), sum(counts), repeated(counts));
@@ -82,7 +82,7 @@ pub(super) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &m
         if !arguments.watch {
             return Ok(());
         }
-        sleep(EVERY).await;
+        sleep(REFRESH_INTERVAL).await;
     }
 }
 
@@ -97,14 +97,14 @@ fn clear(streams: &mut Streams<'_>, lines: usize) -> Result<(), Failure> {
 /// The progress line: a bar, the percentage, the rate and the remaining time.
 fn progress(known: &Known, counts: Counts, rate: Option<f64>) -> String {
     let total = counts.total().max(1);
-    let full = usize::try_from(counts.ended() * BAR as u64 / total).unwrap_or(BAR).min(BAR);
-    let bar = format!("{}{}", "#".repeat(full), ".".repeat(BAR - full));
+    let full = usize::try_from(counts.ended() * BAR_WIDTH as u64 / total).unwrap_or(BAR_WIDTH).min(BAR_WIDTH);
+    let bar = format!("{}{}", "#".repeat(full), ".".repeat(BAR_WIDTH - full));
     let percent = counts.ended() as f64 * 100.0 / total as f64;
     let mut line = format!("{}  [{bar}]  {percent:.1}%", known.name);
     if let Some(rate) = rate.filter(|rate| *rate >= 0.05) {
         let left = Duration::from_secs_f64((counts.left() as f64 / rate).min(1e9));
         let rate = if rate < 1.0 { format!("{rate:.1}") } else { grouped(rate.round() as u64) };
-        line += &format!("   {rate}/s   about {} left", spoken(left));
+        line += &format!("   {rate}/s   about {} left", short_duration(left));
     }
     line += &match known.job.state {
         JobState::Open => format!("   {} at work", grouped(counts.running)),
@@ -134,7 +134,7 @@ fn repeated(counts: Counts) -> String {
 }
 
 /// Formats a duration in whole seconds, minutes or hours.
-fn spoken(duration: Duration) -> String {
+fn short_duration(duration: Duration) -> String {
     match duration.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7200 => format!("{} min", seconds / 60),
@@ -143,7 +143,7 @@ fn spoken(duration: Duration) -> String {
 }
 
 /// The summary of a job that has ended.
-async fn summary(link: &Link, known: &Known, counts: Counts) -> Result<String, Failure> {
+async fn summary(connection: &Connection, known: &Known, counts: Counts) -> Result<String, Failure> {
     let Counts { committed, failed, cancelled, .. } = counts;
     let name = &known.name;
     let mut text = format!(
@@ -165,7 +165,7 @@ async fn summary(link: &Link, known: &Known, counts: Counts) -> Result<String, F
         return Ok(text + &format!("Next      sinew job result {name}\n"));
     }
     let mut title = "Failed";
-    for (reason, (count, example)) in reasons(link, known).await? {
+    for (reason, (count, example)) in reasons(connection, known).await? {
         let example = if count > 1 { format!("{example} and others") } else { example };
         text += &format!("{title:<8}{:>7}  {reason:<38} {example}\n", grouped(count));
         title = "";
@@ -174,10 +174,10 @@ async fn summary(link: &Link, known: &Known, counts: Counts) -> Result<String, F
 }
 
 /// The errors of failed tasks, most frequent first, each with a count and an example task.
-async fn reasons(link: &Link, known: &Known) -> Result<Vec<(String, (u64, String))>, Failure> {
+async fn reasons(connection: &Connection, known: &Known) -> Result<Vec<(String, (u64, String))>, Failure> {
     let mut reasons = BTreeMap::<String, (u64, u32)>::new();
     for place in known.places() {
-        let (_, page) = link.range(txn::first_of(place.group(Group::Failed), REASONS_OF)).await?;
+        let (_, page) = connection.range(txn::first_of(place.group(Group::Failed), FAILED_SCANNED_MAX)).await?;
         for kv in &page.kvs {
             let past: Past = decode(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?;
             let Some(keys::Entry::State(State::Failed, index)) = place.read(&kv.key) else { continue };
@@ -190,15 +190,15 @@ async fn reasons(link: &Link, known: &Known) -> Result<Vec<(String, (u64, String
     reasons.truncate(REASONS_MAX);
     let mut shown = Vec::new();
     for (reason, (count, index)) in reasons {
-        let task = link.get(known.place_of(index).task(index)).await?;
+        let task = connection.get(known.place_of(index).task(index)).await?;
         let task = task.and_then(|kv| Task::decode(&kv, &Past::default()).ok()).unwrap_or_default();
-        shown.push((printable(&reason), (count, printable(&about(&task, index)))));
+        shown.push((printable(&reason), (count, printable(&label(&task, index)))));
     }
     Ok(shown)
 }
 
 /// A short label for a task: its target, the start of its payload, or its number.
-pub(super) fn about(task: &Task, index: u32) -> String {
+pub(super) fn label(task: &Task, index: u32) -> String {
     if let Some(target) = &task.target {
         return target.clone();
     }
@@ -221,19 +221,19 @@ fn json(known: &Known, counts: Counts) -> String {
 
 /// Runs `job list`.
 pub(super) async fn list(settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let link = Link::new(settings);
-    let jobs = lifecycle::others(&link).await?;
+    let connection = Connection::new(settings);
+    let jobs = lifecycle::all_jobs(&connection).await?;
     for known in jobs.values() {
         let request = count::request(known);
         let counts = match known.job.report.filter(|_| known.job.state == JobState::Ended) {
             Some(counts) => counts,
-            None => count::read(&link.ask(&request).await?.1),
+            None => count::read(&connection.send_with_retry(&request).await?.1),
         };
         if settings.style.format == Format::Json {
             writeln!(streams.out, "{}", json(known, counts))?;
             continue;
         }
-        let since = spoken(Duration::from_millis(now_ms().saturating_sub(known.job.since_ms)));
+        let since = short_duration(Duration::from_millis(now_ms().saturating_sub(known.job.since_ms)));
         let (done, total, state) = (grouped(counts.committed), grouped(counts.total()), known.job.state);
         let shortfall = known.job.shortfall().filter(|_| state == JobState::Ended);
         let shortfall = shortfall.map_or_else(String::new, |shortfall| format!(": {}", printable(&shortfall)));
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn durations_are_short() {
-        let seconds = [7, 119, 600, 9000].map(|seconds| spoken(Duration::from_secs(seconds)));
+        let seconds = [7, 119, 600, 9000].map(|seconds| short_duration(Duration::from_secs(seconds)));
         assert_eq!(seconds, ["7 s", "119 s", "10 min", "2 h"]);
     }
 }

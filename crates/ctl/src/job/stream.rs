@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use api::sinew::v1 as pb;
 use api::sinew::v1::jobs_client::JobsClient;
-use api::sinew::v1::work_request::Is as Say;
-use api::sinew::v1::work_response::Is as Told;
+use api::sinew::v1::work_request::Is as RequestKind;
+use api::sinew::v1::work_response::Is as ResponseKind;
 use base::Revision;
 use connect::Failure;
 use jobs::record::{Holder, Past, Slots};
@@ -19,18 +19,18 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::connection::Link;
+use super::connection::Connection;
 use super::convert;
 use super::signals::stop;
-use super::worker::{self, Assignment, Orders, Stop, Tally};
+use super::worker::{self, Assignment, RunOptions, Stop, Tally};
 use crate::streams::Streams;
 
 /// The delay before reconnecting.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// How often running tasks are checked for their timeout.
-const CHECK: Duration = Duration::from_secs(1);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping worker waits for the server to acknowledge the tasks that it released.
-const CLOSING_MAX: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Running {
     stop: Arc<Stop>,
@@ -44,7 +44,7 @@ type Runs = BTreeMap<(u32, Revision), Running>;
 type Finished = mpsc::UnboundedReceiver<(u32, Revision, End)>;
 
 struct Worker<'a> {
-    link: &'a Link,
+    connection: &'a Connection,
     jobs: &'a [Known],
     parallel: u64,
     tasks: std::sync::mpsc::Sender<Assignment>,
@@ -62,15 +62,15 @@ impl Drop for Worker<'_> {
 
 /// Works until the jobs end or a stop signal arrives. Returns `None` if the server has no job service.
 pub(super) async fn run(
-    link: &Link,
+    connection: &Connection,
     jobs: &[Known],
-    orders: &Orders,
+    options: &RunOptions,
     parallel: u64,
     tally: &mut Tally,
     streams: &mut Streams<'_>,
 ) -> Option<Result<(), Failure>> {
     let (sender, mut finished) = mpsc::unbounded_channel();
-    let tasks = worker::start(orders, parallel, move |index, token, end| {
+    let tasks = worker::start(options, parallel, move |index, token, end| {
         // The receiver is dropped only when the process is about to exit.
         let _ = sender.send((index, token, end));
     });
@@ -78,27 +78,27 @@ pub(super) async fn run(
         Ok(tasks) => tasks,
         Err(failure) => return Some(Err(failure)),
     };
-    let mut worker = Worker { link, jobs, parallel, tasks, runs: Runs::new(), tally, is_closing: false };
+    let mut worker = Worker { connection, jobs, parallel, tasks, runs: Runs::new(), tally, is_closing: false };
     let mut stopped = std::pin::pin!(stop());
     // Each reason is reported once per outage.
     let mut reported = BTreeSet::new();
     loop {
         let problem = match worker.connect().await {
-            Ok((says, told)) => {
-                let was_open = told.is_ok();
-                match worker.serve(&says, told, &mut finished, stopped.as_mut()).await {
+            Ok((sender, responses)) => {
+                let was_open = responses.is_ok();
+                match worker.serve(&sender, responses, &mut finished, stopped.as_mut()).await {
                     Ok(reason) => {
-                        let said = writeln!(streams.err, "{}: {reason}", worker.names());
-                        return Some(said.map_err(Failure::from));
+                        let written = writeln!(streams.err, "{}: {reason}", worker.names());
+                        return Some(written.map_err(Failure::from));
                     }
                     Err(status) if status.code() == Code::Unimplemented => return None,
-                    Err(status) if is_lasting(&status) && !link.client.can_reauthenticate(&status) => {
+                    Err(status) if is_permanent(&status) && !connection.client.can_reauthenticate(&status) => {
                         return Some(Err(Failure::Request(connect::client::describe(&status))));
                     }
                     Err(_) if worker.is_closing => return Some(Ok(())),
                     Err(status) => {
-                        link.client.turn_away();
-                        (!was_open).then(|| link.client.explain(status))
+                        connection.client.skip_endpoint();
+                        (!was_open).then(|| connection.client.explain(status))
                     }
                 }
             }
@@ -115,19 +115,19 @@ pub(super) async fn run(
             Some(_) => {}
         }
         tokio::select! {
-            () = sleep(PAUSE) => worker.stop_late_ones(),
+            () = sleep(RETRY_BACKOFF) => worker.stop_timed_out(),
             () = &mut stopped => return Some(Ok(())),
         }
     }
 }
 
-fn is_lasting(status: &Status) -> bool {
+fn is_permanent(status: &Status) -> bool {
     use Code::{DataLoss, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unauthenticated};
     [NotFound, PermissionDenied, Unauthenticated, InvalidArgument, FailedPrecondition, DataLoss]
         .contains(&status.code())
 }
 
-type Says = mpsc::UnboundedSender<pb::WorkRequest>;
+type RequestSender = mpsc::UnboundedSender<pb::WorkRequest>;
 
 impl Worker<'_> {
     fn names(&self) -> String {
@@ -136,50 +136,50 @@ impl Worker<'_> {
     }
 
     /// Opens a stream, and reports the tasks that this worker holds and their unacknowledged outcomes.
-    async fn connect(&self) -> Result<(Says, Result<Streaming<pb::WorkResponse>, Status>), Failure> {
-        let (says, requests) = mpsc::unbounded_channel();
+    async fn connect(&self) -> Result<(RequestSender, Result<Streaming<pb::WorkResponse>, Status>), Failure> {
+        let (sender, requests) = mpsc::unbounded_channel();
         let held = self.runs.keys().map(|&run| wire_run(run)).collect();
-        say(&says, Say::Hello(pb::Hello { job: self.names(), held }));
+        send(&sender, RequestKind::Hello(pb::Hello { job: self.names(), held }));
         let busy = self.runs.values().filter(|running| running.end.is_none()).count() as u64;
         let more = u32::try_from(self.parallel.saturating_sub(busy)).unwrap_or(u32::MAX);
         if more > 0 {
-            say(&says, Say::Ready(pb::Ready { more }));
+            send(&sender, RequestKind::Ready(pb::Ready { more }));
         }
-        let (channel, request) = self.link.client.connected(UnboundedReceiverStream::new(requests)).await?;
+        let (channel, request) = self.connection.client.connected(UnboundedReceiverStream::new(requests)).await?;
         let opened = JobsClient::new(channel).max_decoding_message_size(usize::MAX).work(request).await;
         for (&run, running) in &self.runs {
             if let Some(end) = &running.end {
-                report(&says, run, end);
+                report(&sender, run, end);
             }
         }
-        Ok((says, opened.map(tonic::Response::into_inner)))
+        Ok((sender, opened.map(tonic::Response::into_inner)))
     }
 
     /// Works on one stream. Returns why the work has ended, or the error of the stream.
     async fn serve(
         &mut self,
-        says: &Says,
-        told: Result<Streaming<pb::WorkResponse>, Status>,
+        sender: &RequestSender,
+        responses: Result<Streaming<pb::WorkResponse>, Status>,
         finished: &mut Finished,
         mut stopped: std::pin::Pin<&mut impl Future<Output = ()>>,
     ) -> Result<String, Status> {
-        let mut told = told?;
-        let mut check = tokio::time::interval(CHECK);
-        let mut give_up = None;
+        let mut responses = responses?;
+        let mut check = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
+        let mut deadline = None;
         loop {
-            if give_up.is_some_and(|give_up: Instant| self.runs.is_empty() || Instant::now() > give_up) {
+            if deadline.is_some_and(|deadline: Instant| self.runs.is_empty() || Instant::now() > deadline) {
                 return Ok("stopped".to_owned());
             }
             tokio::select! {
-                message = told.message() => match message?.and_then(|message| message.is) {
-                    Some(Told::Ended(reason)) => return Ok(reason),
-                    Some(message) => self.take(says, message),
+                message = responses.message() => match message?.and_then(|message| message.is) {
+                    Some(ResponseKind::Ended(reason)) => return Ok(reason),
+                    Some(message) => self.take(sender, message),
                     None => return Err(Status::unavailable("the stream ended")),
                 },
-                Some((index, token, end)) = finished.recv() => self.finished(says, (index, token), end),
-                _ = check.tick() => self.stop_late_ones(),
-                () = &mut stopped, if give_up.is_none() => {
-                    give_up = Some(Instant::now() + CLOSING_MAX);
+                Some((index, token, end)) = finished.recv() => self.finished(sender, (index, token), end),
+                _ = check.tick() => self.stop_timed_out(),
+                () = &mut stopped, if deadline.is_none() => {
+                    deadline = Some(Instant::now() + SHUTDOWN_TIMEOUT);
                     self.is_closing = true;
                     self.runs.values().for_each(|running| running.stop.now(End::interrupted()));
                 }
@@ -187,31 +187,31 @@ impl Worker<'_> {
         }
     }
 
-    fn take(&mut self, says: &Says, message: Told) {
+    fn take(&mut self, sender: &RequestSender, message: ResponseKind) {
         match message {
-            Told::Task(task) => {
+            ResponseKind::Task(task) => {
                 let Some(run) = &task.run else { return };
                 let key = (run.task, Revision(run.token));
                 if self.is_closing {
-                    return say(says, Say::Release(*run));
+                    return send(sender, RequestKind::Release(*run));
                 }
                 let name = task.id.split('/').next().unwrap_or_default();
                 let Some(known) = self.jobs.iter().find(|known| known.name == name) else {
-                    return say(says, Say::Release(*run));
+                    return send(sender, RequestKind::Release(*run));
                 };
                 let (stop, timeout) = (Arc::<Stop>::default(), Duration::from_millis(known.job.rules.timeout_ms));
                 self.runs.insert(key, Running { stop: Arc::clone(&stop), since: Instant::now(), timeout, end: None });
                 let assignment = assignment(known.place_of(key.0), key, task, stop);
                 self.tasks.send(assignment).expect("the worker threads outlive the sender");
             }
-            Told::Outcome(outcome) => {
+            ResponseKind::Outcome(outcome) => {
                 let key = outcome.run.map(|run| (run.task, Revision(run.token)));
                 let Some(running) = key.and_then(|key| self.runs.remove(&key)) else { return };
                 let is_result = matches!(running.end, Some(End::Done(..)));
                 self.tally.committed += u64::from(outcome.counts && is_result);
                 self.tally.lost += u64::from(!outcome.counts && running.end != Some(End::Released));
             }
-            Told::Stop(run) => {
+            ResponseKind::Stop(run) => {
                 let key = (run.task, Revision(run.token));
                 if let Some(running) = self.runs.get(&key) {
                     running.stop.now(End::Released);
@@ -222,21 +222,21 @@ impl Worker<'_> {
                     }
                 }
             }
-            Told::Ended(_) => {}
+            ResponseKind::Ended(_) => {}
         }
     }
 
-    fn finished(&mut self, says: &Says, key: (u32, Revision), end: End) {
+    fn finished(&mut self, sender: &RequestSender, key: (u32, Revision), end: End) {
         let Some(running) = self.runs.get_mut(&key) else { return };
         self.tally.failed += u64::from(matches!(end, End::Failed(..)));
-        report(says, key, &end);
+        report(sender, key, &end);
         running.end = Some(end);
         if !self.is_closing {
-            say(says, Say::Ready(pb::Ready { more: 1 }));
+            send(sender, RequestKind::Ready(pb::Ready { more: 1 }));
         }
     }
 
-    fn stop_late_ones(&self) {
+    fn stop_timed_out(&self) {
         let is_late = |running: &&Running| running.end.is_none() && running.since.elapsed() > running.timeout;
         for running in self.runs.values().filter(is_late) {
             running.stop.now(End::late(running.timeout));
@@ -248,22 +248,24 @@ fn wire_run((index, token): (u32, Revision)) -> pb::Run {
     pb::Run { task: index, token: token.0 }
 }
 
-fn say(says: &Says, is: Say) {
+fn send(sender: &RequestSender, is: RequestKind) {
     // If the stream is closed, the state is resent on the next one.
-    let _ = says.send(pb::WorkRequest { is: Some(is) });
+    let _ = sender.send(pb::WorkRequest { is: Some(is) });
 }
 
-fn report(says: &Says, key: (u32, Revision), end: &End) {
+fn report(sender: &RequestSender, key: (u32, Revision), end: &End) {
     let run = Some(wire_run(key));
-    say(
-        says,
+    send(
+        sender,
         match end {
             End::Done(result, changes) => {
                 let (conditions, changes) = convert::parts(changes);
-                Say::Done(pb::Done { run, result: result.clone(), conditions, changes })
+                RequestKind::Done(pb::Done { run, result: result.clone(), conditions, changes })
             }
-            End::Failed(error, is_final) => Say::Failed(pb::Failed { run, error: error.clone(), r#final: *is_final }),
-            End::Released | End::Lost => Say::Release(wire_run(key)),
+            End::Failed(error, is_final) => {
+                RequestKind::Failed(pb::Failed { run, error: error.clone(), r#final: *is_final })
+            }
+            End::Released | End::Lost => RequestKind::Release(wire_run(key)),
         },
     );
 }

@@ -9,8 +9,8 @@ use connect::{Failure, Format, Settings};
 use jobs::job::{List, Loaded};
 use jobs::{Answer, Job, JobState, Known, Place, Rules, Task, job, keys, lanes};
 
-use super::connection::Link;
-use super::definition_flags::{RulesArgs, SourceArgs, of_keys};
+use super::connection::Connection;
+use super::definition_flags::{RulesArgs, SourceArgs, tasks_from_keys};
 use super::{lifecycle, now_ms};
 use crate::streams::Streams;
 
@@ -39,14 +39,14 @@ pub(crate) struct SubmitArgs {
 
 /// Runs `job submit`.
 pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let link = Link::new(settings);
+    let connection = Connection::new(settings);
     let name = arguments.name()?;
     let tasks = match (&arguments.source.file, &arguments.source.from_keys) {
         (Some(file), _) => {
             let bytes = SourceArgs::bytes(file, streams)?;
             arguments.rules.read(&bytes, &file.display().to_string())?
         }
-        (None, Some(prefix)) => of_keys(&link, prefix).await?,
+        (None, Some(prefix)) => tasks_from_keys(&connection, prefix).await?,
         (None, None) => return Err(Failure::Usage("specify the tasks with -f FILE or --from-keys PREFIX".to_owned())),
     };
     if let (true, Some(prefix)) = (tasks.is_empty(), &arguments.source.from_keys) {
@@ -55,10 +55,10 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
     let list = List::of(&tasks);
     // Reject invalid rules before contacting the server.
     arguments.rules.rules(0)?;
-    super::cluster_time::synchronize(&link).await?;
+    super::cluster_time::synchronize(&connection).await?;
     let now_ms = now_ms();
     let rules = arguments.rules.rules(now_ms)?;
-    check(&link, &rules, &list).await?;
+    check(&connection, &rules, &list).await?;
     // Each lane needs a part of the limit.
     let lanes_max = rules.limit.map_or(lanes::LANES_MAX, |limit| limit as usize);
     let lanes = match &arguments.source.from_keys {
@@ -70,10 +70,10 @@ pub(super) async fn run(arguments: &SubmitArgs, settings: &Settings, streams: &m
         None => lanes::spread(&name, list.count(), usize::from(arguments.lanes).min(lanes_max)),
     };
     let job = Job::new(lanes, rules, now_ms).with(&list);
-    let known = create(&link, &name, &job).await?;
+    let known = create(&connection, &name, &job).await?;
     let is_loading = known.job.state == JobState::Loading;
     if is_loading {
-        load(&link, &known, &tasks).await?;
+        load(&connection, &known, &tasks).await?;
     } else {
         writeln!(streams.err, "{name} was already submitted and is {}; nothing was added", known.job.state)?;
     }
@@ -100,20 +100,20 @@ impl SubmitArgs {
 }
 
 /// Rejects a job that depends on a nonexistent job, or that would use too much of the storage quota.
-pub(super) async fn check(link: &Link, rules: &Rules, list: &List) -> Result<(), Failure> {
+pub(super) async fn check(connection: &Connection, rules: &Rules, list: &List) -> Result<(), Failure> {
     for other in &rules.after {
-        lifecycle::job(link, other).await?;
+        lifecycle::job(connection, other).await?;
     }
-    let StatusResponse { db_size, db_size_quota, .. } = link.client.status().await?;
+    let StatusResponse { db_size, db_size_quota, .. } = connection.client.status().await?;
     // Older versions of etcd do not report their quota.
     let [stored, quota] = [db_size, db_size_quota].map(|bytes| u64::try_from(bytes).unwrap_or(0));
     list.check_room(0, stored, quota).map_err(Failure::Request)
 }
 
 /// Creates the job, or finds the one that an earlier attempt created.
-async fn create(link: &Link, name: &str, job: &Job) -> Result<Known, Failure> {
-    link.ask(&job::create(name, job)).await?;
-    let known = lifecycle::job(link, name).await?;
+async fn create(connection: &Connection, name: &str, job: &Job) -> Result<Known, Failure> {
+    connection.send_with_retry(&job::create(name, job)).await?;
+    let known = lifecycle::job(connection, name).await?;
     let has_lanes = (&known.job.lane, &known.job.more_lanes) == (&job.lane, &job.more_lanes);
     let other = match known.job.list == job.list {
         true if has_lanes && known.job.has_rules_of(job) => return Ok(known),
@@ -128,27 +128,27 @@ async fn create(link: &Link, name: &str, job: &Job) -> Result<Known, Failure> {
 }
 
 /// Writes the missing tasks and starts the job.
-pub(super) async fn load(link: &Link, known: &Known, tasks: &[Task]) -> Result<(), Failure> {
+pub(super) async fn load(connection: &Connection, known: &Known, tasks: &[Task]) -> Result<(), Failure> {
     for (place, range) in known.lanes() {
-        let mut at = loaded(link, &place, range.start).await?;
+        let mut at = loaded(connection, &place, range.start).await?;
         while let Some(rest) = tasks.get(at.next as usize..range.end as usize).filter(|rest| !rest.is_empty()) {
             let chunk = &rest[..job::chunk(rest)];
-            match link.send(&job::load(&place, &at, chunk, None)).await {
+            match connection.send(&job::load(&place, &at, chunk, None)).await {
                 Answer::Done(revision, result) if result.succeeded => {
                     at.next += u32::try_from(chunk.len()).expect("a chunk is small");
                     at.changed = revision;
                 }
                 Answer::Refused(reason) => return Err(Failure::Request(reason)),
                 // Another client is loading the same job, or the response was lost.
-                Answer::Done(..) | Answer::Unknown => at = loaded(link, &place, range.start).await?,
+                Answer::Done(..) | Answer::Unknown => at = loaded(connection, &place, range.start).await?,
             }
         }
     }
-    lifecycle::change_if(link, known.name.as_str(), JobState::Loading, |known| job::loaded(known, now_ms())).await
+    lifecycle::change_if(connection, known.name.as_str(), JobState::Loading, |known| job::loaded(known, now_ms())).await
 }
 
 /// Reads the loading progress of a lane.
-async fn loaded(link: &Link, place: &Place, from: u32) -> Result<Loaded, Failure> {
-    let found = link.get(place.load()).await?;
+async fn loaded(connection: &Connection, place: &Place, from: u32) -> Result<Loaded, Failure> {
+    let found = connection.get(place.load()).await?;
     Loaded::read(found.as_ref(), from).map_err(|damaged| Failure::Request(damaged.to_string()))
 }

@@ -10,7 +10,7 @@ use jobs::record::{Holder, Past, decode};
 use jobs::{Task, txn, verify};
 use mvcc::{KeyValue, RangeRequest};
 
-use super::connection::Link;
+use super::connection::Connection;
 use super::{lifecycle, now_ms};
 use crate::quote::printable;
 use crate::streams::Streams;
@@ -18,7 +18,7 @@ use crate::streams::Streams;
 /// A run without a session is suspect if it began longer ago than this.
 const SUSPECT_MS: u64 = 60_000;
 /// How long to wait for such a run to be reclaimed: several maintenance rounds.
-const TAKE_BACK: Duration = Duration::from_secs(5);
+const RECLAIM_WAIT: Duration = Duration::from_secs(5);
 
 /// Arguments of `job verify`.
 #[derive(Debug, Args)]
@@ -34,13 +34,13 @@ pub(crate) struct VerifyArgs {
 
 /// Runs `job verify`.
 pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let link = Link::new(settings);
+    let connection = Connection::new(settings);
     // The job may still be running, so everything is read at the revision of its definition.
     let first = RangeRequest { key: jobs::keys::job(&arguments.job), ..RangeRequest::default() };
-    let (revision, found) = link.range(first).await?;
+    let (revision, found) = connection.range(first).await?;
     let known = match found.kvs.first() {
         Some(kv) => jobs::Known::read(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?,
-        None => lifecycle::job(&link, &arguments.job).await?,
+        None => lifecycle::job(&connection, &arguments.job).await?,
     };
     if known.job.state == jobs::JobState::Loading {
         let name = &known.name;
@@ -48,22 +48,23 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
             "the job {name:?} is not loaded yet; if `sinew job submit` was interrupted, run it again"
         )));
     }
-    super::cluster_time::synchronize(&link).await?;
+    super::cluster_time::synchronize(&connection).await?;
     let mut check = verify::Check::new(known.clone());
     for (range, has_values) in check.ranges() {
         let request = RangeRequest { revision, keys_only: !has_values, ..range };
-        link.pages(request, |kv| {
-            check.see(&kv);
-            Ok(())
-        })
-        .await?;
+        connection
+            .pages(request, |kv| {
+                check.see(&kv);
+                Ok(())
+            })
+            .await?;
     }
     let mut verdict = check.finish();
     let mut notes = Vec::new();
     if arguments.update {
         let mut later = 0;
         for place in known.places() {
-            let (found, changed) = targets(&link, &place, revision).await?;
+            let (found, changed) = targets(&connection, &place, revision).await?;
             verdict.problems.extend(found);
             later += changed;
         }
@@ -71,7 +72,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
             notes.push(format!("{} targets were changed again after their task", grouped(later)));
         }
     }
-    let forgotten = forgotten(&link, &verdict.lost_runs).await?;
+    let forgotten = forgotten(&connection, &verdict.lost_runs).await?;
     if let Some(first) = forgotten.first() {
         let (count, key) = (forgotten.len(), first.escape_ascii());
         verdict.problems.push(format!("{count} runs have no worker and are not being reclaimed; the first is {key}"));
@@ -109,40 +110,45 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
 }
 
 /// Returns the keys of old runs that are not reclaimed. The expiry time of a session is not stored, so this waits.
-async fn forgotten(link: &Link, lost: &[KeyValue]) -> Result<Vec<Bytes>, Failure> {
+async fn forgotten(connection: &Connection, lost: &[KeyValue]) -> Result<Vec<Bytes>, Failure> {
     let is_old =
         |kv: &&KeyValue| decode::<Holder>(kv).is_ok_and(|run| now_ms().saturating_sub(run.since_ms) > SUSPECT_MS);
     let old: Vec<_> = lost.iter().filter(is_old).collect();
     if !old.is_empty() {
-        tokio::time::sleep(TAKE_BACK).await;
+        tokio::time::sleep(RECLAIM_WAIT).await;
     }
     let mut keys = Vec::new();
     for run in old {
-        let found = link.get(run.key.clone()).await?;
+        let found = connection.get(run.key.clone()).await?;
         keys.extend(found.filter(|now| now.mod_revision == run.mod_revision).map(|kv| kv.key));
     }
     Ok(keys)
 }
 
 /// Committed tasks whose target was not written with them, and how many targets were changed later.
-async fn targets(link: &Link, place: &jobs::Place, revision: base::Revision) -> Result<(Vec<String>, u64), Failure> {
+async fn targets(
+    connection: &Connection,
+    place: &jobs::Place,
+    revision: base::Revision,
+) -> Result<(Vec<String>, u64), Failure> {
     let mut committed = Vec::new();
     let request =
         RangeRequest { revision, keys_only: true, ..txn::first_of(place.group(Group::Committed), verify::PAGE) };
-    link.pages(request, |kv| {
-        if let Some(Entry::State(State::Committed, index)) = place.read(&kv.key) {
-            committed.push((index, kv.mod_revision));
-        }
-        Ok(())
-    })
-    .await?;
+    connection
+        .pages(request, |kv| {
+            if let Some(Entry::State(State::Committed, index)) = place.read(&kv.key) {
+                committed.push((index, kv.mod_revision));
+            }
+            Ok(())
+        })
+        .await?;
     let (mut problems, mut later) = (Vec::new(), 0);
     for (index, written) in committed {
-        let Some(task) = link.get(place.task(index)).await? else { continue };
+        let Some(task) = connection.get(place.task(index)).await? else { continue };
         let task = Task::decode(&task, &Past::default()).map_err(|damaged| Failure::Request(damaged.to_string()))?;
         let Some(target) = task.target else { continue };
         let read = RangeRequest { key: Bytes::from(target.clone()), revision, ..RangeRequest::default() };
-        let changed = link.range(read).await?.1.kvs.first().map(|kv| kv.mod_revision);
+        let changed = connection.range(read).await?.1.kvs.first().map(|kv| kv.mod_revision);
         match changed {
             Some(changed) if changed == written => {}
             Some(changed) if changed < written => {

@@ -16,18 +16,18 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::connection::{Link, is_denied};
+use super::connection::{Connection, is_denied};
 use super::signals::stop;
 use super::template::{SAFE_FORM, Template};
-use super::worker::{self, Assignment, Orders, Stop, Tally};
+use super::worker::{self, Assignment, RunOptions, Stop, Tally};
 use super::{lifecycle, now_ms, scheduled, stream};
 use crate::session::Session;
 use crate::streams::Streams;
 
 /// The poll interval of an idle worker. A watch wakes it earlier if there is new work.
-const PATIENCE_MS: u64 = 5_000;
+const POLL_INTERVAL_MS: u64 = 5_000;
 /// How long a stopping worker tries to release its tasks.
-const CLOSING_MAX: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum of `--parallel`.
 const PARALLEL_MAX: u64 = crews::ROOM_MAX as u64;
 
@@ -84,8 +84,8 @@ pub(crate) struct WorkArgs {
 
 /// An input of the event loop. A `usize` is the index of the worker pool that it concerns.
 enum Event {
-    Looked(usize, Answer),
-    Answered(usize, u64, Answer),
+    Polled(usize, Answer),
+    Written(usize, u64, Answer),
     Opened(usize, Result<Box<Session>, Failure>),
     SessionEnded(usize, String),
     /// A task is ready to start, with the value of its target.
@@ -104,7 +104,7 @@ struct Running {
 
 struct Work {
     crews: Crews,
-    link: Link,
+    connection: Connection,
     ttl: i64,
     events: mpsc::UnboundedSender<Event>,
     tasks: blocking::Sender<Assignment>,
@@ -120,28 +120,28 @@ struct Work {
     tally: Tally,
     ended: Option<String>,
     /// The error that stops the worker.
-    given_up: Option<String>,
-    complaints: Vec<String>,
+    fatal_error: Option<String>,
+    warnings: Vec<String>,
     /// Why requests have failed since the last response. Each reason is reported once.
     reported: BTreeSet<String>,
 }
 
 /// Runs `job work`.
 pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let link = Link::new(settings);
-    let orders = Orders {
+    let connection = Connection::new(settings);
+    let options = RunOptions {
         command: Template::new(arguments.command.clone()),
         updates: arguments.update,
         by_line: arguments.lines,
         result_bytes_max: usize::try_from(arguments.result_bytes).unwrap_or(usize::MAX),
     };
-    orders.check()?;
-    if let Some(name) = orders.command.placeholder_in_code() {
+    options.check()?;
+    if let Some(name) = options.command.placeholder_in_code() {
         writeln!(streams.err, "Warning: a task fails unless its {name} is a plain word; for other text, {SAFE_FORM}")?;
     }
     let name = &arguments.jobs;
-    if !scheduled::is_schedule(&link, name).await? {
-        return work_for(&find(&link, name).await?, arguments, &link, &orders, streams).await;
+    if !scheduled::is_schedule(&connection, name).await? {
+        return work_for(&find(&connection, name).await?, arguments, &connection, &options, streams).await;
     }
     // This also receives the signal that stops the work on a job.
     let mut stopped = std::pin::pin!(stop());
@@ -150,12 +150,12 @@ pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut
         let jobs = tokio::select! {
             biased;
             () = &mut stopped => return Ok(()),
-            jobs = scheduled::next(&link, name, streams) => jobs?,
+            jobs = scheduled::next(&connection, name, streams) => jobs?,
         };
         if jobs.is_empty() {
             return Ok(writeln!(streams.err, "{name}: the schedule was removed")?);
         }
-        work_for(&jobs, arguments, &link, &orders, streams).await?;
+        work_for(&jobs, arguments, &connection, &options, streams).await?;
     }
 }
 
@@ -163,28 +163,28 @@ pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut
 async fn work_for(
     jobs: &[Known],
     arguments: &WorkArgs,
-    link: &Link,
-    orders: &Orders,
+    connection: &Connection,
+    options: &RunOptions,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let mut tally = Tally::default();
     let by_service = match arguments.direct {
         true => None,
-        false => stream::run(link, jobs, orders, arguments.parallel, &mut tally, streams).await,
+        false => stream::run(connection, jobs, options, arguments.parallel, &mut tally, streams).await,
     };
     let result = match by_service {
         Some(result) => result,
-        None => by_transactions(arguments, link.clone(), jobs, orders, &mut tally, streams).await,
+        None => by_transactions(arguments, connection.clone(), jobs, options, &mut tally, streams).await,
     };
     writeln!(streams.err, "{tally}")?;
     result
 }
 
 /// Reads the jobs in a comma-separated list, without duplicates.
-async fn find(link: &Link, names: &str) -> Result<Vec<Known>, Failure> {
+async fn find(connection: &Connection, names: &str) -> Result<Vec<Known>, Failure> {
     let mut jobs: Vec<Known> = Vec::new();
     for name in names.split(',') {
-        let known = lifecycle::job(link, name).await?;
+        let known = lifecycle::job(connection, name).await?;
         if jobs.iter().all(|other| other.name != known.name) {
             jobs.push(known);
         }
@@ -201,26 +201,27 @@ async fn find(link: &Link, names: &str) -> Result<Vec<Known>, Failure> {
 /// Claims tasks and commits results with ordinary transactions.
 async fn by_transactions(
     arguments: &WorkArgs,
-    link: Link,
+    connection: Connection,
     jobs: &[Known],
-    orders: &Orders,
+    options: &RunOptions,
     tally: &mut Tally,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let (events, happened) = mpsc::unbounded_channel();
+    let (events, queue) = mpsc::unbounded_channel();
     let finished = events.clone();
-    let tasks = worker::start(orders, arguments.parallel, move |index, token, end| {
+    let tasks = worker::start(options, arguments.parallel, move |index, token, end| {
         // The receiver is dropped only when the process is about to exit.
         let _ = finished.send(Event::Finished(index, token, end));
     })?;
-    let mut crews = Crews::new(jobs, seed(), PATIENCE_MS);
+    let mut crews = Crews::new(jobs, seed(), POLL_INTERVAL_MS);
     crews.ready(usize::try_from(arguments.parallel).unwrap_or(1));
     let hint = Arc::new(Notify::new());
-    let keeper = |known: &Known| tokio::spawn(keep_job(link.clone(), known.name.clone(), Arc::clone(&hint)));
-    let keepers: Vec<_> = jobs.iter().map(keeper).collect();
+    let maintain =
+        |known: &Known| tokio::spawn(maintain_job(connection.clone(), known.name.clone(), Arc::clone(&hint)));
+    let maintainers: Vec<_> = jobs.iter().map(maintain).collect();
     let mut work = Work {
         crews,
-        link,
+        connection,
         ttl: arguments.ttl,
         events,
         tasks,
@@ -231,15 +232,15 @@ async fn by_transactions(
         hint,
         tally: Tally::default(),
         ended: None,
-        given_up: None,
-        complaints: Vec::new(),
+        fatal_error: None,
+        warnings: Vec::new(),
         reported: BTreeSet::new(),
     };
-    let result = work.go_on(happened, streams).await;
-    keepers.iter().chain(work.watches.values()).for_each(JoinHandle::abort);
+    let result = work.run(queue, streams).await;
+    maintainers.iter().chain(work.watches.values()).for_each(JoinHandle::abort);
     work.end_sessions().await;
     *tally = work.tally;
-    work.given_up.map_or(result, |reason| Err(Failure::Request(reason)))
+    work.fatal_error.map_or(result, |reason| Err(Failure::Request(reason)))
 }
 
 /// A seed that differs between workers.
@@ -248,15 +249,15 @@ fn seed() -> u64 {
 }
 
 /// Runs the maintenance rounds of a job.
-async fn keep_job(link: Link, name: String, hint: Arc<Notify>) {
+async fn maintain_job(connection: Connection, name: String, hint: Arc<Notify>) {
     let mut prng = Prng::new(seed());
     loop {
         // Other workers do the same. Random delays spread the rounds, so that changes are noticed sooner.
         let pause = Duration::from_millis(1000 + prng.below(2000));
         let _ = timeout(pause, hint.notified()).await;
         // A failed round is retried later, by this worker or by another.
-        while let Ok(known) = lifecycle::job(&link, &name).await
-            && let Ok(true) = lifecycle::round(&link, &known, &mut prng).await
+        while let Ok(known) = lifecycle::job(&connection, &name).await
+            && let Ok(true) = lifecycle::round(&connection, &known, &mut prng).await
         {
             sleep(Duration::from_millis(50)).await;
         }
@@ -265,94 +266,94 @@ async fn keep_job(link: Link, name: String, hint: Arc<Notify>) {
 
 impl Work {
     /// Works until the jobs end or a stop signal arrives.
-    async fn go_on(
+    async fn run(
         &mut self,
-        mut happened: mpsc::UnboundedReceiver<Event>,
+        mut queue: mpsc::UnboundedReceiver<Event>,
         streams: &mut Streams<'_>,
     ) -> Result<(), Failure> {
         let mut stopped = std::pin::pin!(stop());
-        let mut give_up: Option<Instant> = None;
+        let mut deadline: Option<Instant> = None;
         loop {
             let effects = self.crews.poll(now_ms());
-            effects.into_iter().for_each(|(crew, effect)| self.carry_out(crew, effect));
-            for complaint in self.complaints.drain(..) {
-                writeln!(streams.err, "{complaint}")?;
+            effects.into_iter().for_each(|(pool, effect)| self.execute(pool, effect));
+            for warning in self.warnings.drain(..) {
+                writeln!(streams.err, "{warning}")?;
             }
             if let Some(reason) = self.ended.take() {
                 let names: BTreeSet<_> = self.crews.places().map(Place::job).collect();
                 writeln!(streams.err, "{}: {reason}", names.into_iter().collect::<Vec<_>>().join(", "))?;
                 return Ok(());
             }
-            if self.given_up.is_some() && give_up.is_none() {
-                give_up = Some(Instant::now() + CLOSING_MAX);
+            if self.fatal_error.is_some() && deadline.is_none() {
+                deadline = Some(Instant::now() + SHUTDOWN_TIMEOUT);
                 self.crews.close();
                 continue;
             }
-            if give_up.is_some_and(|give_up| self.crews.is_done() || Instant::now() >= give_up) {
+            if deadline.is_some_and(|deadline| self.crews.is_done() || Instant::now() >= deadline) {
                 return Ok(());
             }
             self.watch_when_idle();
-            self.stop_late_ones();
+            self.stop_timed_out();
             let wake = self.crews.wake_ms().saturating_sub(now_ms()).clamp(1, 60_000);
             let wake = Instant::now() + Duration::from_millis(wake);
             tokio::select! {
-                event = happened.recv() => {
+                event = queue.recv() => {
                     let mut next = event;
                     // Drain the queue, so that tasks that finished together are reported together.
                     while let Some(event) = next {
                         self.take(event);
-                        next = happened.try_recv().ok();
+                        next = queue.try_recv().ok();
                     }
                 }
-                () = &mut stopped, if give_up.is_none() => {
-                    give_up = Some(Instant::now() + CLOSING_MAX);
+                () = &mut stopped, if deadline.is_none() => {
+                    deadline = Some(Instant::now() + SHUTDOWN_TIMEOUT);
                     self.crews.close();
                 }
-                () = sleep_until(give_up.map_or(wake, |give_up| give_up.min(wake))) => {}
+                () = sleep_until(deadline.map_or(wake, |deadline| deadline.min(wake))) => {}
             }
         }
     }
 
-    fn report_outage(&mut self, answer: &Answer) {
-        if !matches!(answer, Answer::Unknown) {
+    fn report_outage(&mut self, response: &Answer) {
+        if !matches!(response, Answer::Unknown) {
             return self.reported.clear();
         }
-        let reason = self.link.trouble();
+        let reason = self.connection.last_error();
         if self.reported.insert(reason.clone()) {
-            self.complaints.push(format!("{reason}; trying again"));
+            self.warnings.push(format!("{reason}; trying again"));
         }
     }
 
     fn take(&mut self, event: Event) {
-        if let Event::Looked(_, answer) | Event::Answered(_, _, answer) = &event {
-            self.report_outage(answer);
+        if let Event::Polled(_, response) | Event::Written(_, _, response) = &event {
+            self.report_outage(response);
         }
         match event {
-            Event::Looked(crew, answer) => self.crews.at(crew).looked(answer, now_ms()),
-            Event::Answered(crew, number, answer) => self.crews.at(crew).answered(number, answer, now_ms()),
-            Event::Woken(crew) => self.crews.at(crew).woken(),
-            Event::Opened(crew, Ok(session)) => {
+            Event::Polled(pool, response) => self.crews.at(pool).looked(response, now_ms()),
+            Event::Written(pool, number, response) => self.crews.at(pool).answered(number, response, now_ms()),
+            Event::Woken(pool) => self.crews.at(pool).woken(),
+            Event::Opened(pool, Ok(session)) => {
                 let id = format!("{:x}", session.lease);
-                self.sessions.insert(crew, id.clone());
-                self.crews.at(crew).session_opened(&id);
+                self.sessions.insert(pool, id.clone());
+                self.crews.at(pool).session_opened(&id);
                 let events = self.events.clone();
                 tokio::spawn(async move {
                     session.ended().await;
-                    let _ = events.send(Event::SessionEnded(crew, id));
+                    let _ = events.send(Event::SessionEnded(pool, id));
                 });
             }
             Event::Opened(_, Err(Failure::Request(reason))) if is_denied(&reason) => {
-                self.given_up = Some(format!("{reason}: a worker needs write permission on {}", keys::ROOT));
+                self.fatal_error = Some(format!("{reason}: a worker needs write permission on {}", keys::ROOT));
             }
-            Event::Opened(crew, Err(failure)) => {
+            Event::Opened(pool, Err(failure)) => {
                 if let Failure::Request(reason) | Failure::Usage(reason) = failure {
-                    self.complaints.push(format!("cannot open a session: {reason}"));
+                    self.warnings.push(format!("cannot open a session: {reason}"));
                 }
-                self.crews.at(crew).session_lost(now_ms());
+                self.crews.at(pool).session_lost(now_ms());
             }
-            Event::SessionEnded(crew, id) if self.sessions.get(&crew) == Some(&id) => {
-                self.sessions.remove(&crew);
-                self.crews.at(crew).session_lost(now_ms());
+            Event::SessionEnded(pool, id) if self.sessions.get(&pool) == Some(&id) => {
+                self.sessions.remove(&pool);
+                self.crews.at(pool).session_lost(now_ms());
             }
             Event::SessionEnded(..) => {}
             Event::Ready(run, target) => self.begin(run, target),
@@ -377,7 +378,7 @@ impl Work {
                 if let (Failure::Request(reason), Some(target)) = (failure, &run.task.target)
                     && is_denied(&reason)
                 {
-                    self.given_up = Some(format!("{reason}: a worker needs read permission on its target {target}"));
+                    self.fatal_error = Some(format!("{reason}: a worker needs read permission on its target {target}"));
                 }
                 return self.take(Event::Finished(key.0, key.1, End::unread(&run.task)));
             }
@@ -387,31 +388,33 @@ impl Work {
         self.tasks.send(assignment).expect("the worker threads outlive the sender");
     }
 
-    fn carry_out(&mut self, crew: usize, effect: Effect) {
-        let link = self.link.clone();
+    fn execute(&mut self, pool: usize, effect: Effect) {
+        let connection = self.connection.clone();
         match effect {
-            Effect::Look(txn) => self.spawn(async move { Event::Looked(crew, link.send(&txn).await) }),
+            Effect::Look(txn) => self.spawn(async move { Event::Polled(pool, connection.send(&txn).await) }),
             Effect::Write(number, txn) => {
-                self.spawn(async move { Event::Answered(crew, number, link.send(&txn).await) });
+                self.spawn(async move { Event::Written(pool, number, connection.send(&txn).await) });
             }
             Effect::OpenSession => {
-                let (place, ttl) = (self.crews.at(crew).place().clone(), self.ttl);
-                self.spawn(async move { Event::Opened(crew, open_session(&link, &place, ttl).await.map(Box::new)) });
+                let (place, ttl) = (self.crews.at(pool).place().clone(), self.ttl);
+                self.spawn(
+                    async move { Event::Opened(pool, open_session(&connection, &place, ttl).await.map(Box::new)) },
+                );
             }
             Effect::CloseSession(id) => {
-                self.sessions.remove(&crew);
-                tokio::spawn(async move { revoke(&link, &id).await });
+                self.sessions.remove(&pool);
+                tokio::spawn(async move { revoke(&connection, &id).await });
             }
             Effect::Start(run) => {
-                let timeout = Duration::from_millis(self.crews.job(crew).job.rules.timeout_ms);
-                let place = self.crews.at(crew).place().clone();
+                let timeout = Duration::from_millis(self.crews.job(pool).job.rules.timeout_ms);
+                let place = self.crews.at(pool).place().clone();
                 let running = Running { place, stop: Arc::default(), since: Instant::now(), timeout };
                 self.running.insert((run.index, run.token), running);
                 if run.task.target.is_none() {
                     return self.begin(run, Ok(None));
                 }
                 self.spawn(async move {
-                    let target = target(&link, &run).await;
+                    let target = target(&connection, &run).await;
                     Event::Ready(run, target)
                 });
             }
@@ -432,14 +435,14 @@ impl Work {
                     self.tally.failed += 1;
                 }
             },
-            Effect::Complain(text) => self.complaints.push(text),
-            Effect::GiveUp(reason) => self.given_up = Some(reason),
+            Effect::Complain(text) => self.warnings.push(text),
+            Effect::GiveUp(reason) => self.fatal_error = Some(reason),
             Effect::Ended(reason) => self.ended = Some(reason),
         }
     }
 
     /// Stops tasks that exceed their timeout. While tasks are running, the event loop wakes up every second.
-    fn stop_late_ones(&mut self) {
+    fn stop_timed_out(&mut self) {
         for running in self.running.values().filter(|running| running.since.elapsed() > running.timeout) {
             running.stop.now(End::late(running.timeout));
         }
@@ -455,37 +458,38 @@ impl Work {
 
     /// Watches for changes only while idle. Otherwise busy workers would receive each other's writes.
     fn watch_when_idle(&mut self) {
-        for crew in 0..self.crews.count() {
-            if !self.crews.is_hungry(crew) {
-                if let Some(watch) = self.watches.remove(&crew) {
+        for pool in 0..self.crews.count() {
+            if !self.crews.is_hungry(pool) {
+                if let Some(watch) = self.watches.remove(&pool) {
                     watch.abort();
                 }
-            } else if !self.watches.contains_key(&crew) {
+            } else if !self.watches.contains_key(&pool) {
                 // The last task may have just finished.
                 self.hint.notify_one();
-                let (link, events, all) = (self.link.clone(), self.events.clone(), self.crews.at(crew).place().all());
-                self.watches.insert(crew, tokio::spawn(listen(link, crew, all, events)));
+                let (connection, events, all) =
+                    (self.connection.clone(), self.events.clone(), self.crews.at(pool).place().all());
+                self.watches.insert(pool, tokio::spawn(listen(connection, pool, all, events)));
             }
         }
     }
 
     async fn end_sessions(&mut self) {
         for id in std::mem::take(&mut self.sessions).into_values() {
-            revoke(&self.link, &id).await;
+            revoke(&self.connection, &id).await;
         }
     }
 }
 
 /// Wakes a worker pool whenever a key with the prefix `all` changes.
-async fn listen(link: Link, crew: usize, all: bytes::Bytes, events: mpsc::UnboundedSender<Event>) {
+async fn listen(connection: Connection, pool: usize, all: bytes::Bytes, events: mpsc::UnboundedSender<Event>) {
     loop {
         // The periodic reads of the pool report an outage, and replace the connection and its token.
-        if let Ok(mut changes) = link.watch(all.clone()).await {
+        if let Ok(mut changes) = connection.watch(all.clone()).await {
             // The creation response also wakes the pool, which then reads the changes that preceded the watch.
             while let Ok(Some(change)) = changes.message().await
                 && !change.canceled
             {
-                let _ = events.send(Event::Woken(crew));
+                let _ = events.send(Event::Woken(pool));
             }
         }
         sleep(Duration::from_secs(1)).await;
@@ -493,23 +497,23 @@ async fn listen(link: Link, crew: usize, all: bytes::Bytes, events: mpsc::Unboun
 }
 
 /// Reads the value and revision of a task's target.
-async fn target(link: &Link, run: &Run) -> Result<Option<(bytes::Bytes, Revision)>, Failure> {
+async fn target(connection: &Connection, run: &Run) -> Result<Option<(bytes::Bytes, Revision)>, Failure> {
     let Some(name) = &run.task.target else { return Ok(None) };
-    let found = link.get(bytes::Bytes::from(name.clone())).await?;
+    let found = connection.get(bytes::Bytes::from(name.clone())).await?;
     Ok(Some(found.map_or_else(Default::default, |kv| (kv.value, kv.mod_revision))))
 }
 
-async fn open_session(link: &Link, place: &Place, ttl: i64) -> Result<Session, Failure> {
-    let (lease, ttl) = link.grant(ttl).await?;
-    let session = Session::of(&link.client, lease, ttl);
+async fn open_session(connection: &Connection, place: &Place, ttl: i64) -> Result<Session, Failure> {
+    let (lease, ttl) = connection.grant(ttl).await?;
+    let session = Session::of(&connection.client, lease, ttl);
     let key = place.session(&format!("{:x}", session.lease));
     let name = bytes::Bytes::from(std::process::id().to_string());
-    link.ask(&txn::always(vec![txn::put_leased(key, name, LeaseId(session.lease))])).await?;
+    connection.send_with_retry(&txn::always(vec![txn::put_leased(key, name, LeaseId(session.lease))])).await?;
     Ok(session)
 }
 
-async fn revoke(link: &Link, id: &str) {
+async fn revoke(connection: &Connection, id: &str) {
     if let Ok(lease) = i64::from_str_radix(id, 16) {
-        link.revoke(lease).await;
+        connection.revoke(lease).await;
     }
 }

@@ -30,7 +30,7 @@ use super::template::Template;
 use crate::txn::changes_of;
 
 /// The exit code with which a command reports a permanent failure.
-const IN_VAIN: i32 = 65;
+const PERMANENT_FAILURE: i32 = 65;
 /// How much of the end of standard error is searched for the reason of a failure.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
 /// How long to wait for unexpected startup output from a `--lines` command before sending its first task.
@@ -41,7 +41,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How tasks are run.
 #[derive(Debug, Clone)]
-pub(super) struct Orders {
+pub(super) struct RunOptions {
     /// The program and its arguments.
     pub(super) command: Template,
     /// The result is the new value of the target.
@@ -51,7 +51,7 @@ pub(super) struct Orders {
     pub(super) result_bytes_max: usize,
 }
 
-impl Orders {
+impl RunOptions {
     /// Checks that the command can run, because otherwise every task would fail.
     pub(super) fn check(&self) -> Result<(), Failure> {
         if let Some(name) = self.command.placeholder().filter(|_| self.by_line) {
@@ -74,7 +74,9 @@ impl Orders {
         };
         match is_there {
             true => Ok(()),
-            false => Err(Failure::Usage(format!("cannot run {}: no such program; no task was claimed", shown(self)))),
+            false => {
+                Err(Failure::Usage(format!("cannot run {}: no such program; no task was claimed", program_name(self))))
+            }
         }
     }
 }
@@ -151,16 +153,16 @@ impl Stop {
 
 /// Starts `count` worker threads, which call `report` after each run. They exit when the sender is dropped.
 pub(super) fn start(
-    orders: &Orders,
+    options: &RunOptions,
     count: u64,
     report: impl Fn(u32, base::Revision, End) + Clone + Send + 'static,
 ) -> Result<mpsc::Sender<Assignment>, Failure> {
     let (sender, tasks) = mpsc::channel();
     let tasks = Arc::new(Mutex::new(tasks));
     for number in 0..count {
-        let (orders, tasks, report) = (orders.clone(), Arc::clone(&tasks), report.clone());
+        let (options, tasks, report) = (options.clone(), Arc::clone(&tasks), report.clone());
         let runtime = Handle::current();
-        let run = move || work(&orders, &tasks, &runtime, report);
+        let run = move || work(&options, &tasks, &runtime, report);
         let started = std::thread::Builder::new().name(format!("worker-{number}")).spawn(run);
         started.map_err(|error| Failure::Request(format!("cannot start a worker: {error}")))?;
     }
@@ -169,24 +171,24 @@ pub(super) fn start(
 
 /// Runs tasks until the channel is closed, and calls `report` after each.
 fn work(
-    orders: &Orders,
+    options: &RunOptions,
     tasks: &Mutex<mpsc::Receiver<Assignment>>,
     runtime: &Handle,
     report: impl Fn(u32, base::Revision, End),
 ) {
-    let mut partner = None;
+    let mut coprocess = None;
     loop {
         let next = tasks.lock().recv();
         let Ok(task) = next else { break };
-        let end = match orders.by_line {
-            _ if orders.updates && matches!(task.target, Some((_, base::Revision(0)))) => {
+        let end = match options.by_line {
+            _ if options.updates && matches!(task.target, Some((_, base::Revision(0)))) => {
                 Ok(End::Failed("its target does not exist, so it cannot be updated".to_owned(), true))
             }
-            _ if orders.updates && task.target.is_none() => {
+            _ if options.updates && task.target.is_none() => {
                 Ok(End::Failed("it has no target, so there is nothing to update".to_owned(), true))
             }
-            true => runtime.block_on(converse(orders, &task, &mut partner)),
-            false => runtime.block_on(execute(orders, &task)),
+            true => runtime.block_on(execute_line(options, &task, &mut coprocess)),
+            false => runtime.block_on(execute(options, &task)),
         };
         let end = task.stop.reason().unwrap_or_else(|| end.unwrap_or_else(|reason| End::Failed(reason, false)));
         report(task.run.index, task.run.token, end);
@@ -199,22 +201,22 @@ fn input(task: &Assignment) -> Bytes {
 }
 
 /// Runs the command once.
-async fn execute(orders: &Orders, task: &Assignment) -> Result<End, String> {
-    let mut command = match prepared(orders, task) {
+async fn execute(options: &RunOptions, task: &Assignment) -> Result<End, String> {
+    let mut command = match prepared(options, task) {
         Ok(command) => command,
         Err(reason) => return Ok(End::Failed(reason, true)),
     };
     let changes = tempfile_for_changes(task)?;
     command.env("SINEW_CHANGES", &changes.0).stderr(Stdio::piped());
-    let (mut process, pipes) = spawn(orders, command)?;
+    let (mut process, pipes) = spawn(options, command)?;
     let captured =
-        task.stop.guard(process.id, capture(&mut process, pipes, &input(task), orders.result_bytes_max)).await;
+        task.stop.guard(process.id, capture(&mut process, pipes, &input(task), options.result_bytes_max)).await;
     if !matches!(captured, Some(Ok(Captured::Exited { .. }))) {
         process.kill();
     }
     match captured.transpose().map_err(|error| format!("cannot read the output of the command: {error}"))? {
         None => Ok(End::Released),
-        Some(Captured::TooLarge) => Ok(too_large(orders)),
+        Some(Captured::TooLarge) => Ok(too_large(options)),
         Some(Captured::Exited { status, output, .. }) if status.success() => {
             let file = std::fs::File::open(&changes.0).map_err(Failure::from);
             let changes = file.and_then(changes_of).map_err(|failure| match failure {
@@ -222,10 +224,10 @@ async fn execute(orders: &Orders, task: &Assignment) -> Result<End, String> {
                 Failure::Silent | Failure::Exit(_) => "cannot be read".to_owned(),
             });
             let changes = changes.and_then(convert::changes).map_err(|error| format!("$SINEW_CHANGES: {error}"))?;
-            Ok(done(orders, task, output, changes))
+            Ok(done(options, task, output, changes))
         }
         Some(Captured::Exited { status, errors, .. }) => {
-            Ok(End::Failed(explained(status, &errors), status.code() == Some(IN_VAIN)))
+            Ok(End::Failed(describe_exit(status, &errors), status.code() == Some(PERMANENT_FAILURE)))
         }
     }
 }
@@ -275,14 +277,14 @@ async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: us
     Ok(if output.len() > bytes_max { Captured::TooLarge } else { Captured::Exited { status, output, errors } })
 }
 
-fn too_large(orders: &Orders) -> End {
-    let most = orders.result_bytes_max;
+fn too_large(options: &RunOptions) -> End {
+    let most = options.result_bytes_max;
     End::Failed(format!("the result has more than {most} bytes; store it elsewhere and return a reference"), true)
 }
 
 /// Builds the outcome of a successful run: its result and its changes.
-fn done(orders: &Orders, task: &Assignment, mut output: Vec<u8>, mut changes: jobs::Changes) -> End {
-    if let (true, Some(name), Some((value, revision))) = (orders.updates, &task.run.task.target, &task.target) {
+fn done(options: &RunOptions, task: &Assignment, mut output: Vec<u8>, mut changes: jobs::Changes) -> End {
+    if let (true, Some(name), Some((value, revision))) = (options.updates, &task.run.task.target, &task.target) {
         // Tools such as `echo` and `jq` add a newline that the value did not have.
         if output.ends_with(b"\n") && !value.ends_with(b"\n") {
             output.pop();
@@ -325,21 +327,21 @@ fn forward_errors(bytes: &[u8], kept: &mut Vec<u8>) {
 }
 
 /// The exit code or signal, and the last line of the command's standard error.
-fn explained(status: ExitStatus, said: &[u8]) -> String {
+fn describe_exit(status: ExitStatus, stderr: &[u8]) -> String {
     let end = match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
         (None, Some(signal)) => format!("ended by signal {signal}"),
         (None, None) => status.to_string(),
     };
-    let text = String::from_utf8_lossy(said);
+    let text = String::from_utf8_lossy(stderr);
     match text.lines().rev().find(|line| !line.trim().is_empty()) {
         Some(line) => format!("{end}: {}", line.trim()),
         None => end,
     }
 }
 
-fn shown(orders: &Orders) -> String {
-    orders.command.words()[0].to_string_lossy().into_owned()
+fn program_name(options: &RunOptions) -> String {
+    options.command.words()[0].to_string_lossy().into_owned()
 }
 
 fn command_of(words: &[OsString]) -> Command {
@@ -348,15 +350,15 @@ fn command_of(words: &[OsString]) -> Command {
     command
 }
 
-fn spawn(orders: &Orders, command: Command) -> Result<(Process, Pipes), String> {
-    Process::spawn(command).map_err(|error| format!("cannot run {}: {error}", shown(orders)))
+fn spawn(options: &RunOptions, command: Command) -> Result<(Process, Pipes), String> {
+    Process::spawn(command).map_err(|error| format!("cannot run {}: {error}", program_name(options)))
 }
 
 /// The command for a task, or why the task cannot run.
-fn prepared(orders: &Orders, Assignment { run, place, .. }: &Assignment) -> Result<Command, String> {
+fn prepared(options: &RunOptions, Assignment { run, place, .. }: &Assignment) -> Result<Command, String> {
     let id = format!("{}/{:08x}", place.job(), run.index);
     let fence = [&run.key(place)[..], format!("={}", run.token.0).as_bytes()].concat();
-    let mut command = command_of(&orders.command.expand(&id, &run.task)?);
+    let mut command = command_of(&options.command.expand(&id, &run.task)?);
     command
         .env("SINEW_TASK", id)
         .env("SINEW_TOKEN", run.token.0.to_string())
@@ -371,13 +373,13 @@ fn prepared(orders: &Orders, Assignment { run, place, .. }: &Assignment) -> Resu
 }
 
 /// A long-running command that receives one task per line.
-struct Partner {
+struct Coprocess {
     process: Process,
     input: pipe::Sender,
     output: BufReader<pipe::Receiver>,
 }
 
-/// How a [`Partner`] responded to a line.
+/// How a [`Coprocess`] responded to a line.
 enum Response {
     Line(Vec<u8>),
     /// It wrote output that belongs to no task.
@@ -386,7 +388,7 @@ enum Response {
     Exited(ExitStatus),
 }
 
-impl Partner {
+impl Coprocess {
     /// Whether there is pending output that belongs to no task. The next task would mistake it for its result.
     fn has_stray_output(&self) -> bool {
         !self.output.buffer().is_empty() || ioctl_fionread(self.output.get_ref()).is_ok_and(|bytes| bytes > 0)
@@ -428,30 +430,34 @@ impl Partner {
 }
 
 /// Sends a task to the coprocess, starting it if necessary, and reads the result.
-async fn converse(orders: &Orders, task: &Assignment, partner: &mut Option<Partner>) -> Result<End, String> {
+async fn execute_line(
+    options: &RunOptions,
+    task: &Assignment,
+    coprocess: &mut Option<Coprocess>,
+) -> Result<End, String> {
     let mut line = input(task).to_vec();
     if line.contains(&b'\n') {
         return Ok(End::Failed("the task has several lines, but --lines requires exactly one".to_owned(), true));
     }
     line.push(b'\n');
-    let mut with = match partner.take() {
-        Some(partner) => partner,
+    let mut current = match coprocess.take() {
+        Some(coprocess) => coprocess,
         None => {
-            let (process, Pipes { input, output, .. }) = spawn(orders, command_of(orders.command.words()))?;
+            let (process, Pipes { input, output, .. }) = spawn(options, command_of(options.command.words()))?;
             std::thread::sleep(BANNER_WAIT);
-            Partner { process, input, output: BufReader::new(output) }
+            Coprocess { process, input, output: BufReader::new(output) }
         }
     };
-    let response = task.stop.guard(with.process.id, with.exchange(&line, orders.result_bytes_max)).await;
+    let response = task.stop.guard(current.process.id, current.exchange(&line, options.result_bytes_max)).await;
     match response {
-        Some(Ok(Response::Line(_))) => *partner = Some(with),
+        Some(Ok(Response::Line(_))) => *coprocess = Some(current),
         // The next task gets a new process.
-        _ => with.process.kill(),
+        _ => current.process.kill(),
     }
     match response.transpose().map_err(|error| format!("cannot read the output of the command: {error}"))? {
         None => Ok(End::Released),
-        Some(Response::Line(line)) => Ok(done(orders, task, line, jobs::Changes::default())),
-        Some(Response::TooLarge) => Ok(too_large(orders)),
+        Some(Response::Line(line)) => Ok(done(options, task, line, jobs::Changes::default())),
+        Some(Response::TooLarge) => Ok(too_large(options)),
         Some(Response::Stray) => {
             Err("the command wrote more than one line for a task: send all other output to standard error".to_owned())
         }

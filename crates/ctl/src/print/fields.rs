@@ -6,16 +6,16 @@ use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{DeleteRangeResponse, Member, PutResponse, RangeResponse, ResponseHeader, TxnResponse};
 use api::mvccpb::KeyValue;
 
-use super::{Answer, HashKv, Status, duration, event_type};
+use super::{HashKv, Output, Status, duration, event_type};
 use crate::quote::quoted;
 
-/// Renders `answer`.
-pub(super) fn render(answer: &Answer) -> Vec<u8> {
+/// Renders `output`.
+pub(super) fn render(output: &Output) -> Vec<u8> {
     let mut page = Page::default();
-    match answer {
-        Answer::Put(response) => page.put(response),
-        Answer::Get(response) => page.get(response),
-        Answer::History(history) => {
+    match output {
+        Output::Put(response) => page.put(response),
+        Output::Get(response) => page.get(response),
+        Output::History(history) => {
             page.header(history.header.as_ref());
             for version in &history.versions {
                 page.pair("", &version.kv);
@@ -23,20 +23,20 @@ pub(super) fn render(answer: &Answer) -> Vec<u8> {
             }
             page.field("Count", history.versions.len());
         }
-        Answer::Delete(response) => page.delete(response),
-        Answer::Txn(response) => page.txn(response),
-        Answer::LeaseGrant(response) => {
+        Output::Delete(response) => page.delete(response),
+        Output::Txn(response) => page.txn(response),
+        Output::LeaseGrant(response) => {
             page.header(response.header.as_ref());
             page.field("ID", response.id);
             page.field("TTL", response.ttl);
         }
-        Answer::LeaseRevoke(_, response) => page.header(response.header.as_ref()),
-        Answer::LeaseKeepAlive(response) => {
+        Output::LeaseRevoke(_, response) => page.header(response.header.as_ref()),
+        Output::LeaseKeepAlive(response) => {
             page.header(response.header.as_ref());
             page.field("ID", response.id);
             page.field("TTL", response.ttl);
         }
-        Answer::LeaseTimeToLive(response, _) => {
+        Output::LeaseTimeToLive(response, _) => {
             page.header(response.header.as_ref());
             page.field("ID", response.id);
             page.field("TTL", response.ttl);
@@ -45,13 +45,13 @@ pub(super) fn render(answer: &Answer) -> Vec<u8> {
                 page.field("Key", quoted(key));
             }
         }
-        Answer::Leases(response) => {
+        Output::Leases(response) => {
             page.header(response.header.as_ref());
             for lease in &response.leases {
                 page.field("ID", lease.id);
             }
         }
-        Answer::Watch(response) => {
+        Output::Watch(response) => {
             page.header(response.header.as_ref());
             for event in &response.events {
                 page.field("Type", event_type(event));
@@ -61,12 +61,12 @@ pub(super) fn render(answer: &Answer) -> Vec<u8> {
                 page.pair("", &event.kv.clone().unwrap_or_default());
             }
         }
-        Answer::Members(response) => page.members(response.header.as_ref(), &response.members),
-        Answer::MemberAdd(response) => page.members(response.header.as_ref(), &response.members),
-        Answer::MemberPromote(_, response) => page.members(response.header.as_ref(), &response.members),
-        Answer::MemberRemove(_, response) => page.members(response.header.as_ref(), &response.members),
-        Answer::MemberUpdate(_, response) => page.members(response.header.as_ref(), &response.members),
-        Answer::Health(list) => {
+        Output::Members(response) => page.members(response.header.as_ref(), &response.members),
+        Output::MemberAdd(response) => page.members(response.header.as_ref(), &response.members),
+        Output::MemberPromote(_, response) => page.members(response.header.as_ref(), &response.members),
+        Output::MemberRemove(_, response) => page.members(response.header.as_ref(), &response.members),
+        Output::MemberUpdate(_, response) => page.members(response.header.as_ref(), &response.members),
+        Output::Health(list) => {
             for health in list {
                 page.field("Endpoint", quoted(health.endpoint.as_bytes()));
                 page.field("Health", health.error.is_none());
@@ -75,7 +75,7 @@ pub(super) fn render(answer: &Answer) -> Vec<u8> {
                 page.0.push('\n');
             }
         }
-        Answer::HashKv(list) => {
+        Output::HashKv(list) => {
             for HashKv { endpoint, response } in list {
                 page.header(response.header.as_ref());
                 page.field("Endpoint", quoted(endpoint.as_bytes()));
@@ -83,7 +83,7 @@ pub(super) fn render(answer: &Answer) -> Vec<u8> {
                 page.0.push('\n');
             }
         }
-        Answer::Alarms(response) => {
+        Output::Alarms(response) => {
             page.header(response.header.as_ref());
             for alarm in &response.alarms {
                 page.field("MemberID", alarm.member_id);
@@ -91,7 +91,7 @@ pub(super) fn render(answer: &Answer) -> Vec<u8> {
                 page.0.push('\n');
             }
         }
-        Answer::SnapshotStatus(summary) => {
+        Output::SnapshotStatus(summary) => {
             page.field("Hash", summary.hash);
             page.field("Revision", summary.revision);
             page.field("Keys", summary.keys);
@@ -101,7 +101,7 @@ pub(super) fn render(answer: &Answer) -> Vec<u8> {
                 map.rules().for_each(|rule| page.field("Rule", super::json::string(&rule.to_string())));
             }
         }
-        Answer::Status(list) => list.iter().for_each(|status| page.status(status)),
+        Output::Status(list) => list.iter().for_each(|status| page.status(status)),
     }
     page.0.into_bytes()
 }

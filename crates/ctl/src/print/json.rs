@@ -12,41 +12,41 @@ use api::etcdserverpb::{
 use api::mvccpb::KeyValue;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
-use super::{Answer, Version, duration};
+use super::{Output, Version, duration};
 
-/// Renders `answer` as one line. With `hex` the ids of `member list` become hexadecimal text, as in etcdctl.
-pub(super) fn render(answer: &Answer, hex: bool) -> String {
-    let mut text = match answer {
-        Answer::Put(response) => put(response),
-        Answer::Get(response) => get(response),
-        Answer::History(history) => {
+/// Renders `output` as one line. With `hex` the ids of `member list` become hexadecimal text, as in etcdctl.
+pub(super) fn render(output: &Output, hex: bool) -> String {
+    let mut text = match output {
+        Output::Put(response) => put(response),
+        Output::Get(response) => get(response),
+        Output::History(history) => {
             let mut object = Object::new();
             object.raw("header", history.header.as_ref().map(header));
             object.raw("kvs", list(history.versions.iter().map(version)));
             object.always_number("count", history.versions.len() as i64);
             object.finish()
         }
-        Answer::Delete(response) => delete(response),
-        Answer::Txn(response) => txn(response),
-        Answer::LeaseGrant(response) => {
+        Output::Delete(response) => delete(response),
+        Output::Txn(response) => txn(response),
+        Output::LeaseGrant(response) => {
             let mut object = flat_header(response.header.as_ref());
             object.always_number("ID", response.id);
             object.always_number("TTL", response.ttl);
             object.always_text("Error", &response.error);
             object.finish()
         }
-        Answer::LeaseRevoke(_, response) => {
+        Output::LeaseRevoke(_, response) => {
             let mut object = Object::new();
             object.raw("header", response.header.as_ref().map(header));
             object.finish()
         }
-        Answer::LeaseKeepAlive(response) => {
+        Output::LeaseKeepAlive(response) => {
             let mut object = flat_header(response.header.as_ref());
             object.always_number("ID", response.id);
             object.always_number("TTL", response.ttl);
             object.finish()
         }
-        Answer::LeaseTimeToLive(response, _) => {
+        Output::LeaseTimeToLive(response, _) => {
             let mut object = flat_header(response.header.as_ref());
             object.always_number("id", response.id);
             object.always_number("ttl", response.ttl);
@@ -55,21 +55,21 @@ pub(super) fn render(answer: &Answer, hex: bool) -> String {
             object.raw("keys", Some(keys.unwrap_or_else(|| "null".to_owned())));
             object.finish()
         }
-        Answer::Leases(response) => {
+        Output::Leases(response) => {
             let mut object = flat_header(response.header.as_ref());
             let leases = list(response.leases.iter().map(|lease| format!("{{\"id\":{}}}", lease.id)));
             object.raw("leases", Some(leases.unwrap_or_else(|| "[]".to_owned())));
             object.finish()
         }
-        Answer::Watch(response) => watch(response),
-        Answer::Members(response) => members(response.header.as_ref(), None, &response.members, hex),
-        Answer::MemberAdd(response) => {
+        Output::Watch(response) => watch(response),
+        Output::Members(response) => members(response.header.as_ref(), None, &response.members, hex),
+        Output::MemberAdd(response) => {
             members(response.header.as_ref(), response.member.as_ref(), &response.members, hex)
         }
-        Answer::MemberPromote(_, response) => members(response.header.as_ref(), None, &response.members, hex),
-        Answer::MemberRemove(_, response) => members(response.header.as_ref(), None, &response.members, hex),
-        Answer::MemberUpdate(_, response) => members(response.header.as_ref(), None, &response.members, hex),
-        Answer::Health(health) => list(health.iter().map(|health| {
+        Output::MemberPromote(_, response) => members(response.header.as_ref(), None, &response.members, hex),
+        Output::MemberRemove(_, response) => members(response.header.as_ref(), None, &response.members, hex),
+        Output::MemberUpdate(_, response) => members(response.header.as_ref(), None, &response.members, hex),
+        Output::Health(health) => list(health.iter().map(|health| {
             let mut object = Object::new();
             object.always_text("endpoint", &health.endpoint);
             object.raw("health", Some(health.error.is_none().to_string()));
@@ -78,20 +78,20 @@ pub(super) fn render(answer: &Answer, hex: bool) -> String {
             object.finish()
         }))
         .unwrap_or_else(|| "null".to_owned()),
-        Answer::HashKv(hashes) => list(hashes.iter().map(|one| {
+        Output::HashKv(hashes) => list(hashes.iter().map(|one| {
             let mut object = Object::new();
             object.always_text("Endpoint", &one.endpoint);
             object.raw("HashKV", Some(hash_kv(&one.response)));
             object.finish()
         }))
         .unwrap_or_else(|| "null".to_owned()),
-        Answer::Alarms(response) => {
+        Output::Alarms(response) => {
             let mut object = Object::new();
             object.raw("header", response.header.as_ref().map(header));
             object.raw("alarms", list(response.alarms.iter().map(alarm)));
             object.finish()
         }
-        Answer::SnapshotStatus(summary) => {
+        Output::SnapshotStatus(summary) => {
             let mut object = Object::new();
             object.raw("hash", Some(summary.hash.to_string()));
             object.raw("revision", Some(summary.revision.to_string()));
@@ -103,7 +103,7 @@ pub(super) fn render(answer: &Answer, hex: bool) -> String {
             }
             object.finish()
         }
-        Answer::Status(statuses) => list(statuses.iter().map(|one| {
+        Output::Status(statuses) => list(statuses.iter().map(|one| {
             let mut object = Object::new();
             object.always_text("Endpoint", &one.endpoint);
             object.raw("Status", Some(status(&one.response)));
@@ -228,10 +228,10 @@ fn watch(response: &WatchResponse) -> String {
     object.finish()
 }
 
-fn members(answer: Option<&ResponseHeader>, new: Option<&Member>, all: &[Member], hex: bool) -> String {
+fn members(response_header: Option<&ResponseHeader>, new: Option<&Member>, all: &[Member], hex: bool) -> String {
     let shown: fn(&Member) -> String = if hex { member_hex } else { member };
     let mut object = Object::new();
-    object.raw("header", answer.map(if hex { header_hex } else { header }));
+    object.raw("header", response_header.map(if hex { header_hex } else { header }));
     object.raw("member", new.map(shown));
     object.raw("members", list(all.iter().map(shown)));
     object.finish()

@@ -1,4 +1,4 @@
-//! Renders the result of a subcommand, an [`Answer`], in one [`Format`].
+//! Renders the result of a subcommand, an [`Output`], in one [`Format`].
 //!
 //! Invariant: for every subcommand and format, standard output is byte for byte that of etcdctl 3.5, because scripts
 //! parse it. Rendering is pure; [`Streams`](crate::Streams) performs the I/O.
@@ -25,52 +25,52 @@ use prost::Message as _;
 
 pub(crate) use json::{Object, list};
 pub(crate) use table::grid;
-pub(crate) use users::UsersAnswer;
+pub(crate) use users::AuthOutput;
 
 /// The result of a subcommand.
 #[derive(Debug)]
-pub(crate) enum Answer {
-    /// Of `put`.
+pub(crate) enum Output {
+    /// The result of `put`.
     Put(PutResponse),
-    /// Of `get`.
+    /// The result of `get`.
     Get(RangeResponse),
-    /// Of `get --history`.
+    /// The result of `get --history`.
     History(History),
-    /// Of `del`.
+    /// The result of `del`.
     Delete(DeleteRangeResponse),
-    /// Of `txn`.
+    /// The result of `txn`.
     Txn(TxnResponse),
-    /// Of `lease grant`.
+    /// The result of `lease grant`.
     LeaseGrant(LeaseGrantResponse),
-    /// Of `lease revoke`, with the lease.
+    /// The result of `lease revoke`, with the lease.
     LeaseRevoke(i64, LeaseRevokeResponse),
-    /// Of `lease keep-alive`.
+    /// The result of `lease keep-alive`.
     LeaseKeepAlive(LeaseKeepAliveResponse),
-    /// Of `lease timetolive`, and whether keys were requested.
+    /// The result of `lease timetolive`, and whether keys were requested.
     LeaseTimeToLive(LeaseTimeToLiveResponse, bool),
-    /// Of `lease list`.
+    /// The result of `lease list`.
     Leases(LeaseLeasesResponse),
     /// One response of `watch`.
     Watch(WatchResponse),
-    /// Of `member list`.
+    /// The result of `member list`.
     Members(MemberListResponse),
-    /// Of `member add`.
+    /// The result of `member add`.
     MemberAdd(MemberAddResponse),
-    /// Of `member promote`, with the member.
+    /// The result of `member promote`, with the member.
     MemberPromote(u64, MemberPromoteResponse),
-    /// Of `member remove`, with the member.
+    /// The result of `member remove`, with the member.
     MemberRemove(u64, MemberRemoveResponse),
-    /// Of `member update`, with the member.
+    /// The result of `member update`, with the member.
     MemberUpdate(u64, MemberUpdateResponse),
-    /// Of `endpoint health`.
+    /// The result of `endpoint health`.
     Health(Vec<Health>),
-    /// Of `endpoint status`.
+    /// The result of `endpoint status`.
     Status(Vec<Status>),
-    /// Of `endpoint hashkv`.
+    /// The result of `endpoint hashkv`.
     HashKv(Vec<HashKv>),
-    /// Of `alarm`.
+    /// The result of `alarm`.
     Alarms(AlarmResponse),
-    /// Of `snapshot status`.
+    /// The result of `snapshot status`.
     SnapshotStatus(SnapshotSummary),
 }
 
@@ -145,34 +145,34 @@ pub(crate) struct Printed {
     pub(crate) err: String,
 }
 
-/// Renders `answer`.
+/// Renders `output`.
 ///
 /// # Errors
 /// The subcommand does not support the format.
-pub(crate) fn render(answer: &Answer, style: Style) -> Result<Printed, String> {
+pub(crate) fn render(output: &Output, style: Style) -> Result<Printed, String> {
     match style.format {
-        Format::Simple => Ok(simple::render(answer, style)),
-        Format::Fields => Ok(Printed { out: fields::render(answer), err: String::new() }),
-        Format::Json => Ok(Printed { out: json::render(answer, style.hex).into_bytes(), err: String::new() }),
+        Format::Simple => Ok(simple::render(output, style)),
+        Format::Fields => Ok(Printed { out: fields::render(output), err: String::new() }),
+        Format::Json => Ok(Printed { out: json::render(output, style.hex).into_bytes(), err: String::new() }),
         Format::Table => {
-            let text = table::render(answer).ok_or("table not supported as output format")?;
+            let text = table::render(output).ok_or("table not supported as output format")?;
             Ok(Printed { out: text.into_bytes(), err: String::new() })
         }
         Format::Protobuf => {
-            let bytes = encoded(answer).ok_or("protobuf not supported as output format")?;
+            let bytes = encoded(output).ok_or("protobuf not supported as output format")?;
             Ok(Printed { out: bytes, err: String::new() })
         }
     }
 }
 
-fn encoded(answer: &Answer) -> Option<Vec<u8>> {
-    match answer {
-        Answer::Put(response) => Some(response.encode_to_vec()),
-        Answer::Get(response) => Some(response.encode_to_vec()),
-        Answer::Delete(response) => Some(response.encode_to_vec()),
-        Answer::Txn(response) => Some(response.encode_to_vec()),
+fn encoded(output: &Output) -> Option<Vec<u8>> {
+    match output {
+        Output::Put(response) => Some(response.encode_to_vec()),
+        Output::Get(response) => Some(response.encode_to_vec()),
+        Output::Delete(response) => Some(response.encode_to_vec()),
+        Output::Txn(response) => Some(response.encode_to_vec()),
         // etcdctl leaves out everything else.
-        Answer::Watch(response) => Some(
+        Output::Watch(response) => Some(
             WatchResponse {
                 header: response.header,
                 events: response.events.clone(),
@@ -182,18 +182,18 @@ fn encoded(answer: &Answer) -> Option<Vec<u8>> {
             }
             .encode_to_vec(),
         ),
-        Answer::Members(response) => Some(response.encode_to_vec()),
-        Answer::MemberAdd(response) => Some(response.encode_to_vec()),
-        Answer::MemberPromote(_, response) => Some(response.encode_to_vec()),
-        Answer::MemberRemove(_, response) => Some(response.encode_to_vec()),
-        Answer::MemberUpdate(_, response) => Some(response.encode_to_vec()),
-        Answer::LeaseGrant(response) => Some(response.encode_to_vec()),
-        Answer::LeaseRevoke(_, response) => Some(response.encode_to_vec()),
-        Answer::LeaseKeepAlive(response) => Some(response.encode_to_vec()),
-        Answer::LeaseTimeToLive(response, _) => Some(response.encode_to_vec()),
-        Answer::Leases(response) => Some(response.encode_to_vec()),
-        Answer::Alarms(response) => Some(response.encode_to_vec()),
-        Answer::History(_) | Answer::Health(_) | Answer::Status(_) | Answer::HashKv(_) | Answer::SnapshotStatus(_) => {
+        Output::Members(response) => Some(response.encode_to_vec()),
+        Output::MemberAdd(response) => Some(response.encode_to_vec()),
+        Output::MemberPromote(_, response) => Some(response.encode_to_vec()),
+        Output::MemberRemove(_, response) => Some(response.encode_to_vec()),
+        Output::MemberUpdate(_, response) => Some(response.encode_to_vec()),
+        Output::LeaseGrant(response) => Some(response.encode_to_vec()),
+        Output::LeaseRevoke(_, response) => Some(response.encode_to_vec()),
+        Output::LeaseKeepAlive(response) => Some(response.encode_to_vec()),
+        Output::LeaseTimeToLive(response, _) => Some(response.encode_to_vec()),
+        Output::Leases(response) => Some(response.encode_to_vec()),
+        Output::Alarms(response) => Some(response.encode_to_vec()),
+        Output::History(_) | Output::Health(_) | Output::Status(_) | Output::HashKv(_) | Output::SnapshotStatus(_) => {
             None
         }
     }

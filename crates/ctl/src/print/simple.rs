@@ -7,16 +7,16 @@ use api::etcdserverpb::{DeleteRangeResponse, LeaseTimeToLiveResponse, PutRespons
 use api::mvccpb::KeyValue;
 use connect::Style;
 
-use super::{Answer, HashKv, Printed, Version, alarm_text, duration, event_type, member_row, snapshot_row, status_row};
+use super::{HashKv, Output, Printed, Version, alarm_text, duration, event_type, member_row, snapshot_row, status_row};
 
-/// Renders `answer`.
-pub(super) fn render(answer: &Answer, style: Style) -> Printed {
+/// Renders `output`.
+pub(super) fn render(output: &Output, style: Style) -> Printed {
     let mut printed = Printed::default();
     let out = &mut printed.out;
-    match answer {
-        Answer::Put(response) => put(out, response, style),
-        Answer::Get(response) => pairs(out, &response.kvs, style),
-        Answer::History(history) => {
+    match output {
+        Output::Put(response) => put(out, response, style),
+        Output::Get(response) => pairs(out, &response.kvs, style),
+        Output::History(history) => {
             for version in &history.versions {
                 if !style.values_only {
                     line(out, heading(version).as_bytes());
@@ -24,44 +24,44 @@ pub(super) fn render(answer: &Answer, style: Style) -> Printed {
                 word(out, &version.kv.value, style.hex);
             }
         }
-        Answer::Delete(response) => delete(out, response, style),
-        Answer::Txn(response) => txn(out, response, style),
-        Answer::LeaseGrant(response) => {
+        Output::Delete(response) => delete(out, response, style),
+        Output::Txn(response) => txn(out, response, style),
+        Output::LeaseGrant(response) => {
             line(out, format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl).as_bytes());
         }
-        Answer::LeaseRevoke(id, _) => line(out, format!("lease {id:016x} revoked").as_bytes()),
-        Answer::LeaseKeepAlive(response) => {
+        Output::LeaseRevoke(id, _) => line(out, format!("lease {id:016x} revoked").as_bytes()),
+        Output::LeaseKeepAlive(response) => {
             line(out, format!("lease {:016x} keepalived with TTL({})", response.id, response.ttl).as_bytes());
         }
-        Answer::LeaseTimeToLive(response, keys) => time_to_live(out, response, *keys),
-        Answer::Leases(response) => {
+        Output::LeaseTimeToLive(response, keys) => time_to_live(out, response, *keys),
+        Output::Leases(response) => {
             line(out, format!("found {} leases", response.leases.len()).as_bytes());
             for lease in &response.leases {
                 line(out, format!("{:016x}", lease.id).as_bytes());
             }
         }
-        Answer::Watch(response) => {
+        Output::Watch(response) => {
             for event in &response.events {
                 line(out, event_type(event).as_bytes());
                 pairs(out, event.prev_kv.as_slice(), style);
                 pairs(out, event.kv.as_slice(), style);
             }
         }
-        Answer::Members(response) => {
+        Output::Members(response) => {
             for member in &response.members {
                 line(out, member_row(member).join(", ").as_bytes());
             }
         }
-        Answer::MemberAdd(response) => {
+        Output::MemberAdd(response) => {
             let member = response.member.clone().unwrap_or_default();
             let learner = if member.is_learner { " as learner " } else { " " };
             let cluster = response.header.as_ref().map_or(0, |header| header.cluster_id);
             line(out, format!("Member {:16x} added{learner}to cluster {cluster:16x}", member.id).as_bytes());
         }
-        Answer::MemberPromote(id, response) => changed(out, *id, "promoted in", response.header.as_ref()),
-        Answer::MemberRemove(id, response) => changed(out, *id, "removed from", response.header.as_ref()),
-        Answer::MemberUpdate(id, response) => changed(out, *id, "updated in", response.header.as_ref()),
-        Answer::Health(list) => {
+        Output::MemberPromote(id, response) => changed(out, *id, "promoted in", response.header.as_ref()),
+        Output::MemberRemove(id, response) => changed(out, *id, "removed from", response.header.as_ref()),
+        Output::MemberUpdate(id, response) => changed(out, *id, "updated in", response.header.as_ref()),
+        Output::Health(list) => {
             for health in list {
                 let endpoint = &health.endpoint;
                 match &health.error {
@@ -76,16 +76,16 @@ pub(super) fn render(answer: &Answer, style: Style) -> Printed {
                 }
             }
         }
-        Answer::HashKv(list) => {
+        Output::HashKv(list) => {
             for HashKv { endpoint, response } in list {
                 line(out, format!("{endpoint}, {}", response.hash).as_bytes());
             }
         }
-        Answer::Alarms(response) => {
+        Output::Alarms(response) => {
             response.alarms.iter().for_each(|alarm| line(out, alarm_text(alarm).as_bytes()));
         }
-        Answer::SnapshotStatus(summary) => line(out, snapshot_row(summary).join(", ").as_bytes()),
-        Answer::Status(list) => {
+        Output::SnapshotStatus(summary) => line(out, snapshot_row(summary).join(", ").as_bytes()),
+        Output::Status(list) => {
             for status in list {
                 line(out, status_row(status).join(", ").as_bytes());
             }

@@ -1,16 +1,16 @@
 //! The table format. Only members, endpoints, snapshot summaries and key histories support it.
 
-use super::{Answer, HashKv, Version, duration, member_row, snapshot_row, status_row};
+use super::{HashKv, Output, Version, duration, member_row, snapshot_row, status_row};
 use crate::quote::quoted;
 
-/// Renders `answer`, or nothing if it has no rows to show.
-pub(super) fn render(answer: &Answer) -> Option<String> {
-    match answer {
-        Answer::Members(response) => Some(grid(
+/// Renders `output`, or nothing if it has no rows to show.
+pub(super) fn render(output: &Output) -> Option<String> {
+    match output {
+        Output::Members(response) => Some(grid(
             &["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"],
             &response.members.iter().map(member_row).collect::<Vec<_>>(),
         )),
-        Answer::Health(list) => {
+        Output::Health(list) => {
             let rows: Vec<Vec<String>> = list
                 .iter()
                 .map(|health| {
@@ -24,7 +24,7 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
                 .collect();
             Some(grid(&["ENDPOINT", "HEALTH", "TOOK", "ERROR"], &rows))
         }
-        Answer::Status(list) => Some(grid(
+        Output::Status(list) => Some(grid(
             &[
                 "ENDPOINT",
                 "ID",
@@ -39,34 +39,34 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
             ],
             &list.iter().map(status_row).collect::<Vec<_>>(),
         )),
-        Answer::SnapshotStatus(summary) => {
+        Output::SnapshotStatus(summary) => {
             let (titles, row) =
                 (["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "PARTITIONS", "RULES"], snapshot_row(summary));
             Some(grid(&titles[..row.len()], &[row]))
         }
-        Answer::History(history) => {
+        Output::History(history) => {
             let titles = ["REVISION", "VERSION", "DELETED AT", "LEASE", "VALUE"];
             Some(grid(&titles, &history.versions.iter().map(version_row).collect::<Vec<_>>()))
         }
-        Answer::HashKv(list) => {
+        Output::HashKv(list) => {
             let row = |one: &HashKv| vec![one.endpoint.clone(), one.response.hash.to_string()];
             Some(grid(&["ENDPOINT", "HASH"], &list.iter().map(row).collect::<Vec<_>>()))
         }
-        Answer::Put(_)
-        | Answer::Get(_)
-        | Answer::Delete(_)
-        | Answer::Txn(_)
-        | Answer::Watch(_)
-        | Answer::LeaseGrant(_)
-        | Answer::LeaseRevoke(..)
-        | Answer::LeaseKeepAlive(_)
-        | Answer::LeaseTimeToLive(..)
-        | Answer::Leases(_)
-        | Answer::Alarms(_)
-        | Answer::MemberAdd(_)
-        | Answer::MemberPromote(..)
-        | Answer::MemberRemove(..)
-        | Answer::MemberUpdate(..) => None,
+        Output::Put(_)
+        | Output::Get(_)
+        | Output::Delete(_)
+        | Output::Txn(_)
+        | Output::Watch(_)
+        | Output::LeaseGrant(_)
+        | Output::LeaseRevoke(..)
+        | Output::LeaseKeepAlive(_)
+        | Output::LeaseTimeToLive(..)
+        | Output::Leases(_)
+        | Output::Alarms(_)
+        | Output::MemberAdd(_)
+        | Output::MemberPromote(..)
+        | Output::MemberRemove(..)
+        | Output::MemberUpdate(..) => None,
     }
 }
 

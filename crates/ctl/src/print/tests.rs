@@ -33,22 +33,22 @@ fn style(format: Format) -> Style {
     Style { format, hex: false, values_only: false }
 }
 
-fn check_style(answer: &Answer, style: Style, expected: &str) {
-    let printed = render(answer, style).expect("the format fits");
+fn check_style(output: &Output, style: Style, expected: &str) {
+    let printed = render(output, style).expect("the format fits");
     assert_eq!(String::from_utf8(printed.out).expect("text"), expected);
     assert_eq!(printed.err, "");
 }
 
-fn check(answer: &Answer, format: Format, expected: &str) {
-    check_style(answer, style(format), expected);
+fn check(output: &Output, format: Format, expected: &str) {
+    check_style(output, style(format), expected);
 }
 
-fn put() -> Answer {
-    Answer::Put(PutResponse { header: header(8), prev_kv: Some(pair("a", "v\"1\tx", (5, 7, 2))) })
+fn put() -> Output {
+    Output::Put(PutResponse { header: header(8), prev_kv: Some(pair("a", "v\"1\tx", (5, 7, 2))) })
 }
 
-fn get() -> Answer {
-    Answer::Get(RangeResponse {
+fn get() -> Output {
+    Output::Get(RangeResponse {
         header: header(8),
         kvs: vec![pair("a", "v2", (5, 8, 3)), pair("b", "1", (6, 6, 1))],
         more: false,
@@ -56,12 +56,12 @@ fn get() -> Answer {
     })
 }
 
-fn delete() -> Answer {
+fn delete() -> Output {
     let prev_kvs = vec![pair("a", "v2", (10, 13, 3))];
-    Answer::Delete(DeleteRangeResponse { header: header(14), deleted: 1, prev_kvs })
+    Output::Delete(DeleteRangeResponse { header: header(14), deleted: 1, prev_kvs })
 }
 
-fn txn() -> Answer {
+fn txn() -> Output {
     let range =
         RangeResponse { header: inner_header(10), kvs: vec![pair("a", "x y", (10, 10, 1))], more: false, count: 1 };
     let deleted =
@@ -72,10 +72,10 @@ fn txn() -> Answer {
         Response::ResponseDeleteRange(deleted),
     ];
     let responses = responses.into_iter().map(|response| ResponseOp { response: Some(response) }).collect();
-    Answer::Txn(TxnResponse { header: header(10), succeeded: false, responses })
+    Output::Txn(TxnResponse { header: header(10), succeeded: false, responses })
 }
 
-fn members() -> Answer {
+fn members() -> Output {
     let member = Member {
         id: MEMBER,
         name: "m1".to_owned(),
@@ -83,15 +83,15 @@ fn members() -> Answer {
         client_urls: vec!["http://127.0.0.1:12379".to_owned()],
         is_learner: false,
     };
-    Answer::Members(MemberListResponse { header: header(0), members: vec![member] })
+    Output::Members(MemberListResponse { header: header(0), members: vec![member] })
 }
 
-fn health() -> Answer {
+fn health() -> Output {
     let well = Health { endpoint: "127.0.0.1:12379".to_owned(), took: Duration::from_nanos(1_695_746), error: None };
-    Answer::Health(vec![well])
+    Output::Health(vec![well])
 }
 
-fn status() -> Answer {
+fn status() -> Output {
     let response = StatusResponse {
         header: header(14),
         version: "3.5.1".to_owned(),
@@ -103,7 +103,7 @@ fn status() -> Answer {
         db_size_in_use: 16_384,
         ..StatusResponse::default()
     };
-    Answer::Status(vec![Status { endpoint: "127.0.0.1:12379".to_owned(), response }])
+    Output::Status(vec![Status { endpoint: "127.0.0.1:12379".to_owned(), response }])
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn simple_format_variants() {
         took: Duration::ZERO,
         error: Some("context deadline exceeded".to_owned()),
     };
-    let printed = render(&Answer::Health(vec![sick]), style(Format::Simple)).expect("fits");
+    let printed = render(&Output::Health(vec![sick]), style(Format::Simple)).expect("fits");
     let err = "127.0.0.1:1 is unhealthy: failed to commit proposal: context deadline exceeded\n";
     assert_eq!(printed, Printed { out: Vec::new(), err: err.to_owned() });
 }
@@ -271,11 +271,11 @@ fn changes_of_members() {
     let member = Member { id: MEMBER, peer_urls: vec!["http://b:2380".to_owned()], ..Member::default() };
     let added = |is_learner| {
         let member = Some(Member { is_learner, ..member.clone() });
-        Answer::MemberAdd(MemberAddResponse { header: header(0), member, members: Vec::new() })
+        Output::MemberAdd(MemberAddResponse { header: header(0), member, members: Vec::new() })
     };
     check(&added(false), Format::Simple, "Member ddd67b312462fd7b added to cluster a7ef944b95711739\n");
     check(&added(true), Format::Simple, "Member ddd67b312462fd7b added as learner to cluster a7ef944b95711739\n");
-    let removed = Answer::MemberRemove(0x1234, MemberRemoveResponse { header: header(0), members: vec![member] });
+    let removed = Output::MemberRemove(0x1234, MemberRemoveResponse { header: header(0), members: vec![member] });
     check(&removed, Format::Simple, "Member             1234 removed from cluster a7ef944b95711739\n");
     check(
         &removed,
@@ -288,16 +288,16 @@ fn changes_of_members() {
 
 #[test]
 fn snapshot_status() {
-    let answer = Answer::SnapshotStatus(SnapshotSummary {
+    let output = Output::SnapshotStatus(SnapshotSummary {
         hash: 0xfe01_cf57,
         revision: 10,
         keys: 7,
         bytes: 2_100_000,
         ..Default::default()
     });
-    check(&answer, Format::Simple, "fe01cf57, 10, 7, 2.1 MB\n");
-    check(&answer, Format::Json, "{\"hash\":4261531479,\"revision\":10,\"totalKey\":7,\"totalSize\":2100000}\n");
-    check(&answer, Format::Fields, "\"Hash\" : 4261531479\n\"Revision\" : 10\n\"Keys\" : 7\n\"Size\" : 2100000\n");
+    check(&output, Format::Simple, "fe01cf57, 10, 7, 2.1 MB\n");
+    check(&output, Format::Json, "{\"hash\":4261531479,\"revision\":10,\"totalKey\":7,\"totalSize\":2100000}\n");
+    check(&output, Format::Fields, "\"Hash\" : 4261531479\n\"Revision\" : 10\n\"Keys\" : 7\n\"Size\" : 2100000\n");
     let grid = "\
 +----------+----------+------------+------------+
 |   HASH   | REVISION | TOTAL KEYS | TOTAL SIZE |
@@ -305,14 +305,14 @@ fn snapshot_status() {
 | fe01cf57 |       10 |          7 |     2.1 MB |
 +----------+----------+------------+------------+
 ";
-    check(&answer, Format::Table, grid);
+    check(&output, Format::Table, grid);
 }
 
 #[test]
 fn hashes_and_alarms() {
     let response =
         HashKvResponse { header: header(8), hash: 3_784_423_333, compact_revision: 3, ..HashKvResponse::default() };
-    let hashes = Answer::HashKv(vec![HashKv { endpoint: "127.0.0.1:12379".into(), response }]);
+    let hashes = Output::HashKv(vec![HashKv { endpoint: "127.0.0.1:12379".into(), response }]);
     check(&hashes, Format::Simple, "127.0.0.1:12379, 3784423333\n");
     check(
         &hashes,
@@ -322,7 +322,7 @@ fn hashes_and_alarms() {
          \"compact_revision\":3}}]\n",
     );
     let alarm = AlarmMember { member_id: MEMBER, alarm: AlarmType::Nospace as i32 };
-    let alarms = Answer::Alarms(AlarmResponse { header: header(8), alarms: vec![alarm] });
+    let alarms = Output::Alarms(AlarmResponse { header: header(8), alarms: vec![alarm] });
     check(&alarms, Format::Simple, "memberID:15985099378392235387 alarm:NOSPACE \n");
     check(
         &alarms,
@@ -336,14 +336,14 @@ fn hashes_and_alarms() {
 
 #[test]
 fn formats_that_do_not_fit_are_refused() {
-    for answer in [put(), get(), delete(), txn()] {
-        assert_eq!(render(&answer, style(Format::Table)), Err("table not supported as output format".to_owned()));
+    for output in [put(), get(), delete(), txn()] {
+        assert_eq!(render(&output, style(Format::Table)), Err("table not supported as output format".to_owned()));
     }
-    for answer in [health(), status()] {
-        assert!(render(&answer, style(Format::Protobuf)).is_err());
+    for output in [health(), status()] {
+        assert!(render(&output, style(Format::Protobuf)).is_err());
     }
     let printed = render(&get(), style(Format::Protobuf)).expect("fits");
-    let Answer::Get(response) = get() else { unreachable!() };
+    let Output::Get(response) = get() else { unreachable!() };
     assert_eq!(RangeResponse::decode(&printed.out[..]), Ok(response));
 }
 
@@ -391,46 +391,46 @@ fn leases_in_every_format() {
     let long = LEASE;
     let cases = [
         (
-            Answer::LeaseGrant(grant),
+            Output::LeaseGrant(grant),
             "lease 4df9a1fe9a9f740b granted with TTL(60s)\n".to_owned(),
             format!("{FLAT},\"ID\":{long},\"TTL\":60,\"Error\":\"\"}}\n"),
             format!("{FIELDS}\"ID\" : {long}\n\"TTL\" : 60\n"),
         ),
         (
-            Answer::LeaseRevoke(LEASE, revoke),
+            Output::LeaseRevoke(LEASE, revoke),
             "lease 4df9a1fe9a9f740b revoked\n".to_owned(),
             format!("{{\"header\":{FLAT}}}}}\n"),
             FIELDS.to_owned(),
         ),
         (
-            Answer::LeaseKeepAlive(keep_alive),
+            Output::LeaseKeepAlive(keep_alive),
             "lease 4df9a1fe9a9f740b keepalived with TTL(60)\n".to_owned(),
             format!("{FLAT},\"ID\":{long},\"TTL\":60}}\n"),
             format!("{FIELDS}\"ID\" : {long}\n\"TTL\" : 60\n"),
         ),
         (
-            Answer::Leases(leases),
+            Output::Leases(leases),
             "found 1 leases\n4df9a1fe9a9f740b\n".to_owned(),
             format!("{FLAT},\"leases\":[{{\"id\":{long}}}]}}\n"),
             format!("{FIELDS}\"ID\" : {long}\n"),
         ),
         (
-            Answer::LeaseTimeToLive(time_to_live(59, 60, &["a", "b c"]), true),
+            Output::LeaseTimeToLive(time_to_live(59, 60, &["a", "b c"]), true),
             "lease 4df9a1fe9a9f740b granted with TTL(60s), remaining(59s), attached keys([a b c])\n".to_owned(),
             format!("{FLAT},\"id\":{long},\"ttl\":59,\"granted-ttl\":60,\"keys\":[\"YQ==\",\"YiBj\"]}}\n"),
             format!("{FIELDS}\"ID\" : {long}\n\"TTL\" : 59\n\"GrantedTTL\" : 60\n\"Key\" : \"a\"\n\"Key\" : \"b c\"\n"),
         ),
         (
-            Answer::LeaseTimeToLive(time_to_live(-1, 0, &[]), false),
+            Output::LeaseTimeToLive(time_to_live(-1, 0, &[]), false),
             "lease 4df9a1fe9a9f740b already expired\n".to_owned(),
             format!("{FLAT},\"id\":{long},\"ttl\":-1,\"granted-ttl\":0,\"keys\":null}}\n"),
             format!("{FIELDS}\"ID\" : {long}\n\"TTL\" : -1\n\"GrantedTTL\" : 0\n"),
         ),
     ];
-    for (answer, simple, json, fields) in cases {
-        check(&answer, Format::Simple, &simple);
-        check(&answer, Format::Json, &json);
-        check(&answer, Format::Fields, &fields);
+    for (output, simple, json, fields) in cases {
+        check(&output, Format::Simple, &simple);
+        check(&output, Format::Json, &json);
+        check(&output, Format::Fields, &fields);
     }
 }
 
@@ -438,16 +438,16 @@ fn leases_in_every_format() {
 fn former_values_are_listed_in_every_format() {
     let red = KeyValue { lease: 0x7b, ..pair("color", "red", (5, 7, 2)) };
     let versions = vec![Version { kv: pair("color", "blue", (9, 9, 1)), deleted: 0 }, Version { kv: red, deleted: 8 }];
-    let answer = Answer::History(History { header: inner_header(9), versions });
+    let output = Output::History(History { header: inner_header(9), versions });
     let simple = "revision 9, version 1\nblue\n\
                   revision 7, version 2, lease 000000000000007b, deleted at revision 8\nred\n";
-    check(&answer, Format::Simple, simple);
-    check_style(&answer, Style { values_only: true, ..style(Format::Simple) }, "blue\nred\n");
+    check(&output, Format::Simple, simple);
+    check_style(&output, Style { values_only: true, ..style(Format::Simple) }, "blue\nred\n");
     let json = "{\"header\":{\"revision\":9},\"kvs\":[\
                 {\"key\":\"Y29sb3I=\",\"create_revision\":9,\"mod_revision\":9,\"version\":1,\"value\":\"Ymx1ZQ==\"},\
                 {\"key\":\"Y29sb3I=\",\"create_revision\":5,\"mod_revision\":7,\"version\":2,\"value\":\"cmVk\",\
                 \"lease\":123,\"delete_revision\":8}],\"count\":2}\n";
-    check(&answer, Format::Json, json);
+    check(&output, Format::Json, json);
     let table = "\
 +----------+---------+------------+------------------+--------+
 | REVISION | VERSION | DELETED AT |      LEASE       | VALUE  |
@@ -456,8 +456,8 @@ fn former_values_are_listed_in_every_format() {
 |        7 |       2 |          8 | 000000000000007b |  \"red\" |
 +----------+---------+------------+------------------+--------+
 ";
-    check(&answer, Format::Table, table);
-    let fields = String::from_utf8(render(&answer, style(Format::Fields)).expect("fits").out).expect("text");
+    check(&output, Format::Table, table);
+    let fields = String::from_utf8(render(&output, style(Format::Fields)).expect("fits").out).expect("text");
     for line in ["\"Value\" : \"red\"\n\"Lease\" : 123\n\"DeleteRevision\" : 8\n", "\"Count\" : 2\n"] {
         assert!(fields.contains(line), "{fields}");
     }

@@ -17,7 +17,7 @@ use crate::quote::quoted;
 
 /// The response to an `auth`, `user` or `role` subcommand, with the names that it refers to.
 #[derive(Debug)]
-pub(crate) enum UsersAnswer {
+pub(crate) enum AuthOutput {
     /// Of `auth status`.
     Status(pb::AuthStatusResponse),
     /// Of `user add`.
@@ -43,45 +43,45 @@ pub(crate) enum UsersAnswer {
     /// Of `role list`.
     RoleList(pb::AuthRoleListResponse),
     /// Of `role grant-permission`.
-    Allow(String, pb::AuthRoleGrantPermissionResponse),
+    GrantPermission(String, pb::AuthRoleGrantPermissionResponse),
     /// Of `role revoke-permission`.
-    Forbid { role: String, key: Bytes, range_end: Bytes, answer: pb::AuthRoleRevokePermissionResponse },
+    RevokePermission { role: String, key: Bytes, range_end: Bytes, response: pb::AuthRoleRevokePermissionResponse },
 }
 
 /// Renders the response; `None` if etcdctl does not support the format for it.
-pub(crate) fn render(answer: &UsersAnswer, format: Format) -> Option<Vec<u8>> {
+pub(crate) fn render(output: &AuthOutput, format: Format) -> Option<Vec<u8>> {
     match format {
-        Format::Simple => Some(simple(answer)),
-        Format::Fields => in_fields(answer),
-        Format::Json => Some(in_json(answer).into_bytes()),
+        Format::Simple => Some(simple(output)),
+        Format::Fields => in_fields(output),
+        Format::Json => Some(in_json(output).into_bytes()),
         Format::Table => None,
-        Format::Protobuf => Some(encoded(answer)),
+        Format::Protobuf => Some(encoded(output)),
     }
 }
 
-fn simple(answer: &UsersAnswer) -> Vec<u8> {
+fn simple(output: &AuthOutput) -> Vec<u8> {
     let line = |text: String| (text + "\n").into_bytes();
     let lines = |names: &[String]| names.iter().flat_map(|name| line(name.clone())).collect();
-    match answer {
-        UsersAnswer::Status(status) => {
+    match output {
+        AuthOutput::Status(status) => {
             line(format!("Authentication Status: {}\nAuthRevision: {}", status.enabled, status.auth_revision))
         }
-        UsersAnswer::UserAdd(name, _) => line(format!("User {name} created")),
-        UsersAnswer::UserDelete(name, _) => line(format!("User {name} deleted")),
-        UsersAnswer::UserGet(name, user) => {
+        AuthOutput::UserAdd(name, _) => line(format!("User {name} created")),
+        AuthOutput::UserDelete(name, _) => line(format!("User {name} deleted")),
+        AuthOutput::UserGet(name, user) => {
             let roles: String = user.roles.iter().map(|role| format!(" {role}")).collect();
             line(format!("User: {name}\nRoles:{roles}"))
         }
-        UsersAnswer::UserList(list) => lines(&list.users),
-        UsersAnswer::Password(_) => line("Password updated".to_owned()),
-        UsersAnswer::Grant(user, role, _) => line(format!("Role {role} is granted to user {user}")),
-        UsersAnswer::Revoke(user, role, _) => line(format!("Role {role} is revoked from user {user}")),
-        UsersAnswer::RoleAdd(name, _) => line(format!("Role {name} created")),
-        UsersAnswer::RoleDelete(name, _) => line(format!("Role {name} deleted")),
-        UsersAnswer::RoleGet(name, role) => permissions(name, &role.perm),
-        UsersAnswer::RoleList(list) => lines(&list.roles),
-        UsersAnswer::Allow(role, _) => line(format!("Role {role} updated")),
-        UsersAnswer::Forbid { role, key, range_end, .. } => {
+        AuthOutput::UserList(list) => lines(&list.users),
+        AuthOutput::Password(_) => line("Password updated".to_owned()),
+        AuthOutput::Grant(user, role, _) => line(format!("Role {role} is granted to user {user}")),
+        AuthOutput::Revoke(user, role, _) => line(format!("Role {role} is revoked from user {user}")),
+        AuthOutput::RoleAdd(name, _) => line(format!("Role {name} created")),
+        AuthOutput::RoleDelete(name, _) => line(format!("Role {name} deleted")),
+        AuthOutput::RoleGet(name, role) => permissions(name, &role.perm),
+        AuthOutput::RoleList(list) => lines(&list.roles),
+        AuthOutput::GrantPermission(role, _) => line(format!("Role {role} updated")),
+        AuthOutput::RevokePermission { role, key, range_end, .. } => {
             let mut out = b"Permission of ".to_vec();
             out.extend(if range_end.is_empty() { b"key ".as_slice() } else { b"range " });
             out.extend(span(key, range_end));
@@ -119,18 +119,18 @@ fn permissions(name: &str, all: &[Permission]) -> Vec<u8> {
 }
 
 /// etcdctl supports the fields format only for some responses.
-fn in_fields(answer: &UsersAnswer) -> Option<Vec<u8>> {
-    let mut out = fields::header(header(answer));
-    match answer {
-        UsersAnswer::Status(_) | UsersAnswer::UserGet(..) | UsersAnswer::UserList(_) => return None,
-        UsersAnswer::RoleGet(_, role) => {
+fn in_fields(output: &AuthOutput) -> Option<Vec<u8>> {
+    let mut out = fields::header(header(output));
+    match output {
+        AuthOutput::Status(_) | AuthOutput::UserGet(..) | AuthOutput::UserList(_) => return None,
+        AuthOutput::RoleGet(_, role) => {
             for permission in &role.perm {
                 out += &format!("\"PermType\" :  {}\n", permission.perm_type().as_str_name());
                 out += &format!("\"Key\" : {}\n", quoted(&permission.key));
                 out += &format!("\"RangeEnd\" : {}\n", quoted(&permission.range_end));
             }
         }
-        UsersAnswer::RoleList(list) => {
+        AuthOutput::RoleList(list) => {
             let roles: String = list.roles.iter().map(|role| format!(" {}", quoted(role.as_bytes()))).collect();
             out += &format!("\"Roles\" :{roles}\n");
         }
@@ -139,19 +139,19 @@ fn in_fields(answer: &UsersAnswer) -> Option<Vec<u8>> {
     Some(out.into_bytes())
 }
 
-fn in_json(answer: &UsersAnswer) -> String {
+fn in_json(output: &AuthOutput) -> String {
     let mut object = Object::new();
-    object.raw("header", header(answer).map(json::header));
+    object.raw("header", header(output).map(json::header));
     let names = |names: &[String]| json::list(names.iter().map(|name| json::string(name)));
-    match answer {
-        UsersAnswer::Status(status) => {
+    match output {
+        AuthOutput::Status(status) => {
             object.flag("enabled", status.enabled);
             object.number("authRevision", status.auth_revision);
         }
-        UsersAnswer::UserGet(_, user) => object.raw("roles", names(&user.roles)),
-        UsersAnswer::UserList(list) => object.raw("users", names(&list.users)),
-        UsersAnswer::RoleList(list) => object.raw("roles", names(&list.roles)),
-        UsersAnswer::RoleGet(_, role) => {
+        AuthOutput::UserGet(_, user) => object.raw("roles", names(&user.roles)),
+        AuthOutput::UserList(list) => object.raw("users", names(&list.users)),
+        AuthOutput::RoleList(list) => object.raw("roles", names(&list.roles)),
+        AuthOutput::RoleGet(_, role) => {
             let permission = |permission: &Permission| {
                 let mut object = Object::new();
                 object.number("permType", permission.perm_type);
@@ -168,43 +168,43 @@ fn in_json(answer: &UsersAnswer) -> String {
 
 /// Evaluates the same expression on the response of any variant.
 macro_rules! of_each {
-    ($answer:expr, $found:ident => $do:expr) => {
-        match $answer {
-            UsersAnswer::Status($found) => $do,
-            UsersAnswer::UserAdd(_, $found) => $do,
-            UsersAnswer::UserDelete(_, $found) => $do,
-            UsersAnswer::UserGet(_, $found) => $do,
-            UsersAnswer::UserList($found) => $do,
-            UsersAnswer::Password($found) => $do,
-            UsersAnswer::Grant(_, _, $found) => $do,
-            UsersAnswer::Revoke(_, _, $found) => $do,
-            UsersAnswer::RoleAdd(_, $found) => $do,
-            UsersAnswer::RoleDelete(_, $found) => $do,
-            UsersAnswer::RoleGet(_, $found) => $do,
-            UsersAnswer::RoleList($found) => $do,
-            UsersAnswer::Allow(_, $found) => $do,
-            UsersAnswer::Forbid { answer: $found, .. } => $do,
+    ($output:expr, $found:ident => $do:expr) => {
+        match $output {
+            AuthOutput::Status($found) => $do,
+            AuthOutput::UserAdd(_, $found) => $do,
+            AuthOutput::UserDelete(_, $found) => $do,
+            AuthOutput::UserGet(_, $found) => $do,
+            AuthOutput::UserList($found) => $do,
+            AuthOutput::Password($found) => $do,
+            AuthOutput::Grant(_, _, $found) => $do,
+            AuthOutput::Revoke(_, _, $found) => $do,
+            AuthOutput::RoleAdd(_, $found) => $do,
+            AuthOutput::RoleDelete(_, $found) => $do,
+            AuthOutput::RoleGet(_, $found) => $do,
+            AuthOutput::RoleList($found) => $do,
+            AuthOutput::GrantPermission(_, $found) => $do,
+            AuthOutput::RevokePermission { response: $found, .. } => $do,
         }
     };
 }
 
-fn header(answer: &UsersAnswer) -> Option<&ResponseHeader> {
-    of_each!(answer, found => found.header.as_ref())
+fn header(output: &AuthOutput) -> Option<&ResponseHeader> {
+    of_each!(output, found => found.header.as_ref())
 }
 
-fn encoded(answer: &UsersAnswer) -> Vec<u8> {
-    of_each!(answer, found => found.encode_to_vec())
+fn encoded(output: &AuthOutput) -> Vec<u8> {
+    of_each!(output, found => found.encode_to_vec())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn shown(answer: &UsersAnswer, format: Format) -> String {
-        String::from_utf8(render(answer, format).expect("a format")).expect("text")
+    fn shown(output: &AuthOutput, format: Format) -> String {
+        String::from_utf8(render(output, format).expect("a format")).expect("text")
     }
 
-    fn role() -> UsersAnswer {
+    fn role() -> AuthOutput {
         let permission = |kind: Type, key: &'static str, end: &'static str| Permission {
             perm_type: kind as i32,
             key: key.into(),
@@ -217,7 +217,7 @@ mod tests {
             permission(Type::Read, "z", "\0"),
         ];
         let header = Some(ResponseHeader { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 });
-        UsersAnswer::RoleGet("r".to_owned(), pb::AuthRoleGetResponse { header, perm })
+        AuthOutput::RoleGet("r".to_owned(), pb::AuthRoleGetResponse { header, perm })
     }
 
     #[test]
@@ -240,20 +240,20 @@ mod tests {
     #[test]
     fn users_are_shown_as_etcdctl_shows_them() {
         let user = pb::AuthUserGetResponse { header: None, roles: vec!["a".to_owned(), "b".to_owned()] };
-        let user = UsersAnswer::UserGet("u".to_owned(), user);
+        let user = AuthOutput::UserGet("u".to_owned(), user);
         assert_eq!(shown(&user, Format::Simple), "User: u\nRoles: a b\n");
         assert_eq!(shown(&user, Format::Json), "{\"roles\":[\"a\",\"b\"]}\n");
         assert!(render(&user, Format::Fields).is_none());
-        let status = UsersAnswer::Status(pb::AuthStatusResponse { header: None, enabled: true, auth_revision: 7 });
+        let status = AuthOutput::Status(pb::AuthStatusResponse { header: None, enabled: true, auth_revision: 7 });
         assert_eq!(shown(&status, Format::Simple), "Authentication Status: true\nAuthRevision: 7\n");
-        let forbid = |range_end: &'static str| UsersAnswer::Forbid {
+        let revoke = |range_end: &'static str| AuthOutput::RevokePermission {
             role: "r".to_owned(),
             key: "a".into(),
             range_end: range_end.into(),
-            answer: pb::AuthRoleRevokePermissionResponse::default(),
+            response: pb::AuthRoleRevokePermissionResponse::default(),
         };
         for (end, what) in [("", "key a"), ("b", "range [a, b)"), ("\0", "range [a, <open ended>")] {
-            assert_eq!(shown(&forbid(end), Format::Simple), format!("Permission of {what} is revoked from role r\n"));
+            assert_eq!(shown(&revoke(end), Format::Simple), format!("Permission of {what} is revoked from role r\n"));
         }
     }
 }

@@ -83,9 +83,9 @@ mod tests {
 
     #[test]
     fn duplicate_reports_are_merged() {
-        let said = ["memberID:10 alarm:NOSPACE ", "etcdserver: no leader", "memberID:10 alarm:NOSPACE "];
-        let said = said.map(str::to_owned);
-        let (alarms, others) = sort(said.iter().chain(&said));
+        let errors = ["memberID:10 alarm:NOSPACE ", "etcdserver: no leader", "memberID:10 alarm:NOSPACE "];
+        let errors = errors.map(str::to_owned);
+        let (alarms, others) = sort(errors.iter().chain(&errors));
         assert_eq!(alarms, BTreeSet::from([Alarm::NoSpace(10)]));
         assert_eq!(others, BTreeSet::from(["etcdserver: no leader"]));
         assert_eq!(parse("memberID:x alarm:NOSPACE"), None);

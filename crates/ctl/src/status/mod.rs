@@ -43,7 +43,7 @@ pub(crate) async fn run(settings: &Settings, out: &mut dyn Write) -> Result<(), 
 /// The status of the cluster.
 struct Report {
     cluster: u64,
-    members: Vec<Seen>,
+    members: Vec<MemberStatus>,
     /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
@@ -52,7 +52,7 @@ struct Report {
 pub(crate) const UNREACHED: &str = "has not been reached yet";
 
 /// One member.
-struct Seen {
+struct MemberStatus {
     member: Member,
     /// The URL that was queried; empty if the member has none.
     url: String,
@@ -94,7 +94,7 @@ impl Report {
             .into_iter()
             .zip(urls)
             .zip(statuses)
-            .map(|((member, url), status)| Seen { member, url, status })
+            .map(|((member, url), status)| MemberStatus { member, url, status })
             .collect();
         Ok(Self { cluster: known.header.map_or(0, |header| header.cluster_id), members, read })
     }
@@ -122,11 +122,11 @@ impl Report {
     }
 
     fn voters(&self) -> usize {
-        self.members.iter().filter(|seen| !seen.member.is_learner).count()
+        self.members.iter().filter(|entry| !entry.member.is_learner).count()
     }
 
     fn voters_alive(&self) -> usize {
-        self.members.iter().filter(|seen| !seen.member.is_learner && seen.status.is_ok()).count()
+        self.members.iter().filter(|entry| !entry.member.is_learner && entry.status.is_ok()).count()
     }
 
     /// How many more voters may fail before the cluster stops.
@@ -136,7 +136,7 @@ impl Report {
     }
 
     fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
-        self.members.iter().filter_map(|seen| seen.status.as_ref().ok())
+        self.members.iter().filter_map(|entry| entry.status.as_ref().ok())
     }
 
     /// The leader according to the members with the highest term.
@@ -162,17 +162,17 @@ impl Report {
     }
 
     fn name(&self, id: u64) -> String {
-        let known = self.members.iter().find(|seen| seen.member.id == id && !seen.member.name.is_empty());
-        known.map_or_else(|| format!("{id:x}"), |seen| seen.member.name.clone())
+        let known = self.members.iter().find(|entry| entry.member.id == id && !entry.member.name.is_empty());
+        known.map_or_else(|| format!("{id:x}"), |entry| entry.member.name.clone())
     }
 
     /// Learners and lagging members, one line each.
     fn movements(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for seen in &self.members {
-            let Ok(status) = &seen.status else { continue };
-            let (name, lag) = (self.name(seen.member.id), self.lag(status));
-            if seen.member.is_learner {
+        for entry in &self.members {
+            let Ok(status) = &entry.status else { continue };
+            let (name, lag) = (self.name(entry.member.id), self.lag(status));
+            if entry.member.is_learner {
                 lines.push(format!("{name} is a learner, {lag} entries behind"));
             } else if lag > LAG_ENTRIES_MAX {
                 lines.push(format!("{name} is catching up, {lag} entries behind"));
@@ -182,11 +182,11 @@ impl Report {
     }
 
     /// Problems that need an operator's attention, one line each.
-    fn troubles(&self) -> Vec<String> {
+    fn problems(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for seen in &self.members {
-            let name = self.name(seen.member.id);
-            match &seen.status {
+        for entry in &self.members {
+            let name = self.name(entry.member.id);
+            match &entry.status {
                 Err(reason) if is_rejection(reason) => {
                     lines.push(format!("{name} is running but rejected the status request: {reason}"));
                 }
@@ -204,8 +204,8 @@ impl Report {
             }
         }
         lines.extend(self.alarms().into_iter().map(|alarm| {
-            let seen = self.members.iter().find(|seen| seen.member.id == alarm.member());
-            alarm.advice(&self.name(alarm.member()), seen.and_then(|seen| seen.status.as_ref().ok()))
+            let entry = self.members.iter().find(|entry| entry.member.id == alarm.member());
+            alarm.advice(&self.name(alarm.member()), entry.and_then(|entry| entry.status.as_ref().ok()))
         }));
         lines
     }
@@ -253,20 +253,20 @@ impl Report {
             }
         };
         lines("In progress", self.movements(), "nothing");
-        lines("Problems", self.troubles(), "none");
+        lines("Problems", self.problems(), "none");
         text.push('\n');
         text.push_str(&self.table());
         text
     }
 
     fn table(&self) -> String {
-        let rows: Vec<Vec<String>> = self.members.iter().map(|seen| self.row(seen)).collect();
+        let rows: Vec<Vec<String>> = self.members.iter().map(|entry| self.row(entry)).collect();
         grid(&["NAME", "ID", "ROLE", "VERSION", "DB SIZE", "IN USE", "APPLIED", "LAG", "ENDPOINT"], &rows)
     }
 
-    fn row(&self, seen: &Seen) -> Vec<String> {
-        let mut row = vec![seen.member.name.clone(), format!("{:x}", seen.member.id), self.role(seen).to_owned()];
-        match &seen.status {
+    fn row(&self, entry: &MemberStatus) -> Vec<String> {
+        let mut row = vec![entry.member.name.clone(), format!("{:x}", entry.member.id), self.role(entry).to_owned()];
+        match &entry.status {
             Ok(status) => row.extend([
                 status.version.clone(),
                 bytes(status.db_size.try_into().unwrap_or(0)),
@@ -276,16 +276,16 @@ impl Report {
             ]),
             Err(_) => row.extend(std::iter::repeat_n("-".to_owned(), 5)),
         }
-        row.push(seen.url.clone());
+        row.push(entry.url.clone());
         row
     }
 
-    fn role(&self, seen: &Seen) -> &'static str {
-        if seen.status.is_err() {
+    fn role(&self, entry: &MemberStatus) -> &'static str {
+        if entry.status.is_err() {
             "silent"
-        } else if seen.member.is_learner {
+        } else if entry.member.is_learner {
             "learner"
-        } else if self.leader() == Some(seen.member.id) {
+        } else if self.leader() == Some(entry.member.id) {
             "leader"
         } else {
             "follower"
@@ -312,21 +312,21 @@ impl Report {
         object.raw("leader", Some(self.leader().map_or("null".to_owned(), |leader| format!("\"{leader:x}\""))));
         object.raw("revision", Some(self.revision().to_string()));
         object.raw("moving", Some(strings(self.movements())));
-        object.raw("trouble", Some(strings(self.troubles())));
-        let members = list(self.members.iter().map(|seen| self.member_json(seen)));
+        object.raw("trouble", Some(strings(self.problems())));
+        let members = list(self.members.iter().map(|entry| self.member_json(entry)));
         object.raw("members", Some(members.unwrap_or_else(|| "[]".to_owned())));
         let mut text = object.finish();
         text.push('\n');
         text
     }
 
-    fn member_json(&self, seen: &Seen) -> String {
+    fn member_json(&self, entry: &MemberStatus) -> String {
         let mut object = Object::new();
-        object.always_text("id", &format!("{:x}", seen.member.id));
-        object.always_text("name", &seen.member.name);
-        object.always_text("endpoint", &seen.url);
-        object.always_text("role", self.role(seen));
-        if let Ok(status) = &seen.status {
+        object.always_text("id", &format!("{:x}", entry.member.id));
+        object.always_text("name", &entry.member.name);
+        object.always_text("endpoint", &entry.url);
+        object.always_text("role", self.role(entry));
+        if let Ok(status) = &entry.status {
             object.always_text("version", &status.version);
             object.raw("db_size_bytes", Some(status.db_size.to_string()));
             object.raw("db_size_in_use_bytes", Some(status.db_size_in_use.to_string()));
@@ -361,7 +361,7 @@ mod tests {
 
     use super::*;
 
-    fn seen(id: u64, applied: Option<u64>, is_learner: bool) -> Seen {
+    fn member(id: u64, applied: Option<u64>, is_learner: bool) -> MemberStatus {
         let status = StatusResponse {
             header: Some(ResponseHeader { revision: 7, ..ResponseHeader::default() }),
             version: "3.7.1".to_owned(),
@@ -373,21 +373,22 @@ mod tests {
             raft_applied_index: applied.unwrap_or(0),
             ..StatusResponse::default()
         };
-        Seen {
+        MemberStatus {
             member: Member { id, name: format!("m{id}"), is_learner, ..Member::default() },
             url: format!("http://127.0.0.1:{id}"),
             status: applied.map(|_| status).ok_or_else(|| "Connection refused".to_owned()),
         }
     }
 
-    fn report(members: Vec<Seen>, available: bool) -> Report {
+    fn report(members: Vec<MemberStatus>, available: bool) -> Report {
         let read = if available { Ok(Duration::from_millis(2)) } else { Err("etcdserver: no leader".to_owned()) };
         Report { cluster: 0xc, members, read }
     }
 
     #[test]
     fn report_of_a_healthy_cluster() {
-        let report = report(vec![seen(1, Some(9), false), seen(2, Some(9), false), seen(3, Some(8), false)], true);
+        let report =
+            report(vec![member(1, Some(9), false), member(2, Some(9), false), member(3, Some(8), false)], true);
         let expected = "\
 Cluster         c
 Available       yes, 3 of 3 voters respond; a read through the quorum took 2ms
@@ -411,21 +412,21 @@ Problems        none
     #[test]
     fn failures_left_counts_responding_voters() {
         let voters = |alive: usize, all: usize| {
-            let members = (1..=all).map(|id| seen(id as u64, (id <= alive).then_some(9), false)).collect();
+            let members = (1..=all).map(|id| member(id as u64, (id <= alive).then_some(9), false)).collect();
             report(members, true).failures_left()
         };
         assert_eq!([voters(1, 1), voters(2, 3), voters(3, 3), voters(5, 5), voters(4, 5)], [0, 0, 1, 2, 1]);
-        let with_learner = report(vec![seen(1, Some(9), false), seen(2, Some(9), true)], true);
+        let with_learner = report(vec![member(1, Some(9), false), member(2, Some(9), true)], true);
         assert_eq!((with_learner.voters(), with_learner.failures_left()), (1, 0));
     }
 
     #[test]
     fn problems_and_lagging_members_are_reported() {
         let members = vec![
-            seen(1, Some(5_000), false),
-            seen(2, Some(10), false),
-            seen(3, None, false),
-            seen(4, Some(4_000), true),
+            member(1, Some(5_000), false),
+            member(2, Some(10), false),
+            member(3, None, false),
+            member(4, Some(4_000), true),
         ];
         let report = report(members, true);
         assert_eq!(
@@ -433,7 +434,7 @@ Problems        none
             ["m2 is catching up, 4990 entries behind", "m4 is a learner, 1000 entries behind"]
         );
         let silent = "m3 does not respond: Connection refused; start it, or replace it if its data is lost";
-        assert_eq!(report.troubles(), [silent]);
+        assert_eq!(report.problems(), [silent]);
     }
 
     #[test]
@@ -441,35 +442,35 @@ Problems        none
         for reason in
             ["etcdserver: user name is empty", "it refuses our certificate: revoked", "the server requires TLS"]
         {
-            let refusing = Seen { status: Err(reason.to_owned()), ..seen(2, None, false) };
-            let told = report(vec![seen(1, Some(9), false), refusing], true).troubles();
-            assert_eq!(told, [format!("m2 is running but rejected the status request: {reason}")]);
+            let refusing = MemberStatus { status: Err(reason.to_owned()), ..member(2, None, false) };
+            let reported = report(vec![member(1, Some(9), false), refusing], true).problems();
+            assert_eq!(reported, [format!("m2 is running but rejected the status request: {reason}")]);
         }
     }
 
     #[test]
     fn availability_is_yes_only_if_no_action_is_needed() {
-        let three = |third| vec![seen(1, Some(9), false), seen(2, Some(9), false), seen(3, third, false)];
+        let three = |third| vec![member(1, Some(9), false), member(2, Some(9), false), member(3, third, false)];
         assert!(report(three(Some(9)), true).availability().starts_with("yes, 3 of 3"));
         let risky = report(three(None), true);
         assert!(risky.availability().starts_with("AT RISK, 2 of 3") && risky.is_available());
-        assert!(report(vec![seen(1, Some(9), false)], true).availability().starts_with("yes, 1 of 1"));
+        assert!(report(vec![member(1, Some(9), false)], true).availability().starts_with("yes, 1 of 1"));
 
         let mut members = three(Some(9));
-        for seen in &mut members {
-            seen.status.as_mut().expect("it responds").errors = vec!["memberID:2 alarm:NOSPACE ".to_owned()];
+        for entry in &mut members {
+            entry.status.as_mut().expect("it responds").errors = vec!["memberID:2 alarm:NOSPACE ".to_owned()];
         }
         let full = report(members, true);
         assert!(full.availability().starts_with("FOR READS ONLY, 3 of 3") && !full.is_available());
-        let troubles = full.troubles();
-        assert!(troubles.len() == 1 && troubles[0].starts_with("m2 has a disk that is nearly full"), "{troubles:?}");
+        let problems = full.problems();
+        assert!(problems.len() == 1 && problems[0].starts_with("m2 has a disk that is nearly full"), "{problems:?}");
         let json: serde_json::Value = serde_json::from_str(&full.json()).expect("JSON");
         assert!(json["refuses_writes"] == true && json["failures_left"] == 1, "{json}");
     }
 
     #[test]
     fn report_of_an_unavailable_cluster() {
-        let report = report(vec![seen(1, Some(9), false), seen(2, None, false), seen(3, None, false)], false);
+        let report = report(vec![member(1, Some(9), false), member(2, None, false), member(3, None, false)], false);
         assert!(report.text().contains("Available       NO, 1 of 3 voters respond; etcdserver: no leader\n"));
         let json: serde_json::Value = serde_json::from_str(&report.json()).expect("JSON");
         assert_eq!(json["available"], false);

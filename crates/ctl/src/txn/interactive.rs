@@ -6,7 +6,7 @@ use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use bytes::Bytes;
 use client::{Isolation, Outcome, Recorded, Store, Transaction, TxnId};
-use connect::client::{Kind, Trouble, describe};
+use connect::client::{AttemptError, Kind, describe};
 use connect::{Client, Failure, Settings};
 use node::consistency::Ack;
 use tonic::{Code, Status};
@@ -18,11 +18,11 @@ use crate::streams::Streams;
 /// The exit code for an unknown outcome. After exit code 1, a script may safely retry the transaction.
 const UNKNOWN_OUTCOME: u8 = 3;
 /// The prefix of a status that this client generated because it could not connect.
-const UNREACHED: &str = "sinew: ";
+const LOCAL_ERROR_PREFIX: &str = "sinew: ";
 
 /// The cluster, as a [`Store`] for the client library.
 #[derive(Debug)]
-struct Reached(Client);
+struct ClusterStore(Client);
 
 /// Converts a failure to a status with the code `Unknown`, which `failed` prints without a code.
 fn status(failure: Failure) -> Status {
@@ -32,17 +32,17 @@ fn status(failure: Failure) -> Status {
     }
 }
 
-impl Store for Reached {
+impl Store for ClusterStore {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         self.0.range(request).await.map_err(status)
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let kind = if may_write(&request) { Kind::Write } else { Kind::Read };
-        self.0.try_txn(kind, request).await.map_err(|trouble| match trouble {
-            Trouble::Refused(status) => status,
+        self.0.try_txn(kind, request).await.map_err(|error| match error {
+            AttemptError::Refused(status) => status,
             // Nothing was sent, so the request was certainly not applied.
-            Trouble::Unreachable(reason) => Status::failed_precondition(format!("{UNREACHED}{reason}")),
+            AttemptError::Unreachable(reason) => Status::failed_precondition(format!("{LOCAL_ERROR_PREFIX}{reason}")),
         })
     }
 
@@ -53,7 +53,7 @@ impl Store for Reached {
 
 fn failed(error: client::Error) -> Failure {
     match error {
-        client::Error::Refused(status) => Failure::Request(match status.message().strip_prefix(UNREACHED) {
+        client::Error::Refused(status) => Failure::Request(match status.message().strip_prefix(LOCAL_ERROR_PREFIX) {
             Some(reason) => reason.to_owned(),
             None if status.code() == Code::Unknown => status.message().to_owned(),
             None => describe(&status),
@@ -64,11 +64,11 @@ fn failed(error: client::Error) -> Failure {
 
 const HELP: &str = "get, put, del, commit or abort";
 
-/// Runs `txn begin`. `is_typed` means that standard input is a terminal.
+/// Runs `txn begin`. `is_terminal` means that standard input is a terminal.
 pub(crate) async fn run(
     isolation: Isolation,
     id: Option<&str>,
-    is_typed: bool,
+    is_terminal: bool,
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
@@ -77,7 +77,7 @@ pub(crate) async fn run(
             "txn begin always waits for a majority; --ack all requires a three-section txn".into(),
         ));
     }
-    let client = client::Client::over(Reached(Client::new(settings)));
+    let client = client::Client::over(ClusterStore(Client::new(settings)));
     let mut txn = client.begin_with(isolation).await.map_err(failed)?;
     if let Some(id) = id {
         txn.set_id(TxnId::new(id));
@@ -90,7 +90,7 @@ pub(crate) async fn run(
             return Err(Failure::Request("the input ended without commit: nothing was written".to_owned()));
         };
         let line = line.trim_ascii();
-        if !is_typed && matches!(line, "commit" | "abort") {
+        if !is_terminal && matches!(line, "commit" | "abort") {
             check_end(&mut input, line)?;
         }
         writes += usize::from(line.starts_with("put") || line.starts_with("del"));
@@ -111,7 +111,7 @@ pub(crate) async fn run(
                     })
                 })?,
                 // On a terminal the user can correct the line. Other input cannot be corrected.
-                Err(Failure::Usage(reason)) if is_typed => writeln!(streams.err, "{reason}")?,
+                Err(Failure::Usage(reason)) if is_terminal => writeln!(streams.err, "{reason}")?,
                 Err(Failure::Usage(reason)) => {
                     return Err(Failure::Usage(format!("{reason}; nothing was written")));
                 }
@@ -163,7 +163,7 @@ fn check_end(input: &mut Lines<impl Read>, end: &str) -> Result<(), Failure> {
 pub(crate) async fn outcome(id: &str, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     // Fences and `--ack all` are dropped: the outcome is needed most after losing a lock or a member.
     let plain = Settings { fences: Vec::new(), ack: Ack::Majority, ..settings.clone() };
-    let client = client::Client::over(Reached(Client::new(&plain)));
+    let client = client::Client::over(ClusterStore(Client::new(&plain)));
     match client.outcome(&TxnId::new(id)).await.map_err(failed) {
         Ok(Recorded::Done(revision)) => committed(revision, streams),
         Ok(Recorded::NotRecently) => Err(Failure::Request(
@@ -189,7 +189,7 @@ fn committed(revision: i64, streams: &mut Streams<'_>) -> Result<(), Failure> {
 }
 
 /// Executes one line, and returns the key-value pairs that it read.
-async fn step(txn: &mut Transaction<Reached>, line: &str) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+async fn step(txn: &mut Transaction<ClusterStore>, line: &str) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let plain = |is_plain: bool| match is_plain {
         true => Ok(()),
         false => {

@@ -50,21 +50,21 @@ pub struct TxnArgs {
     #[arg(long, short = 'i')]
     pub(crate) interactive: bool,
     #[command(subcommand)]
-    pub(crate) verb: Option<TxnCommand>,
+    pub(crate) subcommand: Option<TxnCommand>,
 }
 
 impl TxnArgs {
     /// Reads the request from the input.
     pub(crate) fn request(&self, streams: &mut Streams<'_>) -> Result<TxnRequest, Failure> {
         let mut input = Lines::new(&mut *streams.input);
-        let mut ask = |text: &str| {
+        let mut prompt = |text: &str| {
             if self.interactive { writeln!(streams.out, "{text}").and_then(|()| streams.out.flush()) } else { Ok(()) }
         };
-        ask("compares:")?;
+        prompt("compares:")?;
         let compare = section(&mut input, self.interactive, parse_compare)?;
-        ask("success requests (get, put, del):")?;
+        prompt("success requests (get, put, del):")?;
         let success = section(&mut input, self.interactive, parse_operation)?;
-        ask("failure requests (get, put, del):")?;
+        prompt("failure requests (get, put, del):")?;
         let failure = section(&mut input, self.interactive, parse_operation)?;
         Ok(TxnRequest { compare, success, failure })
     }
@@ -72,7 +72,7 @@ impl TxnArgs {
 
 /// Reads the request from the input, without prompts.
 pub(crate) fn read(streams: &mut Streams<'_>) -> Result<TxnRequest, Failure> {
-    TxnArgs { interactive: false, verb: None }.request(streams)
+    TxnArgs { interactive: false, subcommand: None }.request(streams)
 }
 
 /// Reads the changes of a task, one per line. Empty lines are ignored.
@@ -91,7 +91,9 @@ pub(crate) fn changes_of(input: impl Read) -> Result<TxnRequest, Failure> {
 fn parse_change(line: &str) -> Result<RequestOp, String> {
     match &split_words(line)?[..] {
         [_, dashes, key] if dashes == "--" && key.as_encoded_bytes().starts_with(b"-") => parse_operation(line),
-        [verb, _, _, ..] if verb == "del" => Err(format!("{line}: del takes one key; put a key with spaces in quotes")),
+        [subcommand, _, _, ..] if subcommand == "del" => {
+            Err(format!("{line}: del takes one key; put a key with spaces in quotes"))
+        }
         _ => parse_operation(line),
     }
 }
@@ -252,7 +254,7 @@ mod tests {
     fn read(text: &str, interactive: bool) -> (Result<TxnRequest, Failure>, String) {
         let (mut input, mut out, mut err) = (text.as_bytes(), Vec::new(), Vec::new());
         let mut streams = Streams { input: &mut input, out: &mut out, err: &mut err };
-        let request = TxnArgs { interactive, verb: None }.request(&mut streams);
+        let request = TxnArgs { interactive, subcommand: None }.request(&mut streams);
         (request, String::from_utf8(out).expect("text"))
     }
 

@@ -17,8 +17,8 @@ use super::interactive;
 use crate::streams::Streams;
 
 /// The interval and number of polls while waiting for a transaction to finish.
-const LOOK: Duration = Duration::from_millis(100);
-const LOOKS_MAX: usize = 50;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLLS_MAX: usize = 50;
 
 /// The subcommands of `txn`.
 #[derive(Debug, Clone, Subcommand)]
@@ -53,9 +53,13 @@ pub(crate) enum TxnCommand {
 }
 
 /// Runs a subcommand of `txn`.
-pub(crate) async fn run(verb: &TxnCommand, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+pub(crate) async fn run(
+    subcommand: &TxnCommand,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
     let is_json = match settings.style.format {
-        Format::Json if matches!(verb, TxnCommand::Begin { .. } | TxnCommand::Outcome { .. }) => {
+        Format::Json if matches!(subcommand, TxnCommand::Begin { .. } | TxnCommand::Outcome { .. }) => {
             return Err(Failure::Usage(
                 "txn begin and txn outcome support only -w simple; the exit code reports the outcome".into(),
             ));
@@ -65,7 +69,7 @@ pub(crate) async fn run(verb: &TxnCommand, settings: &Settings, streams: &mut St
         _ => return Err(Failure::Usage("txn list, show and resolve support only -w simple or json".to_owned())),
     };
     let client = Client::new(settings);
-    let found = match verb {
+    let found = match subcommand {
         TxnCommand::Begin { snapshot, id } => {
             let isolation = if *snapshot { Isolation::Snapshot } else { Isolation::Serializable };
             return interactive::run(isolation, id.as_deref(), std::io::stdin().is_terminal(), settings, streams).await;
@@ -76,11 +80,11 @@ pub(crate) async fn run(verb: &TxnCommand, settings: &Settings, streams: &mut St
         TxnCommand::Resolve { id } => {
             client.resolve(id.clone()).await?;
             let mut found = one(&client, id).await?;
-            for _ in 0..LOOKS_MAX {
+            for _ in 0..POLLS_MAX {
                 if found.age_ms == 0 {
                     break;
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 found = one(&client, id).await?;
             }
             if found.age_ms > 0 {
@@ -96,7 +100,7 @@ pub(crate) async fn run(verb: &TxnCommand, settings: &Settings, streams: &mut St
         false => {
             write!(streams.out, "{}", table(&found))?;
             // Both transactions of a wait report it.
-            let waits: String = found.iter().map(who_waits).collect();
+            let waits: String = found.iter().map(lock_waits).collect();
             let lines: BTreeSet<&str> = waits.lines().collect();
             lines.iter().try_for_each(|line| writeln!(streams.out, "{line}"))?;
         }
@@ -118,11 +122,11 @@ fn only(mut found: Vec<Transaction>, id: &str) -> Result<Transaction, Failure> {
 }
 
 /// Returns the transactions of a response, after a warning if the list may be incomplete.
-fn warned(answer: ListTransactionsResponse, streams: &mut Streams<'_>) -> Result<Vec<Transaction>, Failure> {
-    for member in answer.silent {
+fn warned(response: ListTransactionsResponse, streams: &mut Streams<'_>) -> Result<Vec<Transaction>, Failure> {
+    for member in response.silent {
         writeln!(streams.err, "Warning: member {member:x} did not respond; the output may be incomplete")?;
     }
-    Ok(answer.transactions)
+    Ok(response.transactions)
 }
 
 pub(crate) fn state(part: &TransactionPart) -> String {
@@ -148,7 +152,7 @@ fn table(transactions: &[Transaction]) -> String {
 }
 
 /// The lock waits of a transaction, one line for each pair of transactions and partition.
-pub(crate) fn who_waits(txn: &Transaction) -> String {
+pub(crate) fn lock_waits(txn: &Transaction) -> String {
     let mut out = String::new();
     for part in &txn.parts {
         let (id, partition) = (&txn.id, part.partition);

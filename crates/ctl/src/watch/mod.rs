@@ -15,8 +15,8 @@ use connect::flags::go_style;
 use connect::{Failure, Format, Settings};
 use tokio::sync::mpsc;
 
-use self::resume::{Followed, Follower};
-use crate::print::Answer;
+use self::resume::{Notification, Watcher};
+use crate::print::Output;
 use crate::quote::quoted;
 use crate::streams::Streams;
 use crate::{kv, txn};
@@ -46,7 +46,7 @@ Examples:
 pub struct WatchArgs {
     /// Key, and optionally the exclusive end of a range
     #[arg(value_name = "KEY [RANGE_END]")]
-    words: Vec<OsString>,
+    operands: Vec<OsString>,
     /// Read watch commands from standard input
     #[arg(short, long)]
     interactive: bool,
@@ -93,10 +93,10 @@ impl Preset {
 
 impl WatchArgs {
     fn plan(&self, preset: &Preset) -> Result<Plan, Failure> {
-        if !preset.0.is_empty() && !self.words.is_empty() {
+        if !preset.0.is_empty() && !self.operands.is_empty() {
             return Err(usage("bad number of arguments (found conflicting environment key)"));
         }
-        let words = if self.words.is_empty() { &preset.0 } else { &self.words };
+        let words = if self.operands.is_empty() { &preset.0 } else { &self.operands };
         if words.is_empty() || words.len() > 2 {
             return Err(usage("watch needs one argument as key and an optional argument as range_end"));
         }
@@ -127,7 +127,7 @@ impl WatchArgs {
 }
 
 /// A command of the interactive mode.
-enum Order {
+enum Input {
     Watch(Box<Plan>),
     Progress,
 }
@@ -138,37 +138,37 @@ pub(crate) async fn run(arguments: &WatchArgs, settings: &Settings, streams: &mu
         return Err(usage("table not supported as output format"));
     }
     let preset = Preset::from_environment()?;
-    let mut follower = Follower::new(settings);
+    let mut watcher = Watcher::new(settings);
     let mut commands: Vec<Vec<OsString>> = Vec::new();
     let mut lines = if arguments.interactive {
         lines()?
     } else {
         let plan = arguments.plan(&preset)?;
-        follower.watch(plan.create);
+        watcher.watch(plan.create);
         commands.push(plan.command);
         mpsc::channel(1).1
     };
     loop {
-        let followed = if arguments.interactive {
+        let notification = if arguments.interactive {
             tokio::select! {
-                followed = follower.next(streams.err) => followed?,
+                notification = watcher.next(streams.err) => notification?,
                 line = lines.recv() => {
                     let line = line.ok_or_else(|| Failure::Request("error reading watch request line: EOF".into()))?;
-                    match order(&line, &preset) {
-                        Ok(Order::Watch(plan)) => {
-                            follower.watch(plan.create);
+                    match parse_input(&line, &preset) {
+                        Ok(Input::Watch(plan)) => {
+                            watcher.watch(plan.create);
                             commands.push(plan.command);
                         }
-                        Ok(Order::Progress) => follower.ask_progress(),
+                        Ok(Input::Progress) => watcher.request_progress(),
                         Err(reason) => writeln!(streams.err, "{reason}")?,
                     }
                     continue;
                 }
             }
         } else {
-            follower.next(streams.err).await?
+            watcher.next(streams.err).await?
         };
-        let Followed { number, response } = followed;
+        let Notification { number, response } = notification;
         let command = number.and_then(|number| commands.get(number)).cloned().unwrap_or_default();
         let has_ended = response.canceled;
         show(response, command, settings, streams).await?;
@@ -192,9 +192,9 @@ async fn show(
     if response.events.is_empty() && !response.canceled {
         writeln!(streams.out, "progress notify: {revision}")?;
     }
-    let answer = Answer::Watch(response);
-    streams.show(&answer, settings)?;
-    let Answer::Watch(response) = answer else { unreachable!("constructed above") };
+    let output = Output::Watch(response);
+    streams.show(&output, settings)?;
+    let Output::Watch(response) = output else { unreachable!("constructed above") };
     let Some((program, arguments)) = command.split_first() else { return Ok(()) };
     for event in &response.events {
         let kv = event.kv.clone().unwrap_or_default();
@@ -207,13 +207,13 @@ async fn show(
         process.env("ETCD_WATCH_VALUE", quoted(&kv.value));
         // Run on a separate thread: the command may take long, and the connection must stay alive.
         let ran = tokio::task::spawn_blocking(move || process.status()).await;
-        let said = match ran.map_err(|error| error.to_string()) {
+        let error = match ran.map_err(|error| error.to_string()) {
             Ok(Ok(status)) if status.success() => continue,
             Ok(Ok(status)) => status.to_string(),
             Ok(Err(error)) => error.to_string(),
             Err(error) => error,
         };
-        return Err(Failure::Request(format!("command {program:?} error ({said})")));
+        return Err(Failure::Request(format!("command {program:?} error ({error})")));
     }
     Ok(())
 }
@@ -226,7 +226,7 @@ fn reason(response: &WatchResponse) -> &str {
     }
 }
 
-fn order(line: &str, preset: &Preset) -> Result<Order, String> {
+fn parse_input(line: &str, preset: &Preset) -> Result<Input, String> {
     let mut words = txn::split_words(line).map_err(|_| format!("Invalid command: {line} (a quote is not closed)"))?;
     if words.is_empty() {
         return Err(format!("Invalid command: {line} (watch and progress supported)"));
@@ -236,11 +236,11 @@ fn order(line: &str, preset: &Preset) -> Result<Order, String> {
             Err(format!("Invalid command {line} (command type or key is not provided)"))
         }
         Some("watch") => match WatchArgs::from_line(words)?.plan(preset) {
-            Ok(plan) => Ok(Order::Watch(Box::new(plan))),
+            Ok(plan) => Ok(Input::Watch(Box::new(plan))),
             Err(Failure::Usage(reason) | Failure::Request(reason)) => Err(format!("Invalid command {line} ({reason})")),
             Err(Failure::Silent | Failure::Exit(_)) => Err(format!("Invalid command {line}")),
         },
-        Some("progress") => Ok(Order::Progress),
+        Some("progress") => Ok(Input::Progress),
         _ => Err(format!("Invalid command {line} (only support watch)")),
     }
 }
@@ -313,8 +313,10 @@ mod tests {
     #[test]
     fn interactive_commands_are_parsed() {
         let preset = Preset::default();
-        assert!(matches!(order("watch \"a b\" --rev 3", &preset), Ok(Order::Watch(plan)) if plan.create.key == "a b"));
-        assert!(matches!(order("progress", &preset), Ok(Order::Progress)));
+        assert!(
+            matches!(parse_input("watch \"a b\" --rev 3", &preset), Ok(Input::Watch(plan)) if plan.create.key == "a b")
+        );
+        assert!(matches!(parse_input("progress", &preset), Ok(Input::Progress)));
         for (line, reason) in [
             ("", "watch and progress supported"),
             ("foo", "only support watch"),
@@ -322,8 +324,8 @@ mod tests {
             ("watch \"a", "not closed"),
             ("watch a --sideways", "--sideways"),
         ] {
-            let said = order(line, &preset).err().unwrap_or_default();
-            assert!(said.contains(reason), "{line}: {said}");
+            let error = parse_input(line, &preset).err().unwrap_or_default();
+            assert!(error.contains(reason), "{line}: {error}");
         }
     }
 }

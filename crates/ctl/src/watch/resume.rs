@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
-use connect::client::{Trouble, describe};
+use connect::client::{AttemptError, describe};
 use connect::{Client, Failure, Settings};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -19,10 +19,10 @@ use tonic::{Code, Status, Streaming};
 /// The capacity of the request queue.
 const REQUESTS_AHEAD: usize = 1024;
 /// The delay after all endpoints have failed.
-const ROUND_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// A set of watches that fails over between endpoints.
-pub(crate) struct Follower {
+pub(crate) struct Watcher {
     client: Client,
     endpoints: Vec<String>,
     /// The index of the next endpoint to try.
@@ -41,14 +41,14 @@ struct Connection {
 }
 
 /// A response, and the watch that it belongs to.
-pub(crate) struct Followed {
+pub(crate) struct Notification {
     /// The number of the watch; `None` if the response concerns all watches.
     pub(crate) number: Option<usize>,
     /// Events, a progress notification or a cancellation.
     pub(crate) response: WatchResponse,
 }
 
-impl Follower {
+impl Watcher {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             client: Client::new(settings),
@@ -69,7 +69,7 @@ impl Follower {
     }
 
     /// Requests a progress notification for all watches. It arrives like any other response.
-    pub(crate) fn ask_progress(&mut self) {
+    pub(crate) fn request_progress(&mut self) {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 
@@ -83,7 +83,7 @@ impl Follower {
     }
 
     /// Waits for the next response. Cancel-safe.
-    pub(crate) async fn next(&mut self, err: &mut dyn Write) -> Result<Followed, Failure> {
+    pub(crate) async fn next(&mut self, err: &mut dyn Write) -> Result<Notification, Failure> {
         loop {
             if self.watches.iter().all(Option::is_none) {
                 // There is nothing to wait for until a watch is added.
@@ -95,7 +95,7 @@ impl Follower {
             let Some(connection) = &mut self.connection else { continue };
             let lost = match connection.responses.message().await {
                 Ok(Some(response)) => match self.take(response) {
-                    Some(followed) => return Ok(followed),
+                    Some(notification) => return Ok(notification),
                     None => continue,
                 },
                 Ok(None) => Status::unavailable("the stream ended"),
@@ -111,14 +111,14 @@ impl Follower {
     }
 
     /// Advances the resume revision of a watch. Creation responses are not passed on.
-    fn take(&mut self, response: WatchResponse) -> Option<Followed> {
+    fn take(&mut self, response: WatchResponse) -> Option<Notification> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let last = response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
         if response.watch_id < 0 && !response.canceled {
             for watch in self.watches.iter_mut().flatten() {
                 watch.start_revision = watch.start_revision.max(revision + 1);
             }
-            return Some(Followed { number: None, response });
+            return Some(Notification { number: None, response });
         }
         // A rejected creation has no watch ID. Creations are processed in order, so it is attributed to the first
         // active watch.
@@ -127,7 +127,7 @@ impl Follower {
         let watch = self.watches.get_mut(number?)?;
         if response.canceled {
             *watch = None;
-            return Some(Followed { number, response });
+            return Some(Notification { number, response });
         }
         let watch = watch.as_mut()?;
         if response.created {
@@ -137,15 +137,15 @@ impl Follower {
             return None;
         }
         watch.start_revision = watch.start_revision.max(last.unwrap_or(revision) + 1);
-        Some(Followed { number, response })
+        Some(Notification { number, response })
     }
 
     /// Tries the endpoints in turn until one accepts the watches. Only the first connection has a timeout.
     async fn connect(&mut self, err: &mut dyn Write) -> Result<(), Failure> {
-        let give_up = Instant::now() + self.dial_timeout;
+        let deadline = Instant::now() + self.dial_timeout;
         let mut reported = BTreeSet::new();
         loop {
-            let mut troubles = Vec::new();
+            let mut errors = Vec::new();
             for _ in 0..self.endpoints.len() {
                 let endpoint = self.endpoints[self.at].clone();
                 self.at = (self.at + 1) % self.endpoints.len();
@@ -158,26 +158,28 @@ impl Follower {
                         self.connection = Some(connection);
                         return Ok(());
                     }
-                    Err(Trouble::Refused(status)) if is_final(&status) && !self.client.can_reauthenticate(&status) => {
+                    Err(AttemptError::Refused(status))
+                        if is_final(&status) && !self.client.can_reauthenticate(&status) =>
+                    {
                         return Err(Failure::Request(describe(&status)));
                     }
-                    Err(Trouble::Refused(status)) => troubles.push(format!("{endpoint}: {}", describe(&status))),
-                    Err(Trouble::Unreachable(reason)) => troubles.push(format!("{endpoint}: {reason}")),
+                    Err(AttemptError::Refused(status)) => errors.push(format!("{endpoint}: {}", describe(&status))),
+                    Err(AttemptError::Unreachable(reason)) => errors.push(format!("{endpoint}: {reason}")),
                 }
             }
-            if !self.was_connected && Instant::now() + ROUND_PAUSE >= give_up {
-                return Err(Failure::Request(format!("cannot connect ({})", troubles.join("; "))));
+            if !self.was_connected && Instant::now() + RETRY_BACKOFF >= deadline {
+                return Err(Failure::Request(format!("cannot connect ({})", errors.join("; "))));
             }
-            for trouble in troubles {
-                if self.was_connected && reported.insert(trouble.clone()) {
-                    writeln!(err, "cannot connect ({trouble}); trying again")?;
+            for error in errors {
+                if self.was_connected && reported.insert(error.clone()) {
+                    writeln!(err, "cannot connect ({error}); trying again")?;
                 }
             }
-            sleep(ROUND_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
-    async fn attempt(&self, endpoint: &str) -> Result<Connection, Trouble> {
+    async fn attempt(&self, endpoint: &str) -> Result<Connection, AttemptError> {
         let (requests, outgoing) = mpsc::channel(REQUESTS_AHEAD.max(self.watches.len()));
         for create in self.watches.iter().flatten() {
             let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
@@ -203,18 +205,18 @@ mod tests {
 
     use super::*;
 
-    fn follower(watches: usize) -> Follower {
+    fn watcher(watches: usize) -> Watcher {
         let settings = <connect::Globals as clap::FromArgMatches>::from_arg_matches(
             &<connect::Globals as clap::Args>::augment_args(clap::Command::new("x")).get_matches_from(["x"]),
         );
-        let mut follower = Follower::new(&settings.expect("flags").settings().expect("settings"));
+        let mut watcher = Watcher::new(&settings.expect("flags").settings().expect("settings"));
         for _ in 0..watches {
-            follower.watch(WatchCreateRequest::default());
+            watcher.watch(WatchCreateRequest::default());
         }
-        follower
+        watcher
     }
 
-    fn says(watch_id: i64, revision: i64, events: &[i64]) -> WatchResponse {
+    fn response_of(watch_id: i64, revision: i64, events: &[i64]) -> WatchResponse {
         let event = |revision: &i64| Event {
             kv: Some(KeyValue { mod_revision: *revision, ..Default::default() }),
             ..Default::default()
@@ -223,24 +225,24 @@ mod tests {
         WatchResponse { header, watch_id, events: events.iter().map(event).collect(), ..Default::default() }
     }
 
-    fn starts(follower: &Follower) -> Vec<i64> {
-        follower.watches.iter().flatten().map(|watch| watch.start_revision).collect()
+    fn starts(watcher: &Watcher) -> Vec<i64> {
+        watcher.watches.iter().flatten().map(|watch| watch.start_revision).collect()
     }
 
     #[test]
     fn each_watch_resumes_after_its_last_event() {
-        let mut follower = follower(2);
-        assert!(follower.take(WatchResponse { created: true, ..says(1, 10, &[]) }).is_none());
-        assert!(follower.take(WatchResponse { created: true, ..says(2, 12, &[]) }).is_none());
-        assert_eq!(starts(&follower), [11, 13]);
+        let mut watcher = watcher(2);
+        assert!(watcher.take(WatchResponse { created: true, ..response_of(1, 10, &[]) }).is_none());
+        assert!(watcher.take(WatchResponse { created: true, ..response_of(2, 12, &[]) }).is_none());
+        assert_eq!(starts(&watcher), [11, 13]);
         // Historical events: the revision in the header is higher than theirs.
-        assert_eq!(follower.take(says(1, 40, &[20, 21])).and_then(|followed| followed.number), Some(0));
-        assert_eq!(starts(&follower), [22, 13]);
-        assert_eq!(follower.take(says(-1, 30, &[])).map(|followed| followed.number), Some(None));
-        assert_eq!(starts(&follower), [31, 31]);
-        assert!(follower.take(WatchResponse { created: true, ..says(1, 50, &[]) }).is_none());
-        assert_eq!(starts(&follower), [31, 31], "a resumed watch keeps its start revision");
-        assert!(follower.take(WatchResponse { canceled: true, ..says(2, 0, &[]) }).is_some());
-        assert_eq!(follower.watches.iter().flatten().count(), 1);
+        assert_eq!(watcher.take(response_of(1, 40, &[20, 21])).and_then(|notification| notification.number), Some(0));
+        assert_eq!(starts(&watcher), [22, 13]);
+        assert_eq!(watcher.take(response_of(-1, 30, &[])).map(|notification| notification.number), Some(None));
+        assert_eq!(starts(&watcher), [31, 31]);
+        assert!(watcher.take(WatchResponse { created: true, ..response_of(1, 50, &[]) }).is_none());
+        assert_eq!(starts(&watcher), [31, 31], "a resumed watch keeps its start revision");
+        assert!(watcher.take(WatchResponse { canceled: true, ..response_of(2, 0, &[]) }).is_some());
+        assert_eq!(watcher.watches.iter().flatten().count(), 1);
     }
 }
