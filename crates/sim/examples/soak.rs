@@ -1,10 +1,10 @@
 //! Runs many seeds, then plants defects that must be found. `cargo xtask soak` starts this.
 //!
-//! `cargo run -p sim --profile planted --features planted --example soak -- --seeds 400 --planted all`. One seed again:
-//! `--first 17 --seeds 1 --workers 1 --trace`. Always so many partitions: `--partitions 16`. One defect:
-//! `--seeds 0 --planted W3`. Ends with 1 if a run fails, or a defect is not found.
+//! Usage: `cargo run -p sim --profile planted --features planted --example soak -- --seeds 400 --planted all`. To
+//! repeat one seed: `--first 17 --seeds 1 --workers 1 --trace`. For a fixed number of partitions: `--partitions 16`.
+//! For one defect: `--seeds 0 --planted W3`. Exits with 1 if a run fails or a defect is not found.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "it tells what it found")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool that prints its results")]
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
@@ -16,20 +16,20 @@ use kernel::Protocol;
 use placement::PartitionCount;
 use sim::{Config, Counter, FailureKind, Hunt, Profile, Tally, Verdict};
 
-/// A run is a tenth faster than with the system's allocator.
+/// Runs are about 10 % faster than with the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs tried to shrink a failing one.
 const SHRINK_RUNS_MAX: u32 = 150;
-/// Every so many seeds of a long soak there is a cluster with 64 partitions.
+/// In a timed soak, one seed in this many uses 64 partitions.
 const MANY_EVERY: u64 = 50;
-/// So many runs reach both sides of every threshold.
+/// The number of runs that must reach both sides of every threshold.
 const COVERING_RUNS: u64 = 400;
 /// Lines shown of a shrunk run.
 const LINES_MAX: usize = 120;
 
-/// What was asked for.
+/// The command-line options.
 struct Wanted {
     first: u64,
     seeds: Option<u64>,
@@ -40,7 +40,7 @@ struct Wanted {
     profile: Option<Profile>,
     partitions: Option<PartitionCount>,
     planted: Vec<Hunt>,
-    /// Whether a defect that was found once is enough.
+    /// Whether to stop as soon as a defect has been found once.
     once: bool,
     trace: bool,
 }
@@ -68,7 +68,7 @@ impl Wanted {
             Some(word) => word.parse::<u64>().map(Some).map_err(|cause| format!("{name} {word}: {cause}")),
         };
         let protocol = value("--protocol").map(|name| name.parse().map_err(|cause| format!("{cause}"))).transpose()?;
-        let profile = value("--profile").map(|name| Profile::from_name(name).ok_or(format!("no profile {name}")));
+        let profile = value("--profile").map(|name| Profile::from_name(name).ok_or(format!("unknown profile {name}")));
         let partitions = value("--partitions").map(|count| count.parse().map_err(|cause| format!("{cause}")));
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let (seeds, minutes) = (number("--seeds")?, number("--minutes")?);
@@ -100,7 +100,7 @@ impl Wanted {
         let config = Config { protocol: self.protocol.unwrap_or(turn.protocol), trace: self.trace, ..turn };
         match self.partitions {
             Some(partitions) => Config { partitions, duration: self.duration, ..config }.with_profile(profile),
-            // Somebody who has minutes has time for this.
+            // Only timed soaks can afford this many partitions.
             None if self.minutes.is_some() && seed.is_multiple_of(MANY_EVERY) => {
                 Config { duration: self.duration / 6, ..config }.with_profile(profile).with_partitions(64)
             }
@@ -109,16 +109,16 @@ impl Wanted {
     }
 }
 
-/// Ten defects in turn: a word, such as the name of a commit, says where to begin.
+/// Ten consecutive hunts. The hash of `word`, such as a commit ID, selects the first.
 fn rotation(word: &str) -> Vec<Hunt> {
     let start = word.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
     let hunts: Vec<Hunt> = (0..10).map(|step| sim::HUNTS[start.wrapping_add(step) % sim::HUNTS.len()]).collect();
     let names: Vec<&str> = hunts.iter().map(|hunt| hunt.defect.id()).collect();
-    println!("planted in turn, by {word:?}: {}", names.join(" "));
+    println!("planted defects selected by {word:?}: {}", names.join(" "));
     hunts
 }
 
-/// A line that is written over, or, into a file, one from time to time.
+/// A progress line: overwritten on a terminal, otherwise printed periodically.
 struct Progress {
     started: Instant,
     told: Instant,
@@ -146,7 +146,7 @@ impl Progress {
     }
 }
 
-/// Runs without a defect. Whether every check held.
+/// Runs the seeds without a defect. Returns whether all checks passed.
 fn sound_seeds(wanted: &Wanted) -> bool {
     let mut progress = Progress::new();
     let until = wanted.minutes.map(|minutes| progress.started + Duration::from_secs(minutes * 60));
@@ -200,14 +200,14 @@ fn summary(tally: &Tally, progress: &Progress, wanted: &Wanted) {
     );
 }
 
-/// The first failing run, made small, with what happens in it.
+/// Shrinks a failing run and prints its trace.
 fn show(config: &Config) {
     let Some(shrunk) = sim::shrink(config, SHRINK_RUNS_MAX) else { return };
-    println!("seed {} made small:\n{}", config.seed, shrunk.describe());
+    println!("seed {} after shrinking:\n{}", config.seed, shrunk.describe());
     trace(&shrunk.config, LINES_MAX);
 }
 
-/// The last lines of a run.
+/// Prints the last lines of a run's trace.
 fn trace(config: &Config, lines_max: usize) {
     let lines = sim::run(&Config { trace: true, ..config.clone() }).lines;
     for line in &lines[lines.len().saturating_sub(lines_max)..] {
@@ -215,7 +215,7 @@ fn trace(config: &Config, lines_max: usize) {
     }
 }
 
-/// Plants the defects. How many of them nobody finds.
+/// Plants the defects. Returns the number of hunts that failed.
 fn planted(wanted: &Wanted) -> usize {
     if wanted.planted.is_empty() {
         return 0;

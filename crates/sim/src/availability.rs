@@ -1,7 +1,7 @@
 //! Measures how long requests at the healthy members wait while one member is faulty.
 //!
-//! Invariant: until the fault, a run is equal to the run without it, so the leader of the run without faults is the
-//! leader when the fault begins.
+//! Invariant: a run is identical to the fault-free run until the fault starts, so the fault-free run shows which node
+//! is the leader at that time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::timeline::SpanKind;
 use crate::workload::{Intent, PlannedOperation};
 use crate::world::START_US;
 
-/// When clients begin: after the first election.
+/// When the clients start, which is after the first election.
 const LOAD_US: u64 = 3_000_000;
 /// When the fault begins.
 const FAULT_US: u64 = 4_000_000;
-/// How long it lasts.
+/// The duration of the fault.
 const LASTS_US: u64 = 3_000_000;
-/// Clients go on for a second after the fault, because the return of a member may disturb the others too.
+/// Clients continue for a second after the fault, because a returning member may also disturb the others.
 const END_US: u64 = FAULT_US + LASTS_US + 1_000_000;
 /// The time between two requests of a client.
 const INTERVAL_US: u64 = 200_000;
@@ -136,7 +136,7 @@ impl Scenario {
     /// Checks that every request at the other members succeeds within an election timeout while a follower is faulty.
     ///
     /// # Errors
-    /// One does not, or another check of the simulator fails.
+    /// A request fails or is late, or another check of the simulator fails.
     pub fn check_faulty_follower(&self, outage: Outage) -> Result<(), Failure> {
         let follower = NodeId(self.leader.0 % self.config.nodes + 1);
         let report = self.play(follower, outage)?;
@@ -152,7 +152,7 @@ impl Scenario {
     /// a new write and a new read of all keys. The time until that election does not depend on partitions.
     ///
     /// # Errors
-    /// Nobody is elected, a client never succeeds, or another check of the simulator fails.
+    /// No leader is elected, a client never succeeds, or another check of the simulator fails.
     pub fn failover(&self, outage: Outage) -> Result<Duration, Failure> {
         let mut scenario = self.clone();
         // A request that was forwarded to the old leader gets no response; its client must not wait for the timeout.

@@ -1,8 +1,8 @@
-//! Writes a snapshot file, restores it into one and into several partitions, starts each cluster, and compares it with
-//! what a read showed when the snapshot was saved.
+//! Writes a snapshot file, restores it into one and into several partitions, starts each cluster, and compares its keys
+//! with the result of a read at the time of the snapshot.
 //!
-//! Invariant: the file, the restored rows and the start come from the code that the server uses. Only the engine is in
-//! memory, and the log of the new cluster is not written.
+//! Invariant: writing, restoring and starting use the server's code. The only differences are that the engine is in
+//! memory and that the new cluster's log is not written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 use crate::machine::{encode_mark, membership, store};
 
 const STEP: Duration = Duration::from_millis(100);
-/// A restored member must accept a write within so many steps.
+/// A restored member must accept a write within this many steps.
 const STEPS_MAX: u32 = 100;
-/// The margin above the horizon: the least, so that the horizon itself is tested.
+/// The margin above the horizon. It is the minimum, so that the horizon itself is tested.
 const BUMP: i64 = 1;
 
 type Rows = Vec<(Bytes, Bytes)>;
@@ -32,10 +32,12 @@ type Rows = Vec<(Bytes, Bytes)>;
 pub(crate) fn check(backup: Backup, map: &PartitionMap, expected: &dyn View) -> Result<(), Fault> {
     let rows = through_file(backup.rows)?;
     let origin = rows.iter().find_map(|(key, row)| Origin::in_row(key, row).transpose()).transpose()?;
-    let origin = origin.filter(|origin| origin.layout.map() == map).ok_or_else(|| wrong("it lacks the partitions"))?;
+    let origin = origin
+        .filter(|origin| origin.layout.map() == map)
+        .ok_or_else(|| wrong("the partition map is missing or differs"))?;
     let (revision, keys) = (mvcc::state(expected)?.revision, all_keys(expected)?);
     let start = origin.start(BUMP);
-    // Several partitions are restored as they were. One is spread with a rule that was added at run time.
+    // Several partitions are restored unchanged. A single one is split by a rule that counts as added at run time.
     let spread = || {
         let founded = PartitionMap::new(PartitionCount::new(2).expect("a power of two"), Vec::new());
         Layout::new(founded.expect("no rules"), ["=keys".parse().expect("a rule")]).expect("one rule")
@@ -52,7 +54,7 @@ pub(crate) fn check(backup: Backup, map: &PartitionMap, expected: &dyn View) -> 
         restored.check_places_and_leases(&found)?;
         let written = restored.start_and_write(start)?;
         if written <= revision.max(origin.horizon) {
-            return Err(wrong(&format!("{count} partitions give out revision {written} again")));
+            return Err(wrong(&format!("a cluster of {count} partitions reuses revision {written}")));
         }
     }
     Ok(())
@@ -71,7 +73,7 @@ fn through_file(rows: Box<dyn View>) -> Result<Rows, Fault> {
     let mut verifier = mvcc::Verifier::default();
     for (key, row) in &rows {
         if verifier.take(key, row.clone())? != *row {
-            return Err(wrong(&format!("its snapshot has a wrong row {key:?}")));
+            return Err(wrong(&format!("the snapshot has an invalid row {key:?}")));
         }
     }
     verifier.finish()?;
@@ -115,7 +117,7 @@ impl Restored {
         Joined::new(stores, revision).map_err(|error| wrong(&error.to_string()))
     }
 
-    /// Every key is where the restored rules look for it, and is attached there to its lease, which exists.
+    /// Checks that every key is in the partition that the restored rules name, and is attached to an existing lease.
     fn check_places_and_leases(&self, keys: &RangeResult) -> Result<(), Fault> {
         let cluster = self.view(GroupId::META);
         let routing = Routing::new(&self.layout.partitioning(Revision(1)).map, &AddedRules::load(&*cluster)?)?;

@@ -1,16 +1,15 @@
 //! A node's clocks: a monotonic clock with its own zero and rate, and the offset of the wall clock.
 //!
-//! Invariant: the monotonic clock, which nodes are given, never goes back and never jumps, like `CLOCK_BOOTTIME`,
-//! whatever happens to its rate or to the wall clock. Nothing below the host reads the wall clock, except a planted
-//! defect.
+//! Invariant: the monotonic clock that nodes read never goes backwards or jumps, like `CLOCK_BOOTTIME`, regardless of
+//! changes to its rate or to the wall clock. Only a planted defect reads the wall clock.
 
 use base::Instant;
 use base::planted::{Defect, planted};
 
-/// A million: rates are counted in parts of it.
+/// Rates are in parts per million.
 const UNIT: i128 = 1_000_000;
 
-/// Local time as a straight line over world time, bent at each change of rate.
+/// Local time as a piecewise linear function of world time.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
     world: u64,
@@ -21,12 +20,12 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A clock that shows `local` when the world's shows `world`.
+    /// Creates a clock that reads `local` at world time `world`.
     pub(crate) const fn new(world: u64, local: u64) -> Self {
         Self { world, local, ppm: 0, moved: 0 }
     }
 
-    /// What it shows.
+    /// The local time at world time `world`.
     pub(crate) fn read(&self, world: u64) -> Instant {
         let local = self.steady(world);
         Instant(if planted(Defect::WallClock) { local.saturating_add_signed(self.moved) } else { local })
@@ -37,12 +36,12 @@ impl Clock {
         self.local + (passed * (UNIT + i128::from(self.ppm)) / UNIT) as u64
     }
 
-    /// Somebody sets the wall clock.
+    /// Steps the wall clock.
     pub(crate) fn move_wall(&mut self, by_us: i64) {
         self.moved += by_us;
     }
 
-    /// When it will show `local`, in world time.
+    /// The world time at which the clock reaches `local`.
     pub(crate) fn when(&self, local: Instant) -> u64 {
         let ahead = i128::from(local.0.saturating_sub(self.local));
         let rate = UNIT + i128::from(self.ppm);
@@ -51,12 +50,12 @@ impl Clock {
 
     /// From now on the clock runs fast by this many parts per million.
     pub(crate) fn set_rate(&mut self, world: u64, ppm: i64) {
-        assert!(ppm.abs() < 900_000, "a clock that runs {ppm} ppm off is no clock");
+        assert!(ppm.abs() < 900_000, "clock rate error of {ppm} ppm is out of range");
         let local = self.steady(world);
         *self = Self { world, local, ppm, ..*self };
     }
 
-    /// The machine starts anew: the clock counts from boot.
+    /// Restarts the clock, which counts from boot.
     pub(crate) fn reboot(&mut self, world: u64) {
         *self = Self { world, local: 1_000_000, ..*self };
     }
@@ -73,7 +72,7 @@ mod tests {
             let now = 1000 * (step as u64 + 1);
             let before = clock.read(now);
             clock.set_rate(now, ppm);
-            assert_eq!(clock.read(now), before, "a change of rate is no jump");
+            assert_eq!(clock.read(now), before, "a rate change must not make the clock jump");
             for ahead in [0, 1, 999, 1_000_000] {
                 let local = Instant(before.0 + ahead);
                 let at = clock.when(local);

@@ -1,7 +1,7 @@
-//! Compares the commit protocols of transactions under the same faults: how long a client waits when all is well, and
-//! how long the locks of a transaction stay when the one who looks after it, or a partition, is gone.
+//! Compares the commit protocols under the same faults: the latency of transactions without a fault, and how long their
+//! locks are held when the coordinator or a partition fails.
 //!
-//! Invariant: until the fault, the runs of a seed differ in nothing but the commit protocol.
+//! Invariant: until the fault, the runs of a seed differ only in the commit protocol.
 
 use std::time::Duration;
 
@@ -19,33 +19,33 @@ use crate::run::run;
 use crate::timeline::{Locked, SpanKind};
 use crate::world::START_US;
 
-/// Partitions of the clients' keys, so that most transactions are over several.
+/// The number of partitions: enough that most transactions span several.
 const PARTITIONS: u16 = 4;
 /// When the fault begins, after the start.
 const FAULT_US: u64 = 8_000_000;
-/// How long it lasts: longer than any client waits.
+/// The duration of the fault, which exceeds every client timeout.
 const LASTS_US: u64 = 12_000_000;
 const DURATION: Duration = Duration::from_secs(20);
-/// Who dies.
+/// The coordinator that fails.
 const VICTIM: NodeId = NodeId(2);
 
-/// What goes wrong.
+/// The fault under which commit protocols are compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CommitFault {
-    /// The coordinator dies when the first partition has heard of the transaction.
+    /// The coordinator crashes after the first partition has received the transaction.
     CoordinatorBefore,
-    /// The coordinator dies when the first partition has heard of the outcome.
+    /// The coordinator crashes after the first partition has received the outcome.
     CoordinatorAfter,
-    /// The coordinator stands still when the first partition has heard of the transaction, and its connections stay.
+    /// The coordinator is paused after the first partition has received the transaction. Its connections stay open.
     CoordinatorFrozen,
-    /// The partition that keeps the decision, where there is one, loses its majority.
+    /// The partition that stores the decision, if the protocol has one, loses its majority.
     DecisionSilent,
-    /// A partition that keeps no decision but that of a three-phase commit loses its majority.
+    /// A partition that stores the decision only in three-phase commit loses its majority.
     ParticipantSilent,
 }
 
 impl CommitFault {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 5] = [
         Self::CoordinatorBefore,
         Self::CoordinatorAfter,
@@ -66,14 +66,14 @@ impl CommitFault {
         }
     }
 
-    /// What happens, in a sentence.
+    /// A one-sentence description.
     #[must_use]
     pub const fn story(self) -> &'static str {
         match self {
-            Self::CoordinatorBefore => "the coordinator dies before the decision",
-            Self::CoordinatorAfter => "the coordinator dies after the decision, and one partition knows it",
-            Self::CoordinatorFrozen => "the coordinator stands still before the decision",
-            Self::DecisionSilent => "the partition that two-phase keeps the decision in has no majority",
+            Self::CoordinatorBefore => "the coordinator crashes before the decision",
+            Self::CoordinatorAfter => "the coordinator crashes after one partition has received the decision",
+            Self::CoordinatorFrozen => "the coordinator is paused before the decision",
+            Self::DecisionSilent => "the partition that stores the two-phase decision has no majority",
             Self::ParticipantSilent => "another partition has no majority",
         }
     }
@@ -91,7 +91,7 @@ impl CommitFault {
         }
     }
 
-    /// The partition that hears nothing: the first participant of a transaction keeps its decision.
+    /// The partition whose messages are dropped. The first participant of a transaction stores its decision.
     const fn silent(self) -> Option<GroupId> {
         match self {
             Self::DecisionSilent => Some(GroupId(1)),
@@ -100,7 +100,7 @@ impl CommitFault {
         }
     }
 
-    /// When it struck.
+    /// The time at which the fault took effect.
     fn moment(self, report: &Report) -> Option<u64> {
         let from = START_US + FAULT_US;
         let is_end = |span: &&crate::timeline::Span| {
@@ -112,13 +112,13 @@ impl CommitFault {
         }
     }
 
-    /// For how long it left the locks of a transaction in place, where a partition could have let go of them. Nothing
-    /// if it did not touch them.
+    /// How long the fault kept a transaction's locks in a partition that could have released them. `None` if the fault
+    /// did not affect them.
     fn kept(self, lock: &Locked, moment: u64) -> Option<u64> {
         let until = lock.until.unwrap_or(u64::MAX).min(moment + LASTS_US);
         let is_hit = match self.silent() {
             Some(silent) => lock.participants.contains(&silent) && lock.group != silent,
-            // What it began may be applied after its death.
+            // A transaction that it started may be applied after the crash.
             None => lock.coordinator == VICTIM,
         };
         let is_hit = is_hit && lock.from < moment + LASTS_US;
@@ -126,22 +126,22 @@ impl CommitFault {
     }
 }
 
-/// What several seeds showed.
+/// The results for one fault and one protocol, over several seeds.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CommitRow {
-    /// What went wrong.
+    /// The fault.
     pub fault: CommitFault,
-    /// Under which protocol.
+    /// The protocol.
     pub protocol: CommitProtocol,
-    /// Runs in which the fault met a transaction.
+    /// The number of runs in which the fault hit a transaction.
     pub runs: u64,
-    /// How long a client waited for a transaction over several partitions before the fault: the median.
+    /// The median latency of cross-partition transactions before the fault.
     pub answer_us: Option<u64>,
-    /// The longest time that the fault kept locks in place, in partitions that were well: the median of the runs.
+    /// The longest time for which the fault kept locks in healthy partitions, as the median over the runs.
     pub locked_us: Option<u64>,
-    /// Transactions over several partitions that were done while the fault lasted: mean over the runs.
+    /// Cross-partition transactions that completed during the fault, as the mean over the runs.
     pub done: f64,
-    /// The same of unknown outcome.
+    /// Cross-partition transactions with an unknown outcome during the fault, as the mean over the runs.
     pub unknown: f64,
     /// Runs in which a check failed, by seed.
     pub failures: Vec<(u64, String)>,
@@ -195,7 +195,7 @@ fn config(fault: CommitFault, protocol: CommitProtocol, seed: u64) -> Config {
     Config { plan: Some(plan), ..config }
 }
 
-/// The writes over several partitions: when they were asked for and answered, and how.
+/// The cross-partition writes, each with its invocation time, return time and reply.
 fn answered<'a>(config: &Config, report: &'a Report) -> impl Iterator<Item = (u64, Option<u64>, &'a Told)> {
     let routes = Routes::new(config);
     let is_together = move |asked: &Asked| matches!(asked, Asked::Write(_)) && routes.group_of(asked).is_none();
@@ -211,16 +211,16 @@ mod tests {
         let row = CommitRow::play(fault, protocol, &[7, 8, 9, 10], || {});
         assert_eq!(row.failures, [], "{protocol}, {}", fault.name());
         assert!(row.answer_us.is_some(), "{row:?}");
-        row.locked_us.unwrap_or_else(|| panic!("{} met no transaction", fault.name()))
+        row.locked_us.unwrap_or_else(|| panic!("{} hit no transaction", fault.name()))
     }
 
     #[test]
     fn only_a_three_phase_commit_does_without_the_partition_that_keeps_the_decision() {
-        // The longest of all runs: in some, the first transaction meets the fault when half of it is over.
+        // Takes the maximum, because in some runs the first transaction arrives halfway through the fault.
         let longest = |protocol| {
             let rows = (7..11).map(|seed| CommitRow::play(CommitFault::DecisionSilent, protocol, &[seed], || {}));
             let rows = rows.inspect(|row| assert_eq!(row.failures, [], "{protocol}"));
-            rows.filter_map(|row| row.locked_us).max().expect("the fault meets a transaction")
+            rows.filter_map(|row| row.locked_us).max().expect("the fault hits a transaction")
         };
         let [parallel, two, three] = CommitProtocol::ALL.map(longest);
         assert!(three < two && three < parallel, "{parallel} us, {two} us, {three} us");
@@ -232,7 +232,7 @@ mod tests {
             for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen]
             {
                 let us = locked_us(fault, protocol);
-                // Ordinary locks go within milliseconds.
+                // Ordinary locks are released within milliseconds.
                 assert!((100_000..LASTS_US / 4).contains(&us), "{}, {protocol}: {us} us", fault.name());
             }
         }

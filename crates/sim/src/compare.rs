@@ -1,7 +1,7 @@
 //! Compares the consensus protocols under the same faults.
 //!
-//! Invariant: until the fault, a run is equal to the run without it, so the fault hits the leader of the run without
-//! faults. Steady-state speed is no part of the comparison: it is the same by construction.
+//! Invariant: a run is identical to the fault-free run until the fault starts, so the fault hits that run's leader.
+//! Steady-state performance is not compared, because it is the same by construction.
 
 use std::time::Duration;
 
@@ -19,24 +19,24 @@ use crate::world::START_US;
 
 /// When the fault begins, after the start.
 const FAULT_US: u64 = 12_000_000;
-/// How long it lasts.
+/// The duration of the fault.
 const LASTS_US: u64 = 8_000_000;
 /// How long before the fault a node begins to miss writes.
 const BEFORE_US: u64 = 5_000_000;
-/// How long before the fault a node that missed writes is heard again.
+/// How long before the fault the lagging node is reconnected.
 const SHORTLY_US: u64 = 500_000;
-/// How long what it missed is on the way to it: longer than the leader lives.
+/// The delay of the entries that it missed. The leader crashes before they arrive.
 const SLOW_US: u64 = 300_000;
-/// When something is prepared.
+/// The times of the preparatory faults.
 const BEFORE: u64 = FAULT_US - BEFORE_US;
 const SHORTLY: u64 = FAULT_US - SHORTLY_US;
-/// Until everything heals.
+/// The time until all faults are healed.
 const DURATION: Duration = Duration::from_secs(24);
 
-/// Defines the scripts with their names and stories.
+/// Defines the scripts with their names and descriptions.
 macro_rules! scripts {
     ($($(#[$doc:meta])* $name:ident = $words:literal, $nodes:literal, $story:literal);+ $(;)?) => {
-        /// What goes wrong.
+        /// The fault scenario under which consensus protocols are compared.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Script {
             $($(#[$doc])* $name),+
@@ -54,7 +54,7 @@ macro_rules! scripts {
                 }
             }
 
-            /// How many nodes it is played with.
+            /// The number of nodes that it runs with.
             #[must_use]
             pub const fn nodes(self) -> u64 {
                 match self {
@@ -62,7 +62,7 @@ macro_rules! scripts {
                 }
             }
 
-            /// What happens, in a sentence.
+            /// A one-sentence description.
             #[must_use]
             pub const fn story(self) -> &'static str {
                 match self {
@@ -76,18 +76,18 @@ macro_rules! scripts {
 scripts! {
     /// The leader's machine loses power.
     LeaderCrash = "leader-crash", 3, "the leader's machine loses power";
-    /// The leader is cut off from everybody.
-    LeaderIsolated = "leader-isolated", 3, "the leader is cut off from everybody";
-    /// The leader can send and hears nothing.
-    OneWayCut = "one-way-cut", 3, "the leader can send, but hears nothing";
-    /// One link of three is gone: a chain (OmniPaxos, EuroSys 2023, section 2: chained).
-    PartialPartition = "partial-partition", 3, "the link between the leader and one follower is gone";
-    /// Everybody reaches one node only, and that is not the leader (section 2: quorum loss).
-    QuorumLoss = "quorum-loss", 5, "everybody reaches one node only, and that is not the leader";
+    /// The leader is isolated from all other nodes.
+    LeaderIsolated = "leader-isolated", 3, "the leader is isolated from all other nodes";
+    /// The leader can send but not receive.
+    OneWayCut = "one-way-cut", 3, "the leader can send but not receive";
+    /// One of three links is cut, which leaves a chain (OmniPaxos, EuroSys 2023, section 2: chained).
+    PartialPartition = "partial-partition", 3, "the link between the leader and one follower is cut";
+    /// All nodes reach only one node, which is not the leader (section 2: quorum loss).
+    QuorumLoss = "quorum-loss", 5, "all nodes reach only one node, which is not the leader";
     /// The only node that reaches a quorum has missed the latest writes (section 2: constrained election).
     ConstrainedElection = "constrained-election", 5, "the one node that still reaches a quorum missed the last writes";
     /// A preferred node that has missed writes comes back.
-    LaggingPreferredLeader = "lagging-preferred-leader", 3, "the leader dies before a preferred node that is back has caught up";
+    LaggingPreferredLeader = "lagging-preferred-leader", 3, "the leader crashes before a reconnected preferred node has caught up";
 }
 
 impl Script {
@@ -101,17 +101,17 @@ impl Script {
         (1..=self.nodes()).map(NodeId)
     }
 
-    /// Who has the highest leader priority, if that is part of the story.
+    /// The node with the highest leader priority, if the script has one.
     fn preferred(self) -> Option<NodeId> {
         (self == Self::LaggingPreferredLeader).then_some(NodeId(self.nodes()))
     }
 
-    /// Who reaches everybody when few do: the node with the highest number that does not lead.
+    /// The node that stays connected to the others: the follower with the highest ID.
     fn hub(self, leader: NodeId) -> NodeId {
         if leader == NodeId(self.nodes()) { NodeId(self.nodes() - 1) } else { NodeId(self.nodes()) }
     }
 
-    /// What is done at `at` to a cluster that `leader` leads.
+    /// The faults to inject at `at`, given the leader at that time.
     fn strokes(self, at: u64, leader: NodeId) -> Vec<PlannedFault> {
         let hub = self.hub(leader);
         let links = || self.node_ids().flat_map(|a| others(self.node_ids(), a).map(move |b| (a, b)));
@@ -153,23 +153,23 @@ fn both(a: NodeId, b: NodeId) -> [Link; 2] {
     [(a, b), (b, a)]
 }
 
-/// What one run showed.
+/// The measurements of one run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Showing {
-    /// Who led when the fault came.
+    /// The leader when the fault started.
     pub leader: NodeId,
-    /// Microseconds from the fault until another node led; none if none did while the fault lasted.
+    /// Microseconds from the fault until another node became leader. `None` if none did during the fault.
     pub new_leader_us: Option<u64>,
-    /// Who that was.
+    /// The node that became leader.
     pub new_leader: Option<NodeId>,
     /// Microseconds from the fault until the preferred node led, if there is one and it did.
     pub preferred_us: Option<u64>,
     /// Leaders that took over while the fault lasted.
     pub leader_changes: u64,
-    /// Microseconds from the fault until a write was acknowledged that was asked for after it; none if that took
-    /// until the healing.
+    /// Microseconds from the fault until the first acknowledgement of a write sent after it. `None` if there was none
+    /// during the fault.
     pub first_write_us: Option<u64>,
-    /// Writes that surely were not done while the fault lasted.
+    /// Writes during the fault that were certainly not applied.
     pub refused: u64,
     /// Writes of unknown outcome while the fault lasted.
     pub unknown: u64,
@@ -183,14 +183,14 @@ pub struct Showing {
     pub sent_again: u64,
 }
 
-/// A script played with one seed under one protocol; the runs' checks come with it.
+/// One run of a script, with one seed and one protocol.
 #[derive(Clone, Debug)]
 pub struct Play {
-    /// What it was played with.
+    /// The configuration of the run.
     pub config: Config,
-    /// What happened.
+    /// The report of the run, including the verdict of its checks.
     pub report: Report,
-    /// The figures, if the run had a leader to begin with.
+    /// The measurements, if the run had a leader when the fault started.
     pub showing: Option<Showing>,
 }
 
@@ -205,11 +205,11 @@ pub fn play(script: Script, protocol: Protocol, seed: u64) -> Play {
         ..Config::new(seed).with_profile(Profile::Calm)
     };
     let mut planned = plan(&config);
-    // Nobody lags so far that it needs a snapshot: that is another comparison.
+    // Retains enough log that no node needs a snapshot, which would be a different comparison.
     planned.shape.log_retained_bytes = 16 << 20;
     config.plan = Some(planned.clone());
     let mut report = run(&config);
-    // Each run tells whom the next stroke meets, and with it goes as before until then.
+    // Each run shows which leader the next fault hits. The run with that fault is identical until then.
     for at in [BEFORE, SHORTLY, FAULT_US] {
         let Some(leader) = leader_at(&report, START_US + at) else {
             return Play { config, report, showing: None };
@@ -263,12 +263,12 @@ fn is_write(operation: &Operation) -> bool {
     matches!(operation.asked, Asked::Write(_))
 }
 
-/// The middle of what several seeds showed.
+/// The results for one script and one protocol, aggregated over several seeds.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Row {
-    /// Which script.
+    /// The script.
     pub script: Script,
-    /// Under which protocol.
+    /// The protocol.
     pub protocol: Protocol,
     /// Runs that had a leader when the fault came.
     pub runs: u64,
@@ -350,7 +350,7 @@ mod tests {
         assert_ne!(showing.new_leader, Some(showing.leader));
         let (elected, wrote) = (showing.new_leader_us.expect("elected"), showing.first_write_us.expect("wrote"));
         assert!(elected > 100_000, "an election needs a timeout: {elected} us");
-        assert!(wrote < LASTS_US, "the other two go on: {wrote} us");
+        assert!(wrote < LASTS_US, "the other two nodes must continue: {wrote} us");
         assert!(showing.messages > 0 && showing.bytes > 0);
     }
 

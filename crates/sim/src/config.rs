@@ -1,4 +1,4 @@
-//! The configuration of a run: together with the code, it determines everything that happens.
+//! The configuration of a run. Together with the code, it determines every event.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,27 +13,27 @@ use crate::plan::Plan;
 use crate::random::stream;
 use crate::workload::FORKS;
 
-/// Which faults a run may meet.
+/// The set of faults that a run may inject.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Profile {
-    /// None at all.
+    /// No faults.
     Calm,
-    /// Cuts, clogs, loss, repetition, delay.
+    /// Network partitions, and held, lost, duplicated and delayed messages.
     Network,
-    /// Errors, stalls, damage, a full disk; power loss to make them felt.
+    /// Disk errors, stalls, corruption and full disks, with power losses that expose them.
     Disk,
-    /// Processes and machines that die at any point, some for ever, some with their data.
+    /// Crashes of processes and machines at any point. Some are permanent, and some lose the data.
     Crash,
-    /// Clocks at different rates, processes that stand still.
+    /// Clock drift and paused processes.
     Clock,
-    /// Clocks that run half as fast again, or half as fast, and are set at any time. More than leases are promised to
-    /// bear; everything else does not look at the time.
+    /// Clocks that drift by up to 50 % and are stepped at any time. This exceeds what leases are guaranteed to
+    /// tolerate; nothing else depends on time.
     WildClock,
-    /// Members that come, go and are replaced, while nodes die and links are cut.
+    /// Members that are added, removed and replaced while nodes crash and links are cut.
     Members,
-    /// A random choice of everything that must be survived.
+    /// A random subset of all faults that the cluster must tolerate.
     Swarm,
-    /// Damage to more copies than can be survived: the one legal end is to refuse service.
+    /// Damage to more replicas than can be tolerated. The only correct outcome is to refuse service.
     OverTheLimit,
 }
 
@@ -51,7 +51,7 @@ impl Profile {
         Self::OverTheLimit,
     ];
 
-    /// Its name.
+    /// The name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -67,7 +67,7 @@ impl Profile {
         }
     }
 
-    /// By how much clocks run wrong at most, in percent.
+    /// The maximum clock drift, in percent.
     pub(crate) const fn clock_error_percent(self) -> u64 {
         match self {
             Self::WildClock => 50,
@@ -145,54 +145,54 @@ impl fmt::Display for Profile {
 pub struct JobWork {
     /// How many tasks it has.
     pub tasks: u32,
-    /// A defect to plant: results are written without a look at who holds the task.
+    /// A planted defect: results are written without checking which worker holds the task.
     pub ignores_tokens: bool,
 }
 
-/// A run.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Decides everything that is left to chance.
+    /// The seed of all random choices.
     pub seed: u64,
     /// Nodes of the cluster.
     pub nodes: u64,
     /// Partitions of the clients' keys.
     pub partitions: PartitionCount,
-    /// Whether all keys are spread over the partitions, or only those that all reads must see in the same order.
+    /// Whether all keys are distributed over the partitions individually, or only those of the long-fork workload.
     pub spread: bool,
     /// Whether most of the load is transactions over several keys. It has no effect with one partition.
     pub mostly_transactions: bool,
-    /// Whether most reads that may be old name a level: a session, or a bound on staleness.
+    /// Whether most serializable reads use a consistency level: session or bounded staleness.
     pub read_levels: bool,
-    /// Whether partitions follow the members and the leader of group 0, as they do in the server; else the operator
-    /// changes each, and any node may lead it.
+    /// Whether partitions follow the members and the leader of group 0, as in the server. Otherwise the operator
+    /// reconfigures each partition, and any node may lead it.
     pub follows: bool,
-    /// How transactions over several partitions are committed; none for each protocol in turn.
+    /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
     /// The consensus protocol.
     pub protocol: Protocol,
     /// Which faults to choose from.
     pub profile: Profile,
-    /// Simulated time until everything heals.
+    /// Simulated time until all faults are healed.
     pub duration: Duration,
     /// Concurrent clients.
     pub clients: u64,
     /// Operations per second that all clients together attempt.
     pub operations_per_second: u64,
-    /// A job for further clients.
+    /// A job whose workers run as additional clients.
     pub job: Option<JobWork>,
     /// A defect to plant in the code under test; needs the build feature `planted` of the crate `base`.
     pub defect: Option<Defect>,
     /// Whether to keep a line for each event.
     pub trace: bool,
-    /// Who should lead if there is a choice.
+    /// The node with the highest leader priority.
     pub preferred: Option<NodeId>,
-    /// What is to happen, in place of what the seed would decide.
+    /// An explicit plan, instead of the one derived from the seed.
     pub plan: Option<Plan>,
 }
 
 impl Config {
-    /// The usual run with this seed: three or five nodes, every fault that must be survived.
+    /// The default run for this seed: three or five nodes, and all faults that must be tolerated.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -217,29 +217,29 @@ impl Config {
         }
     }
 
-    /// The same with another profile.
+    /// Sets the fault profile.
     #[must_use]
     pub fn with_profile(self, profile: Profile) -> Self {
         Self { profile, ..self }
     }
 
-    /// The same with so many partitions.
+    /// Sets the number of partitions.
     ///
     /// # Panics
-    /// If no cluster can have this number.
+    /// If `count` is not a valid number of partitions.
     #[must_use]
     pub fn with_partitions(self, count: u16) -> Self {
-        Self { partitions: PartitionCount::new(count).expect("a possible number of partitions"), ..self }
+        Self { partitions: PartitionCount::new(count).expect("the number of partitions is valid"), ..self }
     }
 
-    /// The same with a load of mostly transactions, whose keys are spread over the partitions. Each is more work, so
-    /// there are half as many operations.
+    /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation
+    /// rate, because each transaction is more work.
     #[must_use]
     pub fn with_mostly_transactions(self) -> Self {
         Self { mostly_transactions: true, spread: true, operations_per_second: self.operations_per_second / 2, ..self }
     }
 
-    /// Whether there are several partitions, which share a clock.
+    /// Whether there are several partitions, and therefore a revision oracle.
     pub(crate) fn has_clock(&self) -> bool {
         self.partitions != PartitionCount::ONE
     }
@@ -250,7 +250,7 @@ impl Config {
         (0..=last.0).map(GroupId)
     }
 
-    /// Where keys lie.
+    /// The partition map that the cluster is created with.
     pub(crate) fn map(&self) -> PartitionMap {
         let prefix = if self.spread { "" } else { FORKS };
         let spread = format!("{prefix}=keys").parse().expect("a rule");

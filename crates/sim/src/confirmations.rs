@@ -1,11 +1,11 @@
-//! Determines whether a leader still led at a given time, from the messages that were sent and received, not from the
-//! leader's own state.
+//! Determines whether a node was still the leader at a given time. It uses the messages that were sent and received,
+//! not the leader's own state.
 //!
-//! A follower that answers an append, and has promised no higher ballot, followed this one after the append was sent.
-//! So a leader to which a quorum has answered appends that were sent at some moment or later led at that moment.
+//! A follower that responds to an append without having promised a higher ballot still followed that leader after the
+//! append was sent. So a node was the leader at time T if a quorum has responded to appends that it sent at or after T.
 //!
-//! Invariant: times are those of the leader's clock, and quorums are counted here. Leaders number their appends; that
-//! only a follower which received a number sends it back is checked, not assumed.
+//! Invariant: times are on the leader's clock, and quorums are counted here. Leaders number their appends; this module
+//! checks that a follower echoes only numbers that it has received.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use kernel::{Body, Membership, Message};
 
 use crate::members::is_quorum;
 
-/// What one leadership has sent, and what came back.
+/// The appends that a leader has sent in one ballot, and the responses.
 #[derive(Default)]
 struct Reign {
     ballot: Ballot,
     /// When each number was first sent, in the order of numbers.
     sent: Vec<(u64, Instant)>,
-    /// The greatest number that each follower has answered.
+    /// The highest number that each follower has acknowledged.
     answered: BTreeMap<ReplicaId, u64>,
 }
 
-/// The latest leadership of each replica, and what followers have got.
+/// The latest leadership of each replica, and the appends that followers have received.
 #[derive(Default)]
 pub(crate) struct Confirmations {
     reigns: BTreeMap<ReplicaId, Reign>,
@@ -42,7 +42,7 @@ impl Reign {
 }
 
 impl Confirmations {
-    /// A message leaves, at a moment of its sender's clock.
+    /// Records that a message is sent at `now` on the sender's clock.
     pub(crate) fn leaves(&mut self, now: Instant, message: &Message) -> Result<(), String> {
         match message.body {
             Body::Append { confirm_seq, .. } => {
@@ -61,7 +61,10 @@ impl Confirmations {
                 let heard = self.heard.get(&(message.from, message.ballot)).copied().unwrap_or_default();
                 match confirm_seq <= heard {
                     true => Ok(()),
-                    false => Err(format!("answers append {confirm_seq} of {}, and has got {heard}", message.ballot)),
+                    false => Err(format!(
+                        "acknowledges append {confirm_seq} of {}, but received only {heard}",
+                        message.ballot
+                    )),
                 }
             }
             _ => Ok(()),
@@ -75,7 +78,7 @@ impl Confirmations {
                 let heard = self.heard.entry((message.to, message.ballot)).or_default();
                 *heard = confirm_seq.max(*heard);
             }
-            // Who has promised a higher ballot follows this one no more.
+            // A follower that has promised a higher ballot confirms nothing.
             Body::AppendReply { confirm_seq, promised, .. } if promised <= message.ballot => {
                 let reign = self.reigns.get_mut(&message.to).filter(|reign| reign.ballot == message.ballot);
                 if let Some(reign) = reign {
@@ -126,11 +129,11 @@ mod tests {
         message(from, 1, Body::AppendReply { ok: true, matched, hint, promised, confirm_seq, priority: 0 })
     }
 
-    /// Append `number` goes to a follower at `sent`, and its answer comes back.
+    /// Sends append `number` to a follower at `sent`, and delivers the response.
     fn round(seen: &mut Confirmations, follower: u64, number: u64, sent: u64, promised: Ballot) {
         seen.leaves(Instant(sent), &append(follower, number)).expect("a leader may send");
         seen.arrives(&append(follower, number));
-        seen.leaves(Instant(0), &answer(follower, number, promised)).expect("it has got that");
+        seen.leaves(Instant(0), &answer(follower, number, promised)).expect("the follower received the append");
         seen.arrives(&answer(follower, number, promised));
     }
 
@@ -138,14 +141,14 @@ mod tests {
     fn a_quorum_leads_at_the_moment_at_which_the_oldest_answered_append_was_sent() {
         let (mut seen, five) = (Confirmations::default(), crate::machine::membership(5));
         let led_at = |seen: &Confirmations, moment| seen.led_at((LEADER, BALLOT), Instant(moment), &five);
-        assert!(!led_at(&seen, 0), "nobody has answered");
+        assert!(!led_at(&seen, 0), "no follower has responded");
         round(&mut seen, 2, 1, 10, BALLOT);
         assert!(!led_at(&seen, 10), "two of five");
         round(&mut seen, 3, 2, 20, BALLOT);
         assert!(led_at(&seen, 10) && !led_at(&seen, 11));
         round(&mut seen, 2, 3, 30, BALLOT);
         assert!(led_at(&seen, 20) && !led_at(&seen, 21));
-        // An old answer that comes late takes nothing back.
+        // A late, older response does not undo a confirmation.
         seen.arrives(&answer(2, 1, BALLOT));
         assert!(led_at(&seen, 20));
         assert!(!seen.led_at((LEADER, Ballot::new(3, NodeId(1))), Instant(10), &five), "another leadership");

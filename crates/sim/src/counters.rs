@@ -1,20 +1,19 @@
-//! Coverage of a run: counts of events that should happen sometimes, so that a batch of runs without them does not pass
-//! as a test of them.
+//! Coverage counters: events that should occur in some runs, so that tests can assert that they did.
 
-/// Defines the counters with the words they are reported by.
+/// Defines the counters with their names.
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident = $words:literal),+ $(,)?) => {
-        /// Something that should happen sometimes.
+        /// An event that should occur in some runs.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Counter {
             $($(#[$doc])* $name),+
         }
 
         impl Counter {
-            /// All of them.
+            /// All variants.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
-            /// The words it is reported by.
+            /// The name in reports. It is also a key in the output of `sinew sim -w json`, so it must not change.
             #[must_use]
             pub const fn words(self) -> &'static str {
                 match self {
@@ -32,7 +31,7 @@ counters! {
     Turns = "turns",
     /// Messages between nodes delivered.
     Delivered = "messages delivered",
-    /// Messages lost on the way.
+    /// Messages lost in transit.
     Dropped = "messages dropped",
     /// Messages delivered twice.
     Duplicated = "messages duplicated",
@@ -48,13 +47,13 @@ counters! {
     Disconnected = "connections lost",
     /// Elections that ended with a leader.
     Elections = "elections",
-    /// Reports about tasks of a job that counted.
+    /// Task reports of a job that were accepted.
     TaskReports = "reports of tasks",
-    /// Runs of tasks that were repeated because their worker was lost.
+    /// Task executions that were repeated because their worker was lost.
     TasksLost = "runs of tasks lost",
     /// Batches made durable.
     Syncs = "log syncs",
-    /// Members that reached a higher cluster level.
+    /// Members that reached a higher cluster version.
     LevelsReached = "cluster levels reached",
     /// Batches of commands applied.
     Applies = "apply batches",
@@ -64,7 +63,7 @@ counters! {
     Checkpoints = "checkpoints",
     /// Logs compacted.
     LogCompactions = "log compactions",
-    /// Log suffixes cut off.
+    /// Log suffixes truncated.
     Truncations = "log truncations",
     /// Entries read back for a follower that lags.
     Loads = "log reads for followers",
@@ -72,79 +71,79 @@ counters! {
     SnapshotsSent = "snapshots begun",
     /// Snapshots installed.
     SnapshotsInstalled = "snapshots installed",
-    /// Starts of a node with data.
+    /// Node starts with existing data.
     Recoveries = "recoveries",
-    /// Starts that cut a torn tail.
+    /// Starts that truncated a torn tail.
     TornTails = "torn tails cut",
     /// Starts that were refused because of damage.
     Refusals = "damaged starts refused",
-    /// Starts kept from happening: the damage cannot be told by anyone, which is more than is promised.
+    /// Starts that the simulator prevented, because the damage is undetectable and therefore outside the fault model.
     KeptOut = "undetectable damage kept out",
     /// Nodes that stopped on a fault while running.
     Stopped = "nodes stopped by a fault",
-    /// Forgetful nodes that were turned away.
+    /// Nodes that were refused because they had lost their data.
     Forgetful = "forgetful nodes turned away",
-    /// Nodes with an old copy of their data that were turned away.
+    /// Nodes that were refused because they had an old copy of their data.
     OldCopies = "old copies turned away",
     /// Recoveries of a cluster from the copy of one disk.
     LastMembers = "recoveries from one member",
-    /// Disks crashed hard, copied, and compared with what was promised.
+    /// Disk copies that were crashed and compared with the durability ledger.
     Audits = "durability audits",
-    /// Promises checked when they left.
+    /// Durability promises that were checked when they were sent.
     PromisesChecked = "promises checked",
     /// State hashes compared between nodes.
     HashesCompared = "state hashes compared",
-    /// Operations of clients done before the first fault.
+    /// Client operations completed before the first fault.
     DoneBefore = "operations done before faults",
-    /// Operations of clients done between the first fault and the healing.
+    /// Client operations completed between the first fault and the healing.
     DoneDuring = "operations done during faults",
-    /// Operations of clients done after the healing.
+    /// Client operations completed after the healing.
     DoneAfter = "operations done after faults",
-    /// Operations surely not done.
+    /// Operations that were certainly not applied.
     NotDone = "operations not done",
     /// Operations of unknown outcome.
     Unknown = "operations of unknown outcome",
     /// Writes acknowledged.
     Writes = "writes acknowledged",
-    /// Linearizable reads answered.
+    /// Linearizable reads served.
     Reads = "linearizable reads",
     /// Reads of several partitions at one revision.
     ReadsAcross = "reads over partitions",
     /// Snapshots that were saved, restored, started and compared.
     Backups = "backups restored",
-    /// Those of them that were saved while a transaction over several partitions was open.
+    /// Snapshots that were saved while a cross-partition transaction was open.
     BackupsInTransactions = "backups with an open transaction",
-    /// Reads of one partition of several.
+    /// Reads of a single partition in a partitioned cluster.
     ReadsOfOne = "reads of one partition",
-    /// Writes of several partitions together.
+    /// Cross-partition transactions committed.
     WritesTogether = "transactions over partitions",
-    /// Revisions of the clock that a partition's leader used, and that were judged.
+    /// Revisions from the revision oracle that were checked when a partition's leader used them.
     RevisionsJudged = "revisions of the clock judged",
-    /// Serializable reads answered.
+    /// Serializable reads served.
     LocalReads = "serializable reads",
-    /// Reads of a session that a node answered without asking.
+    /// Session reads served without a read barrier.
     SessionReads = "local reads of a session",
-    /// Reads with bounded staleness that a node answered without asking.
+    /// Bounded-staleness reads served without a read barrier.
     BoundedReads = "local reads with bounded staleness",
     /// Transactions whose comparison failed.
     Conflicts = "transaction conflicts",
     /// Compactions of history acknowledged.
     Compactions = "history compactions",
-    /// Pieces of history swept.
+    /// Batches of compacted history deleted.
     Sweeps = "history sweeps",
-    /// Reads below the compaction floor or above the present.
+    /// Reads of a compacted or future revision.
     RevisionRefused = "reads of revisions refused",
     /// Leases renewed.
     LeasesRenewed = "leases renewed",
-    /// Renewals of leases that were over.
+    /// Renewals of leases that had already ended.
     LeasesNotFound = "renewals too late",
-    /// Commands sent on to the leader, and looked at.
+    /// Commands that were forwarded to the leader, and checked.
     Forwards = "commands forwarded",
-    /// Leases that ended because their time was up.
+    /// Leases that expired.
     LeasesExpired = "leases expired",
-    /// Ends of leases proposed by a leader that a quorum had confirmed since their time was up.
+    /// Lease expirations proposed by a leader that a quorum had confirmed after the deadline.
     EndsConfirmed = "ends of leases confirmed",
-    /// Partitions that got to know a lease for a write.
+    /// Leases copied to a partition for a write.
     LeasesSpread = "leases made known to partitions",
     /// Partition rules that took effect.
     RulesAdded = "partition rules added",
@@ -152,43 +151,43 @@ counters! {
     RulesRefused = "partition rules refused",
     /// Writes that a partition rejected because they were routed by outdated rules.
     WritesRerouted = "writes routed again",
-    /// Keys that went with their leases in partitions.
+    /// Keys that were deleted with their leases in a partitioned cluster.
     KeysEnded = "keys gone with leases over partitions",
     /// Locks granted.
     LocksGranted = "locks granted",
-    /// Looks at the queue of a lock that found somebody before.
+    /// Checks of a lock's queue that found an earlier contender.
     LockWaits = "waits for locks",
-    /// Contenders whose lease was over, before they stood in the queue or while they did.
+    /// Contenders whose lease ended before or while they were queued.
     LocksLost = "locks lost with a lease",
-    /// Writes done under a token.
+    /// Writes applied under a fencing token.
     GuardedWrites = "guarded writes done",
-    /// Writes refused because the token was over.
+    /// Writes refused because their fencing token was invalid.
     GuardsHeld = "guarded writes refused",
     /// Events that watches delivered.
     WatchEvents = "events watched",
-    /// Progress that watches were told.
+    /// Progress notifications sent to watches.
     WatchProgress = "progress told to watches",
-    /// Watches that needed what was compacted.
+    /// Watches that were cancelled because their history was compacted.
     WatchesCompacted = "watches ended by compaction",
     /// Pages of history read for watches.
     WatchPages = "pages of history watched",
-    /// Streams of watches that broke, and went on elsewhere.
+    /// Watch streams that broke and were resumed.
     WatchStreamsLost = "watch streams lost",
-    /// Leaderships handed over on request.
+    /// Leadership transfers completed on request.
     Transfers = "leaderships handed over",
     /// Memberships with two sets of voters that came into effect.
     JointMemberships = "joint memberships",
-    /// New members that got to vote.
+    /// New members that became voters.
     MembersJoined = "members joined",
     /// Members removed.
     MembersRemoved = "members removed",
-    /// Removed nodes that learnt of it and ended.
+    /// Removed nodes that learned of their removal and stopped.
     StoodDown = "removed nodes that stood down",
-    /// New members that a node learnt of from others, because one of them called.
+    /// Times that a node asked its peers about an unknown member that had connected.
     Strangers = "new members asked about",
-    /// Operations of clients done by members that came later.
+    /// Client operations served by members that joined later.
     DoneByJoined = "operations done by new members",
-    /// Healthy periods that were watched for progress, in seconds.
+    /// Seconds of healthy periods in which progress was monitored.
     WatchedSeconds = "seconds watched for progress",
 }
 
@@ -203,23 +202,23 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// Counts one.
+    /// Increments a counter.
     pub(crate) fn count(&mut self, counter: Counter) {
         self.add(counter, 1);
     }
 
-    /// Counts several.
+    /// Adds `number` to a counter.
     pub(crate) fn add(&mut self, counter: Counter, number: u64) {
         self.0[counter as usize] += number;
     }
 
-    /// How often.
+    /// The value of a counter.
     #[must_use]
     pub const fn get(&self, counter: Counter) -> u64 {
         self.0[counter as usize]
     }
 
-    /// Adds those of another run.
+    /// Adds the counters of another run.
     pub fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.0.iter_mut().zip(&other.0) {
             *mine += theirs;

@@ -4,239 +4,239 @@ use std::fmt;
 
 use base::{GroupId, NodeId};
 
-/// From one node to another.
+/// A directed link: sender and receiver.
 pub type Link = (NodeId, NodeId);
 
-/// How a link treats messages.
+/// The delay and reliability of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Weather {
-    /// Shortest time on the way, in microseconds.
+    /// The minimum delay, in microseconds.
     pub delay_us: u64,
-    /// Up to so much longer.
+    /// The maximum additional delay, in microseconds.
     pub jitter_us: u64,
-    /// Lost, in a thousand.
+    /// Lost messages, per thousand.
     pub drop: u64,
-    /// Delivered twice, in a thousand.
+    /// Duplicated messages, per thousand.
     pub duplicate: u64,
-    /// Allowed to overtake, in a thousand.
+    /// Messages that may overtake others, per thousand.
     pub reorder: u64,
 }
 
-/// One thing that goes wrong. Spans are in microseconds; a fault with a span ends by itself.
+/// A fault. Durations are in microseconds, and a fault with a duration ends by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// The process dies, and with `power` the machine, losing what was not synced.
+    /// The process crashes. With `power` the machine does too, and loses unsynced writes.
     Crash {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// The machine, too.
+        /// Whether the machine loses power too.
         power: bool,
-        /// Until it starts again.
+        /// The time until it restarts.
         down_us: u64,
     },
-    /// The process dies in the middle of a turn, after a number of effects.
+    /// The process crashes in the middle of a turn, after a number of effects.
     CrashInTurn {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Effects still carried out.
+        /// The number of effects that are still executed.
         effects: u64,
-        /// Until it starts again.
+        /// The time until it restarts.
         down_us: u64,
     },
     /// The power fails at an operation of the disk.
     CrashOnDisk {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Operations still carried out.
+        /// The number of disk operations that are still executed.
         operations: u64,
-        /// Until it starts again.
+        /// The time until it restarts.
         down_us: u64,
     },
-    /// The process dies when the engine has the next batch and nobody knows.
+    /// The process crashes after the engine has written the next batch, before that is reported.
     CrashInApply {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Until it starts again.
+        /// The time until it restarts.
         down_us: u64,
     },
-    /// All die at once.
+    /// All processes crash at once.
     CrashAll {
-        /// The machines, too.
+        /// Whether the machines lose power too.
         power: bool,
-        /// Until the first starts again; the others follow.
+        /// The minimum time until they restart.
         down_us: u64,
     },
-    /// The machine is gone for good.
+    /// The machine is lost permanently.
     Lose {
-        /// Who.
+        /// The affected node.
         node: NodeId,
     },
     /// The machine loses its disk and comes back with an empty one under its old name.
     Wipe {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Until it starts again.
+        /// The time until it restarts.
         down_us: u64,
     },
-    /// The machine gets back an earlier copy of its disk.
+    /// The machine's disk is replaced by an earlier copy.
     OldCopy {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Between the copy and its return.
+        /// The time between taking the copy and restoring it.
         after_us: u64,
     },
-    /// The process stands still.
+    /// The process is paused.
     Pause {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
     /// The clock runs too fast or too slow.
     ClockRate {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Parts in a million too fast.
+        /// The drift in parts per million. Negative values are slow.
         ppm: i64,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// The wall clock is set.
+    /// The wall clock is stepped.
     ClockJump {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// By so much; less than zero is back.
+        /// The step. Negative values move it backwards.
         by_us: i64,
     },
-    /// Links carry nothing.
+    /// Links drop all messages.
     Cut {
-        /// Which, by direction.
+        /// The affected links, one per direction.
         links: Vec<Link>,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// Links hold everything and let go of it at the end.
+    /// Links hold all messages, and deliver them when the fault ends.
     Clog {
-        /// Which, by direction.
+        /// The affected links, one per direction.
         links: Vec<Link>,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
     /// Links become unreliable.
     Weather {
-        /// Which, by direction.
+        /// The affected links, one per direction.
         links: Vec<Link>,
-        /// How.
+        /// Their delay and reliability.
         weather: Weather,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// Old messages of a link arrive once more.
+    /// Old messages of a link are delivered again.
     Replay {
-        /// Which.
+        /// The affected link.
         link: Link,
-        /// How many, counted from the latest.
+        /// The number of messages, counted from the latest.
         count: u64,
     },
     /// A sync of the disk fails.
     SyncError {
-        /// Who.
+        /// The affected node.
         node: NodeId,
         /// Syncs that still succeed.
         nth: u64,
     },
-    /// A write to the disk fails half way.
+    /// A disk write fails halfway.
     WriteError {
-        /// Who.
+        /// The affected node.
         node: NodeId,
         /// Writes that still succeed.
         nth: u64,
     },
-    /// The drive acknowledges a write and forgets it.
+    /// The drive acknowledges a write but does not store it.
     LostWrite {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Writes before it.
+        /// The number of writes that succeed first.
         nth: u64,
     },
-    /// The drive writes to the wrong place of the same file.
+    /// The drive writes to the wrong offset in the same file.
     MisdirectedWrite {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Writes before it.
+        /// The number of writes that succeed first.
         nth: u64,
         /// The block it lands on.
         block: u64,
     },
     /// Stored bits change, in a part of the log that was written some time ago.
     Rot {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// Decides where.
+        /// The seed that selects the bits.
         seed: u64,
     },
     /// The disk is full.
     Full {
-        /// Who.
+        /// The affected node.
         node: NodeId,
         /// Bytes that are left.
         spare_bytes: u64,
         /// Until space is freed.
         for_us: u64,
     },
-    /// The disk stands still.
+    /// The disk stalls.
     Stall {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// The leader hears nothing while it hands over, and then everything at once, in its order: it does not know yet
-    /// that it was followed by another.
+    /// The leader receives nothing during a leadership transfer, so it does not learn of its successor. Afterwards it
+    /// receives all messages at once, in order.
     Deafen {
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// A partition hears nothing of its own: no member of it reaches another. The nodes go on with all others.
+    /// All messages between the replicas of one group are dropped. The other groups are unaffected.
     Silence {
-        /// Which.
+        /// The affected group.
         group: GroupId,
-        /// How long.
+        /// The duration.
         for_us: u64,
     },
-    /// The process dies while it brings a transaction over several partitions to its end, when one of them has heard.
+    /// The coordinator of a cross-partition transaction crashes after its message to one of the partitions.
     CrashInCommit {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// It does not die: it stands still, and its connections stay.
+        /// Whether the process is paused instead, with its connections open.
         is_pause: bool,
-        /// Of the outcome; else of the transaction itself.
+        /// Whether that message is the outcome of the transaction, rather than its prepare request.
         is_decided: bool,
-        /// Until it starts again.
+        /// The time until it restarts.
         down_us: u64,
     },
     /// Not a fault: a new member is added.
     Join {
-        /// Who.
+        /// The affected node.
         node: NodeId,
     },
     /// Not a fault: a member is removed.
     Leave {
-        /// Who.
+        /// The affected node.
         node: NodeId,
     },
     /// A member loses its data or its whole machine, and is replaced by a new one.
     Replace {
-        /// Who.
+        /// The affected node.
         node: NodeId,
-        /// The new one.
+        /// The new member.
         by: NodeId,
         /// Until it starts again with an empty disk, if it does.
         down_us: u64,
     },
-    /// Not a fault: leadership is handed over on request.
+    /// Not a fault: leadership is transferred on request.
     Transfer {
-        /// To whom; to the best follower if none is named.
+        /// The target. `None` selects the best follower.
         to: Option<NodeId>,
     },
 }
@@ -244,7 +244,7 @@ pub enum Fault {
 /// Defines the kinds with their names.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $words:literal),+ $(,)?) => {
-        /// A fault without its particulars.
+        /// A fault without its parameters.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum FaultKind {
             $($(#[$doc])* $name),+
@@ -329,7 +329,7 @@ kinds! {
 }
 
 impl Fault {
-    /// Who suffers damage that lasts, if it is such a fault.
+    /// The node that this fault damages permanently, if any.
     #[must_use]
     pub const fn victim(&self) -> Option<NodeId> {
         match self {
@@ -402,7 +402,7 @@ impl Fault {
     }
 }
 
-/// Milliseconds, for people.
+/// Formats microseconds as milliseconds.
 struct Ms(u64);
 
 impl fmt::Display for Ms {
@@ -411,7 +411,7 @@ impl fmt::Display for Ms {
     }
 }
 
-/// Links, for people.
+/// Formats a list of links.
 struct Links<'a>(&'a [Link]);
 
 impl fmt::Display for Links<'_> {
@@ -468,8 +468,8 @@ impl fmt::Display for Fault {
             Self::Deafen { for_us } => write!(f, "{name} for {}", Ms(*for_us)),
             Self::Silence { group, for_us } => write!(f, "{name} {group} for {}", Ms(*for_us)),
             Self::CrashInCommit { node, is_pause, is_decided, down_us } => {
-                let told = if *is_decided { "decided" } else { "begun" };
-                let how = if *is_pause { "still" } else { "down" };
+                let told = if *is_decided { "decided" } else { "prepared" };
+                let how = if *is_pause { "paused" } else { "down" };
                 write!(f, "{name} {node} that is {told} {how} {}", Ms(*down_us))
             }
             Self::Transfer { to } => match to {

@@ -1,14 +1,14 @@
-//! One of something for each group of the cluster. Groups are numbered from 0 on, without gaps.
+//! A container with one value per group. Groups are numbered from 0, without gaps.
 
 use std::ops::{Index, IndexMut};
 
 use base::GroupId;
 
-/// See the module.
+/// One `T` per group, indexed by [`GroupId`].
 pub(crate) struct ByGroup<T>(Vec<T>);
 
 impl<T> ByGroup<T> {
-    /// All of them, in the order of the groups' numbers.
+    /// Iterates in the order of group IDs.
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (GroupId, &T)> {
         self.0.iter().enumerate().map(|(number, one)| (GroupId(number as u64), one))
     }
@@ -19,7 +19,7 @@ impl<T> ByGroup<T> {
 }
 
 impl<T> FromIterator<T> for ByGroup<T> {
-    /// In the order of the groups' numbers.
+    /// The values must be in the order of group IDs.
     fn from_iter<I: IntoIterator<Item = T>>(all: I) -> Self {
         Self(all.into_iter().collect())
     }

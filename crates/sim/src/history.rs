@@ -1,4 +1,4 @@
-//! The requests of the clients, and the outcomes they saw.
+//! The operations of a run as clients observed them: requests and replies.
 
 use base::{LeaseId, NodeId, Revision};
 use bytes::Bytes;
@@ -9,24 +9,24 @@ use node::consistency::Consistency;
 /// A request as it was sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Asked {
-    /// Through the log.
+    /// A command that goes through the log.
     Write(Command),
-    /// A read; the request says of what strictness.
+    /// A read, linearizable or serializable as the request specifies.
     Read(RangeRequest),
-    /// A read that names its level.
+    /// A read with an explicit consistency level.
     ReadAt(Consistency, RangeRequest),
-    /// A transaction that reads, as fresh as can be.
+    /// A linearizable read-only transaction.
     ReadTxn(Txn),
     /// A renewal of a lease.
     KeepAlive(LeaseId),
-    /// A lock, for as long as a lease lives.
+    /// Acquires a lock for the lifetime of a lease.
     Lock {
-        /// Its name.
+        /// The name.
         name: Bytes,
         /// The lease.
         lease: LeaseId,
     },
-    /// The end of holding a lock.
+    /// Releases a lock.
     Unlock {
         /// The holder's key.
         key: Bytes,
@@ -40,50 +40,50 @@ pub struct Held {
     pub revision: Revision,
     /// The holder's key.
     pub key: Bytes,
-    /// Its create revision; 0 in the answer to an unlocking, if the key was gone.
+    /// The key's create revision. In the reply to an unlock, 0 if the key no longer existed.
     pub token: Revision,
 }
 
-/// What became of it, as far as the client knows.
+/// The result of a request, as far as the client knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Told {
     /// The outcome of a command, rejections included.
     Outcome(Outcome),
-    /// The answer to a read.
+    /// The response to a read.
     Range(RangeResponse),
-    /// What is left of a lease; nothing if there is none.
+    /// The remaining time of a lease. `None` if the lease does not exist.
     Lease(Option<LeaseTimes>),
-    /// A lock that was granted or given back; nothing if the lease was over.
+    /// A lock that was granted or released. `None` if the lease had ended.
     Lock(Option<Held>),
-    /// A read that cannot be served as asked.
+    /// A read that was rejected.
     Rejected(Reject),
-    /// Surely not done.
+    /// The request was certainly not applied.
     NotDone,
-    /// May or may not have been done.
+    /// The request may or may not have been applied.
     Unknown,
 }
 
-/// One request and its fate.
+/// A request and its reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// Who asked.
+    /// The client that sent it.
     pub client: u64,
-    /// Who was asked.
+    /// The node that it was sent to.
     pub node: NodeId,
-    /// Number of the connection: the node's life in which the request arrived there.
+    /// The connection number: the life of the node in which the request arrived.
     pub connection: u64,
-    /// When, in world time.
+    /// The world time of the invocation.
     pub called_at: u64,
-    /// When the client knew; none if it never did.
+    /// The world time of the reply. `None` if the client received none.
     pub returned_at: Option<u64>,
-    /// What was asked.
+    /// The request.
     pub asked: Asked,
-    /// What was told.
+    /// The reply.
     pub told: Told,
 }
 
 impl Operation {
-    /// Whether the client was told that it is done.
+    /// Whether the client received a response from the store.
     #[must_use]
     pub const fn is_done(&self) -> bool {
         matches!(self.told, Told::Outcome(_) | Told::Range(_) | Told::Lease(_) | Told::Lock(_) | Told::Rejected(_))

@@ -1,4 +1,4 @@
-//! Renders a run as an HTML page: leaders, faults, and the requests and answers of clients over time.
+//! Renders a run as an HTML page: leaders, faults and client operations over time.
 //!
 //! Invariant: the page loads no other file, and every text in it is escaped.
 
@@ -13,7 +13,7 @@ use crate::world::START_US;
 const WIDTH: u64 = 1600;
 const LEFT: u64 = 90;
 const ROW: u64 = 22;
-/// More operations than this are not drawn; the table of counters tells how many there were.
+/// The maximum number of operations drawn. The table of counters has the total.
 const OPERATIONS_MAX: usize = 6000;
 
 const STYLE: &str = "\
@@ -35,7 +35,7 @@ struct Page {
     end: u64,
 }
 
-/// Makes the page.
+/// Renders the page.
 #[must_use]
 pub fn report_html(report: &Report) -> String {
     let mut page = Page { text: String::new(), end: report.simulated_us.max(1) };
@@ -55,7 +55,7 @@ impl Page {
 
     fn head(&mut self, report: &Report) {
         let (title, detail) = match &report.verdict {
-            Verdict::Passed => ("Every check held".to_owned(), String::new()),
+            Verdict::Passed => ("All checks passed".to_owned(), String::new()),
             Verdict::Failed(failure) => (format!("{:?} check failed", failure.kind), failure.to_string()),
         };
         let seconds = report.simulated_us as f64 / 1e6;
@@ -71,11 +71,11 @@ impl Page {
         let key = [
             ("lead", "leads"),
             ("down", "down"),
-            ("pause", "stands still"),
-            ("stall", "disk stands still"),
+            ("pause", "paused"),
+            ("stall", "disk stalled"),
             ("cut", "link cut"),
-            ("done", "answered"),
-            ("none", "surely not done"),
+            ("done", "completed"),
+            ("none", "not applied"),
             ("unknown", "unknown"),
         ];
         for (class, words) in key {
@@ -168,7 +168,7 @@ impl Page {
             self.operation(operation, first + operation.client * ROW);
         }
         if let Some(at) = timeline.healed_at {
-            self.upright("heal", at, height, "everything heals");
+            self.upright("heal", at, height, "all faults are healed");
         }
         if let Some(at) = report.verdict.failure().and_then(|failure| failure.at) {
             self.upright("fail", at, height, "the check fails");
@@ -198,7 +198,7 @@ impl Page {
             let at = at.saturating_sub(START_US) as f64 / 1e6;
             let _ = write!(self.text, "<tr><td>{at:.6}</td><td>{}</td></tr>", escape(words));
         }
-        self.text.push_str("</table><h2>Seen</h2><table>");
+        self.text.push_str("</table><h2>Counters</h2><table>");
         for counter in crate::Counter::ALL {
             let _ = write!(
                 self.text,
@@ -223,7 +223,7 @@ mod tests {
         report.timeline.faults.push((START_US, "<script>".to_owned()));
         let page = report_html(&report);
         for outside in ["http:", "https:", "src=", "<script", "@import", "url("] {
-            assert!(!page.contains(outside), "the page names {outside}");
+            assert!(!page.contains(outside), "the page contains {outside}");
         }
         assert!(page.contains("class=\"lead\"") && page.contains("class=\"done\"") && page.contains("&lt;script&gt;"));
     }

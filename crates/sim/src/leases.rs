@@ -1,7 +1,8 @@
-//! The ledger of leases over several partitions: at which revisions their keys went, and when all of them had.
+//! The ledger of leases in a partitioned cluster: the revisions at which their keys were deleted, and the time at which
+//! each lease was fully removed.
 //!
-//! Invariant: a key on a lease is deleted without a client only where the cluster has written down that the lease is
-//! over. In the history these are transactions of the store's own.
+//! Invariant: the store deletes a leased key by itself only after the cluster has recorded the end of the lease. In the
+//! history, these deletions are transactions without a client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,36 +15,36 @@ use txn::Entry;
 use crate::history::{Asked, Operation, Told};
 use crate::settled::{LeaseEnd, Moment};
 
-/// Keys that went with their leases, at one revision.
+/// Keys that were deleted with their leases at one revision.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Deletion {
-    /// Which.
+    /// The deleted keys.
     pub(crate) keys: BTreeSet<Bytes>,
     /// World time at which the first node had applied that.
     pub(crate) at: u64,
 }
 
-/// See the module.
+/// The changes to leased keys that nodes have applied.
 #[derive(Default)]
 pub(crate) struct Leases {
-    /// Revisions that the clock gave to the cluster's own entries about leases. A transaction ends some at one of those
-    /// that it prepared at.
+    /// The revisions of the cluster's internal entries about leases. A transaction that ends leases commits at one of
+    /// the revisions at which it prepared.
     told: BTreeSet<Revision>,
-    /// Keys on leases that were deleted, whoever did it.
+    /// All deletions of leased keys, whether by clients or by the store.
     deletions: BTreeMap<Revision, Deletion>,
     /// The last revision at which a key was put on a lease, or taken off it.
     touched: BTreeMap<LeaseId, Revision>,
-    /// World time at which a lease was over everywhere.
+    /// The world time at which each lease was removed from all groups.
     over: BTreeMap<LeaseId, u64>,
 }
 
 impl Leases {
-    /// The cluster has told a partition of leases at this revision. If keys go there, they go with their leases.
+    /// Records an internal entry about leases. Keys deleted at this revision are deleted with their leases.
     pub(crate) fn told_at(&mut self, revision: Revision) {
         self.told.insert(revision);
     }
 
-    /// A node has applied this.
+    /// Records changes that a node has applied.
     pub(crate) fn saw(&mut self, changes: &[Change], at: u64) {
         for Change { revision, events } in changes {
             for event in events {
@@ -60,24 +61,25 @@ impl Leases {
         }
     }
 
-    /// Nothing is left of a lease.
+    /// Records that a lease has been removed from all groups.
     pub(crate) fn is_over(&mut self, id: LeaseId, at: u64) {
         self.over.entry(id).or_insert(at);
     }
 
-    /// The keys that went with their leases, in one partition or in several.
+    /// The keys that were deleted with their leases, in one or several partitions.
     pub(crate) fn deletions(&self) -> Vec<(Revision, &Deletion)> {
         self.told.iter().filter_map(|revision| Some((*revision, self.deletions.get(revision)?))).collect()
     }
 
-    /// Group 0 ends a lease, at a revision that says nothing about keys: in the history it ends when its last key went.
+    /// Moves each expiration to the revision at which the lease's last key was deleted. The revision at which group 0
+    /// ends a lease is unrelated to the keys.
     pub(crate) fn date_ends(&self, ends: &mut [LeaseEnd]) {
         for end in ends {
             end.revision = self.touched.get(&end.id).map_or(end.revision, |last| end.revision.max(*last));
         }
     }
 
-    /// The same of leases that clients revoked.
+    /// Moves each revocation by a client to the revision at which the lease's last key was deleted.
     pub(crate) fn date_revocations(&self, history: &mut [(Operation, Option<Moment>)]) {
         for (operation, moment) in history {
             let Asked::Write(Command::LeaseRevoke(revoke)) = &operation.asked else { continue };
@@ -94,7 +96,7 @@ impl Leases {
     }
 }
 
-/// Whether the cluster itself tells a partition of leases with this entry. No client asks for that.
+/// Whether this is an internal entry about leases, which no client has requested.
 pub(crate) fn is_own(payload: &Bytes) -> bool {
     let Ok(Command::Stamped(stamped)) = Command::decode(payload.clone()) else { return false };
     match stamped.command {

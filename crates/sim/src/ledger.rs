@@ -1,8 +1,8 @@
-//! The durability ledger: for each node, the records of its groups that it has written and those that are synced, kept
-//! apart from the code under test. Every promise in a message is checked against it.
+//! The durability ledger: the log records that each node has written and synced, tracked independently of the code
+//! under test. Every promise in a message is checked against it.
 //!
-//! Invariant: a promise is checked at the moment it leaves the node, so that a promise made too early is found without
-//! a crash at the right moment.
+//! Invariant: a promise is checked when it is sent, so a premature promise is detected without a crash at the right
+//! moment.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +26,7 @@ impl EntryKey {
         Self { stamp, origin, kind, payload: hash_bytes(payload) }
     }
 
-    /// Whether both are the same proposal, however often it was accepted since.
+    /// Whether both are the same proposal, possibly accepted in different ballots.
     pub(crate) fn same_value(&self, other: &Self) -> bool {
         (self.origin, self.kind, self.payload) == (other.origin, other.kind, other.payload)
     }
@@ -56,7 +56,7 @@ impl Change {
     }
 }
 
-/// A replica's log and promises as the records say.
+/// A replica's log and promises, reconstructed from its records.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct ShadowLog {
     pub(crate) promised: Ballot,
@@ -103,14 +103,14 @@ impl ShadowLog {
         }
     }
 
-    /// What a start does to this log when the state machine is at `mark`: a log that does not reach the mark, or holds
-    /// another history there, starts over.
+    /// The change that recovery makes when the state machine is at `mark`: it resets a log that does not reach the mark
+    /// or has a different history there.
     fn connection(&self, mark: Position) -> Option<Change> {
         let connects = mark.index == self.base.index || self.get(mark.index).is_some_and(|key| key.stamp >= mark.stamp);
         (!connects).then_some(Change::Compact { base: mark, keep_suffix: false })
     }
 
-    /// Why a recovered state is not this one.
+    /// Describes how a recovered state differs from this one.
     fn difference(&self, found: &Recovered) -> Option<String> {
         if (found.promised, found.accepted) != (self.promised, self.accepted) {
             return Some(format!("promise {} became {}", self.promised, found.promised));
@@ -120,14 +120,14 @@ impl ShadowLog {
             return Some(format!("log {base}..={last} became {}..={}", found.base.index, found.last));
         }
         let wrong = found.entries.iter().find(|entry| self.get(entry.index) != Some(&EntryKey::of(entry)));
-        wrong.map(|entry| format!("entry {} is another one", entry.index))
+        wrong.map(|entry| format!("entry {} differs", entry.index))
     }
 }
 
 /// Before the first entry.
 const START: Position = Position { index: Index(0), stamp: Ballot::ZERO };
 
-/// A group of which nothing was written.
+/// The log of a group without records.
 static NOTHING: ShadowLog =
     ShadowLog { promised: Ballot::ZERO, accepted: Ballot::ZERO, base: START, entries: VecDeque::new() };
 
@@ -146,14 +146,14 @@ impl Logs {
         }
     }
 
-    /// What a start with these state machines does to the logs.
+    /// The changes that recovery makes to the logs, given these state machines.
     fn connections(&self, found: &BTreeMap<GroupId, Recovered>) -> Vec<(GroupId, Change)> {
         let connection =
             |(group, found): (&GroupId, &Recovered)| Some((*group, self.of(*group).connection(found.mark.position)?));
         found.iter().filter_map(connection).collect()
     }
 
-    /// Why a recovered state is not this one.
+    /// Describes how a recovered state differs from this one.
     fn difference(&self, found: &BTreeMap<GroupId, Recovered>) -> Option<String> {
         let difference = |(group, found): (&GroupId, &Recovered)| {
             let difference = self.of(*group).difference(found)?;
@@ -177,12 +177,12 @@ impl Ledger {
         self.appended.of(group)
     }
 
-    /// What of it is synced.
+    /// The synced part of a group's log.
     pub(crate) fn durable(&self, group: GroupId) -> &ShadowLog {
         self.durable.of(group)
     }
 
-    /// A batch was handed to the log. Answers how many suffixes it cuts off and how often it moves the base.
+    /// Records a batch that was submitted to the log. Returns its numbers of truncations and compactions.
     pub(crate) fn issue(&mut self, lsn: Lsn, batch: &[(GroupId, Vec<Record>)]) -> (u64, u64) {
         let records = batch.iter().flat_map(|(group, records)| records.iter().map(move |record| (*group, record)));
         let changes: Vec<_> = records.filter_map(|(group, record)| Some((group, Change::of(record)?))).collect();
@@ -196,15 +196,15 @@ impl Ledger {
         (cut, compacted)
     }
 
-    /// The log says that everything up to here is synced.
+    /// Records that everything up to `lsn` is synced.
     pub(crate) fn synced(&mut self, lsn: Lsn) {
         while let Some((_, changes)) = self.pending.pop_front_if(|(pending, _)| *pending <= lsn) {
             self.durable.apply(&changes);
         }
     }
 
-    /// A start found this. It must be what was synced, or that and some of the batches that were under way, in order
-    /// and whole, with the records of all groups.
+    /// Checks a recovered state. It must be the synced state plus a prefix of the pending batches, each complete with
+    /// the records of all groups.
     pub(crate) fn recovered(&mut self, found: &BTreeMap<GroupId, Recovered>) -> Result<(), String> {
         let mut candidate = self.durable.clone();
         let mut pending = std::mem::take(&mut self.pending);
@@ -229,21 +229,21 @@ impl Ledger {
         Err(first_difference.unwrap_or_default())
     }
 
-    /// Whether a copy of the disk, crashed, gives back what is synced.
+    /// Checks that the state recovered from a crashed copy of the disk is the synced state.
     pub(crate) fn audit(&self, found: &BTreeMap<GroupId, Recovered>) -> Result<(), String> {
         let mut durable = self.durable.clone();
         durable.apply(&durable.connections(found));
         durable.difference(found).map_or(Ok(()), Err)
     }
 
-    /// Whether the node holds this entry where a crash cannot reach it.
+    /// Whether the node holds this entry durably.
     pub(crate) fn holds(&self, group: GroupId, index: Index, key: &EntryKey, checkpoint: Index) -> bool {
         let durable = self.durable(group);
         index <= checkpoint || index <= durable.base() || durable.get(index).is_some_and(|held| held.same_value(key))
     }
 
-    /// Whether what this message promises is on the disk. `checkpoint` is what the engine holds durably of its group.
-    /// Answers whether it promises anything.
+    /// Checks that what this message promises is on disk. `checkpoint` is the engine's durable index for the group.
+    /// Returns whether the message promises anything.
     pub(crate) fn check(&self, message: &Message, checkpoint: Index) -> Result<bool, String> {
         let (durable, appended) = (self.durable(message.group), self.appended(message.group));
         let promised = |ballot: Ballot| match durable.promised >= ballot {
@@ -259,7 +259,7 @@ impl Ledger {
                 if *matched > durable.last().max(checkpoint) {
                     return Err(format!("acknowledges {matched}, but only {} is synced", durable.last()));
                 }
-                // What a later leader has written there since is no part of what this one is told.
+                // An entry that a later leader has written at this index is not part of the acknowledgement.
                 let (synced, written) = (durable.get(*matched), appended.get(*matched));
                 let is_meant = written.is_some_and(|written| written.stamp <= message.ballot);
                 if *matched > checkpoint && synced.is_some() && is_meant && synced != written {
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(ledger.check(&acknowledgement(2), Index(0)), Ok(true));
         let mut ledger = self::ledger();
         ledger.issue(Lsn(3), &overwrite(Ballot::new(1, NodeId(0))));
-        assert!(ledger.check(&acknowledgement(2), Index(0)).is_err(), "this leader's own is not synced");
+        assert!(ledger.check(&acknowledgement(2), Index(0)).is_err(), "this leader's entry is not synced");
     }
 
     #[test]
@@ -358,7 +358,7 @@ mod tests {
         assert!(ledger().check(&vote, Index(0)).is_err());
     }
 
-    /// A batch holds records of several groups: a start finds all of them or none.
+    /// A batch holds records of several groups, and recovery must find all or none of them.
     #[test]
     fn half_a_batch_is_found() {
         let other = GroupId(1);

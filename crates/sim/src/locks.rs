@@ -1,7 +1,7 @@
-//! The lock service of one node: its contenders, and what each waits for.
+//! The lock service of one node: its contenders and the keys that they wait for.
 //!
-//! Invariant: as in the server, [`node::recipe`] decides what to request from the store and what the answers mean. A
-//! contender whose client disconnected leaves the queue; one whose node died is removed when its lease ends.
+//! Invariant: as in the server, [`node::recipe`] builds the requests to the store and interprets the responses. A
+//! contender leaves the queue when its client disconnects. If its node crashes, it is removed when its lease ends.
 
 use std::collections::BTreeMap;
 
@@ -9,26 +9,26 @@ use base::{LeaseId, Revision};
 use bytes::Bytes;
 use node::recipe::Place;
 
-/// In the history, lock services are clients of the store, numbered from here on.
+/// The first client ID under which lock services appear in the history.
 pub(crate) const LOCK_SERVICE_CLIENTS: u64 = 200;
 
-/// What a node asks of the store in the name of a request about a lock. The number is that request's.
+/// A request from the lock service to the store, with the ticket of the client request that it serves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Errand {
     Join(u64),
     Look(u64),
     Unlock(u64),
-    /// Nobody waits for it.
+    /// No client waits for the response.
     Leave,
 }
 
-/// How far a contender has come.
+/// The state of a contender.
 pub(crate) enum Standing {
     Joining,
     Looking {
         waited: bool,
     },
-    /// Until this key, created then, is gone.
+    /// Waits for the deletion of the key with this create revision.
     Waiting {
         key: Bytes,
         created: Revision,
@@ -39,23 +39,23 @@ pub(crate) enum Standing {
 pub(crate) struct Contender {
     pub(crate) name: Bytes,
     pub(crate) lease: LeaseId,
-    /// Its place in the queue, once it has one.
+    /// Its position in the queue, once it has joined.
     pub(crate) place: Option<Place>,
     pub(crate) standing: Standing,
 }
 
-/// See the module. By the number of the request.
+/// The lock requests in progress on one node, by ticket.
 #[derive(Default)]
 pub(crate) struct LockService {
     pub(crate) contenders: BTreeMap<u64, Contender>,
-    /// Keys that are given back, by the number of the request.
+    /// The keys that are being unlocked, by ticket.
     pub(crate) unlocking: BTreeMap<u64, Bytes>,
-    /// Those who wait will look at the engine.
+    /// Whether a check of the waiting contenders is scheduled.
     pub(crate) wakes: bool,
 }
 
 impl LockService {
-    /// Whether somebody waits for a key to go.
+    /// Whether any contender waits for a key to be deleted.
     pub(crate) fn is_wanted(&self) -> bool {
         self.contenders.values().any(|contender| matches!(contender.standing, Standing::Waiting { .. }))
     }

@@ -1,7 +1,8 @@
-//! A simulated machine: its disk, its engine's rows, its clock, and the node process, if it runs.
+//! A simulated machine: its disk, storage engine and clock, and the node process if it is running.
 //!
-//! Invariant: a start takes the same steps as the server's start, in the same order: identity, engine, log, the
-//! replicas of all groups, end of creation, known peers, node. The recovered state is compared with the ledger.
+//! Invariant: a start takes the same steps as the server's, in the same order: identity, engine, log, the replicas of
+//! all groups, completion of the directory, known peers, node. The recovered state is compared with the durability
+//! ledger.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -35,53 +36,53 @@ pub(crate) enum Standing {
     Running,
     /// Will start again.
     Down,
-    /// Stays down: its data is damaged, or it forgot who it was.
+    /// Stays down, because its data is damaged or lost.
     Refused(String),
-    /// Gone for good.
+    /// Lost permanently.
     Lost,
     /// Not in use yet: it may become a member later.
     Spare,
-    /// It was told that it is no member any more.
+    /// It has learned that it was removed from the cluster.
     Removed,
 }
 
-/// What was done to a machine's disk, and so may be seen of it.
+/// The faults injected into a machine, which determine the errors that it may legitimately report.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Wounds {
-    /// Calls may fail.
+    /// Disk operations may fail.
     pub(crate) errors: bool,
-    /// Stored bytes may be wrong, and that must be noticed.
+    /// Stored bytes may be corrupt, which must be detected.
     pub(crate) damage: bool,
-    /// The drive acknowledged what it did not do; if that met the very end of the log nobody can notice.
+    /// The drive may acknowledge writes that it did not perform. At the very end of the log this is undetectable.
     pub(crate) lies: bool,
     /// It was wiped.
     pub(crate) wiped: bool,
-    /// Its removal was asked for.
+    /// Its removal was requested.
     pub(crate) removed: bool,
 }
 
 /// One turn's records of all groups.
 pub(crate) type LogJob = (Lsn, Vec<(GroupId, Vec<Record>)>);
 
-/// What the log's thread works on.
+/// The state of the log thread.
 #[derive(Default)]
 pub(crate) struct LogThread {
     pub(crate) queue: VecDeque<LogJob>,
-    /// Batches of the write that is under way.
+    /// The number of batches in the write in progress.
     pub(crate) taking: usize,
-    /// Since when.
+    /// The start time of that write.
     pub(crate) writing_since: u64,
     pub(crate) since_upkeep: u32,
     pub(crate) upkeep_scheduled: bool,
 }
 
-/// What the apply thread is asked.
+/// A job for the apply thread.
 pub(crate) enum ApplyJob {
     Apply { group: GroupId, commands: Vec<CommittedCommand>, mark: Mark },
     Install { group: GroupId, id: SnapshotId, mark: Mark, rows: Vec<(Bytes, Bytes)> },
 }
 
-/// What the io thread is asked.
+/// A job for the I/O thread.
 pub(crate) enum IoJob {
     Load(GroupId, LoadRequest),
     SnapshotOpen(GroupId, SnapshotId),
@@ -92,7 +93,7 @@ pub(crate) enum IoJob {
     SnapshotDiscard(SnapshotId),
 }
 
-/// A group on a node that runs.
+/// The state of a group on a running node.
 pub(crate) struct Running {
     pub(crate) state: mvcc::Machine,
     /// Last index handed out for apply.
@@ -103,7 +104,7 @@ pub(crate) struct Running {
     pub(crate) membership: Option<Index>,
 }
 
-/// A node that runs, with the threads of its host.
+/// A running node with its host's threads.
 pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) freshness: Freshness,
@@ -111,7 +112,7 @@ pub(crate) struct Process {
     pub(crate) reader: WalReader,
     pub(crate) groups: ByGroup<Running>,
     pub(crate) peers: KnownPeers,
-    /// The first release knows nothing of starts.
+    /// `None` in the first release, which does not record starts.
     pub(crate) starts: Option<Starts>,
     pub(crate) incarnation: u64,
     pub(crate) inbox: Vec<Event>,
@@ -130,17 +131,17 @@ pub(crate) struct Process {
     pub(crate) locks: LockService,
     pub(crate) started_at: u64,
     pub(crate) turns: u64,
-    /// It knows that it was removed, and says its last words.
+    /// It has learned of its removal, and is sending its last responses.
     pub(crate) leaves: bool,
 }
 
-/// How far each group is where a crash cannot reach it.
+/// The durable applied index of each group.
 pub(crate) type Checkpoints = BTreeMap<GroupId, Index>;
 
-/// Why a start came to nothing.
+/// Why a start failed.
 pub(crate) enum StartError {
     Fault(Fault),
-    /// It started, and does not know what it had promised.
+    /// The recovered state lacks something that the node had promised.
     Forgot(String),
 }
 
@@ -150,7 +151,7 @@ impl From<Fault> for StartError {
     }
 }
 
-/// What a start found worth telling.
+/// The result of a successful start.
 pub(crate) struct Started {
     pub(crate) process: Box<Process>,
     pub(crate) torn: Option<TornTail>,
@@ -167,12 +168,12 @@ pub(crate) struct DiskCopy {
     pub(crate) life: u64,
 }
 
-/// How a coordinator dies when it has told one partition of a transaction.
+/// A pending crash of a coordinator, triggered by its next matching message to a partition.
 #[derive(Clone, Copy)]
 pub(crate) struct CrashInCommit {
-    /// It stands still, as long as this fault of the plan lasts.
+    /// If set, the process is paused instead, for the duration of the plan's fault with this index.
     pub(crate) pause: Option<usize>,
-    /// It has told of the end of the transaction.
+    /// Whether the trigger is the outcome of the transaction, rather than its prepare request.
     pub(crate) is_decided: bool,
     pub(crate) down_us: u64,
 }
@@ -187,26 +188,26 @@ pub(crate) struct Machine {
     /// The engine's last checkpoint.
     pub(crate) checkpoints: Checkpoints,
     pub(crate) process: Option<Box<Process>>,
-    /// Counts lives, so that what was meant for an earlier one is not taken for this.
+    /// Incremented by each start and crash, so that events for an earlier process are discarded.
     pub(crate) life: u64,
     pub(crate) standing: Standing,
     pub(crate) paused_until: u64,
     pub(crate) stalled_until: u64,
     pub(crate) ledger: Ledger,
-    /// What it held before its disk was wiped, and the checkpoint: it had promised that, and others may still learn so.
+    /// The ledger and checkpoints from before the disk was wiped. Other nodes may still receive those promises.
     pub(crate) wiped: Option<(Ledger, Checkpoints)>,
     pub(crate) wounds: Wounds,
     /// An earlier copy of the disk, kept to be put back.
     pub(crate) copy: Option<DiskCopy>,
-    /// The life of the copy that it runs from, if it does.
+    /// If the machine runs from an old copy, the life in which that copy was made.
     pub(crate) copied_in: Option<u64>,
-    /// Whether it was there from the beginning, and so knows the first membership.
+    /// Whether it is an initial member, and therefore knows the initial membership.
     founder: bool,
     pub(crate) directory: Directory,
-    /// The process dies after this many more effects, and is then down for this time.
+    /// A pending crash: the number of effects until it happens, and the downtime.
     pub(crate) crash_in_turn: Option<(u64, u64)>,
     pub(crate) crash_in_apply: Option<u64>,
-    /// How long it is down when the disk loses its power.
+    /// The downtime after a pending power loss.
     pub(crate) crash_on_disk: Option<u64>,
     pub(crate) crash_in_commit: Option<CrashInCommit>,
 }
@@ -240,7 +241,7 @@ impl Machine {
         }
     }
 
-    /// It dies at no particular moment any more.
+    /// Cancels all pending crashes.
     pub(crate) fn disarm(&mut self) {
         (self.crash_in_turn, self.crash_in_apply) = (None, None);
         (self.crash_on_disk, self.crash_in_commit) = (None, None);
@@ -256,12 +257,12 @@ impl Machine {
         self.store(group).view()
     }
 
-    /// How far a group is where a crash cannot reach it.
+    /// The durable applied index of a group.
     pub(crate) fn checkpoint(&self, group: GroupId) -> Index {
         of_group(&self.checkpoints, group)
     }
 
-    /// Whether it holds this entry where a crash cannot reach it, or did until its disk was wiped.
+    /// Whether it holds this entry durably, or did until its disk was wiped.
     pub(crate) fn held(&self, group: GroupId, index: Index, key: &EntryKey) -> bool {
         let held = |ledger: &Ledger, all| ledger.holds(group, index, key, of_group(all, group));
         held(&self.ledger, &self.checkpoints)
@@ -279,7 +280,7 @@ impl Machine {
         });
     }
 
-    /// Puts the copy in the place of the disk.
+    /// Replaces the disk with the copy.
     pub(crate) fn put_back(&mut self, copy: DiskCopy) {
         let DiskCopy { disk, engine, ledger, checkpoints, life } = copy;
         (self.disk, self.engine) = (disk, engine.into());
@@ -294,8 +295,8 @@ impl Machine {
         self.process.is_some() && self.paused_until <= now
     }
 
-    /// The mark that a group has in the engine, or that a new one begins with: who came later learns from the log who
-    /// the members were, and are.
+    /// The mark of a group in the engine, or the initial mark. A member that joins later learns all memberships from
+    /// the log.
     fn mark(&self, engine: &Arc<MemEngine>, group: GroupId, config: &Config) -> Result<Mark, Fault> {
         match mvcc::mark(&*store(engine, group).view())? {
             Some(bytes) => decode_mark(bytes),
@@ -369,7 +370,7 @@ impl Machine {
         Ok(Started { process: Box::new(process), torn: log.torn().cloned(), fresh: !finished })
     }
 
-    /// The cluster level that the release on this machine understands.
+    /// The highest cluster version that this machine's release supports.
     pub(crate) fn understands(&self, shape: &Shape) -> ClusterVersion {
         let is_old = self.founder && self.id.0.is_multiple_of(2) && self.life <= 1;
         shape.upgrades_from.filter(|_| is_old).unwrap_or(ClusterVersion::LATEST)
@@ -417,7 +418,7 @@ impl Machine {
     }
 
     fn replica(&self, config: &Config, shape: &Shape, group: GroupId, seed: u64) -> kernel::Config {
-        // Else all groups would hold their elections at the same time.
+        // Otherwise all groups would hold their elections at the same time.
         let seed = seed ^ group.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         kernel::Config {
             group,
@@ -452,8 +453,8 @@ impl Machine {
         }
     }
 
-    /// Crashes a copy of the disk and compares what a start would find there with the ledger. Then everybody else is
-    /// lost, in thought, and this copy is all that is left.
+    /// Crashes a copy of the disk and compares the recovered state with the ledger. Then recovers the cluster from that
+    /// copy, as if all other members were lost.
     pub(crate) fn audit(&self, config: &Config, shape: &Shape) -> Result<(), String> {
         let Some(process) = &self.process else { return Ok(()) };
         let disk = self.disk.fork();
@@ -519,7 +520,7 @@ const fn identity(node: NodeId, incarnation: u64) -> WalIdentity {
     WalIdentity { cluster: CLUSTER, node, incarnation }
 }
 
-/// The simulator's stand-in for the server's data directory: its number, and whether its creation was finished.
+/// Reads the stand-in for the server's data directory: its incarnation, and whether its creation completed.
 fn read_identity(disk: &dyn Disk) -> Result<Option<(u64, bool)>, Fault> {
     if !disk.exists(IDENTITY)? {
         return Ok(None);
@@ -530,7 +531,7 @@ fn read_identity(disk: &dyn Disk) -> Result<Option<(u64, bool)>, Fault> {
     match (number, words.next()) {
         (Some(number), Some("ready")) => Ok(Some((number, true))),
         (Some(number), Some("creating")) => Ok(Some((number, false))),
-        _ => Err(Fault::Corrupt { place: IDENTITY.into(), detail: "this is not what was written".into() }),
+        _ => Err(Fault::Corrupt { place: IDENTITY.into(), detail: "the content is invalid".into() }),
     }
 }
 

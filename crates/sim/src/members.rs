@@ -1,4 +1,4 @@
-//! The members of the cluster: as configured on a machine, and as derived from the memberships of all replicas.
+//! The members of the cluster, as each machine knows them and as the replicas' memberships define them.
 //!
 //! Invariant: quorums are counted here, independently of the code under test.
 
@@ -8,18 +8,18 @@ use base::{Fault, Index, NodeId, ReplicaId};
 use kernel::Membership;
 use mvcc::{MemberRecord, View};
 
-/// Whom a machine takes for a member: what its rows say, or, as long as there are none, what it was started with.
+/// The members that a machine knows: those in its store or, while there are none, those it was started with.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Directory {
     told: BTreeSet<NodeId>,
     pub(crate) members: BTreeSet<NodeId>,
     pub(crate) removed: BTreeSet<NodeId>,
-    /// The members it knows after any crash.
+    /// The members that it still knows after a crash.
     pub(crate) lasting: BTreeSet<NodeId>,
 }
 
 impl Directory {
-    /// That of a process that is started with these.
+    /// The directory of a process that is started with these members.
     pub(crate) fn new(told: BTreeSet<NodeId>) -> Self {
         Self { members: told.clone(), lasting: told.clone(), told, removed: BTreeSet::new() }
     }
@@ -37,7 +37,7 @@ impl Directory {
         Ok(())
     }
 
-    /// The rows survive a crash from now on.
+    /// Records that the stored members are durable.
     pub(crate) fn flushed(&mut self, view: &dyn View) -> Result<(), Fault> {
         let mut flushed = Self::new(self.told.clone());
         flushed.load(view)?;
@@ -45,24 +45,24 @@ impl Directory {
         Ok(())
     }
 
-    /// Others said who the members are, before the rows do.
+    /// Adds members that peers have reported, before the store has them.
     pub(crate) fn meet(&mut self, members: BTreeSet<NodeId>) {
         self.members.extend(members.difference(&self.removed));
     }
 
-    /// The members as they are written down before the first of them changes.
+    /// The records of the members, as stored before the first membership change.
     pub(crate) fn records(&self) -> Vec<MemberRecord> {
         self.members.iter().copied().map(record).collect()
     }
 }
 
-/// What is written down of a member.
+/// The record of a member.
 pub(crate) fn record(id: NodeId) -> MemberRecord {
     MemberRecord { id, peer_urls: vec![id.to_string()], ..MemberRecord::default() }
 }
 
-/// Whether those for which `holds` is true decide in this membership: a majority of the voters and, during a change,
-/// of the outgoing ones.
+/// Whether the replicas for which `holds` is true are a quorum: a majority of the voters and, during a change, of the
+/// outgoing voters.
 pub(crate) fn is_quorum(membership: &Membership, holds: impl Fn(ReplicaId) -> bool) -> bool {
     let majority = |set: &BTreeSet<ReplicaId>| 2 * set.iter().filter(|replica| holds(**replica)).count() > set.len();
     majority(&membership.voters) && (membership.outgoing.is_empty() || majority(&membership.outgoing))
@@ -77,7 +77,7 @@ pub(crate) struct Memberships {
 }
 
 impl Memberships {
-    /// It is in effect somewhere. Answers whether that is news.
+    /// Records a membership that is in effect at some replica. Returns whether it is new.
     pub(crate) fn meet(&mut self, membership: &Membership) -> bool {
         let here = self.seen.entry(membership.index).or_default();
         let is_new = !here.contains(membership);
@@ -87,19 +87,19 @@ impl Memberships {
         is_new
     }
 
-    /// Those that may count now: the last decided one, and what came after it.
+    /// The memberships that may be in effect: the last decided one and all later ones.
     pub(crate) fn current(&self) -> impl Iterator<Item = &Membership> {
         self.seen.range(self.decided..).flat_map(|(_, all)| all)
     }
 
-    /// Those that ever counted.
+    /// All memberships that were ever in effect.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Membership> {
         self.seen.values().flatten()
     }
 
-    /// Whether these holders are enough to decide the slot. A leader counts with the latest membership of its log,
-    /// which may lie behind the slot; but one that the slot itself holds counts from there on, and no later one can
-    /// have begun before it was decided.
+    /// Whether these holders suffice to decide the slot. A leader uses the latest membership in its log, which may be
+    /// at a later index. If the slot is itself a membership change, that membership applies, and no later one can have
+    /// started before it was decided.
     pub(crate) fn may_decide(&self, slot: Index, is_change: bool, holds: impl Fn(ReplicaId) -> bool) -> bool {
         let enough = |membership: &Membership| is_quorum(membership, &holds);
         match self.seen.get(&slot).filter(|_| is_change) {
@@ -108,7 +108,7 @@ impl Memberships {
         }
     }
 
-    /// The slot is decided, and holds a change or not.
+    /// Records that the slot is decided.
     pub(crate) fn decide(&mut self, slot: Index, is_change: bool) {
         if is_change && self.seen.contains_key(&slot) {
             self.decided = slot;
@@ -142,7 +142,7 @@ mod tests {
         let change = mvcc::MemberChange { founders: Directory::new(founders).records(), step };
         let mut machine = mvcc::Machine::open(&engine).expect("new");
         let mut apply = machine.begin(engine.view()).expect("begins");
-        apply.execute(&mvcc::Command::Member(change), false).expect("written down");
+        apply.execute(&mvcc::Command::Member(change), false).expect("the change is applied");
         engine.write(apply.finish(bytes::Bytes::new()).0).expect("memory");
         directory.flushed(&*engine.view()).expect("rows");
         assert_eq!(directory.lasting, all);
@@ -160,7 +160,7 @@ mod tests {
         assert!(!memberships.may_decide(Index(7), true, held_by(&[3, 4, 5])), "the new ones alone");
         assert!(!memberships.may_decide(Index(7), true, held_by(&[1, 2])), "the old ones alone");
         memberships.decide(Index(7), true);
-        assert!(!memberships.may_decide(Index(9), false, held_by(&[1, 2])), "they are of the past");
+        assert!(!memberships.may_decide(Index(9), false, held_by(&[1, 2])), "that membership is outdated");
         assert_eq!(memberships.current().count(), 2);
     }
 }

@@ -1,8 +1,8 @@
 //! The network between the nodes, one link per direction.
 //!
-//! Like the production transport, a node dials every other and sends on that connection only. Unlike TCP, a connection
-//! here may lose, repeat and reorder the messages of replicas, which the kernel must bear. Forwarded commands and the
-//! answers to them are only ever lost or late: that they arrive at most once is what TCP is relied on for.
+//! As in the production transport, a node connects to every other node and sends only on that connection. Unlike TCP, a
+//! connection here may drop, duplicate and reorder the messages of replicas, which the kernel must tolerate. Forwarded
+//! commands and their responses are only dropped or delayed, because they rely on TCP for at-most-once delivery.
 
 use std::collections::VecDeque;
 
@@ -17,17 +17,17 @@ const REMEMBERED: usize = 64;
 
 /// One direction between two nodes.
 pub(crate) struct LinkState {
-    /// A connection stands: the sender was told so.
+    /// Whether the sender considers the connection established.
     pub(crate) connected: bool,
-    /// The process at the other end died, and the sender has not noticed: nothing arrives any more.
+    /// The receiving process has crashed, and the sender has not noticed. Nothing is delivered.
     pub(crate) severed: bool,
-    /// Number of the connection; what is under way belongs to one.
+    /// The connection number. Messages in transit belong to one connection.
     pub(crate) epoch: u64,
     /// Cuts in force.
     pub(crate) cuts: u32,
     /// Clogs in force.
     pub(crate) clogs: u32,
-    /// Weathers in force, the last one counts.
+    /// Active weather faults. The last one applies.
     weathers: Vec<(u64, Weather)>,
     held: Vec<Bytes>,
     /// When the last message in order arrives.
@@ -35,13 +35,13 @@ pub(crate) struct LinkState {
     old: VecDeque<Bytes>,
 }
 
-/// What becomes of a message.
+/// The result of sending a message.
 pub(crate) enum Fate {
     /// It does not arrive.
     Lost,
     /// It waits for the end of a clog.
     Held,
-    /// It arrives at this time, and perhaps again; whether it overtakes others.
+    /// The arrival time, the arrival time of a duplicate, and whether it overtakes other messages.
     Arrives(u64, Option<u64>, bool),
 }
 
@@ -94,17 +94,17 @@ impl Network {
         self.link(link).weathers.last().map_or(self.fair, |(_, weather)| *weather)
     }
 
-    /// The weather changes; `number` names the change for its end.
+    /// Starts a weather fault. `number` identifies it for `end_weather`.
     pub(crate) fn begin_weather(&mut self, link: Link, number: u64, weather: Weather) {
         self.link_mut(link).weathers.push((number, weather));
     }
 
-    /// That weather is over.
+    /// Ends a weather fault.
     pub(crate) fn end_weather(&mut self, link: Link, number: u64) {
         self.link_mut(link).weathers.retain(|(other, _)| *other != number);
     }
 
-    /// Whether messages pass, soon and nearly all.
+    /// Whether the link is connected and has no active fault.
     pub(crate) fn is_fair(&self, link: Link) -> bool {
         let state = self.link(link);
         state.connected && !state.severed && state.cuts == 0 && state.clogs == 0 && state.weathers.is_empty()
@@ -157,7 +157,7 @@ impl Network {
         old.iter().skip(old.len().saturating_sub(count as usize)).cloned().collect()
     }
 
-    /// The connection is gone, with everything on it.
+    /// Closes the connection and drops its messages. Returns whether it was established.
     pub(crate) fn disconnect(&mut self, link: Link) -> bool {
         let state = self.link_mut(link);
         state.epoch += 1;

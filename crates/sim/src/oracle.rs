@@ -1,10 +1,10 @@
-//! The invariants of all replicas together.
+//! Checks the agreement between all replicas of a group.
 //!
 //! - A committed entry never changes, is durable on a quorum when a node first learns that it is committed, and is in
 //!   the log of every later leader (invariants I3, I4, I5 and I10 of the kernel's model).
 //! - A ballot has one leader (I1).
 //! - Equal applied indexes mean equal states (I8).
-//! - A leader ends leases only after a quorum has confirmed that it led when their time was up.
+//! - A leader expires leases only after a quorum has confirmed that it was the leader at their deadline.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::confirmations::Confirmations;
 use crate::ledger::{EntryKey, ShadowLog};
 use crate::members::Memberships;
 
-/// Everything known about the cluster as one.
+/// The global state of one group.
 #[derive(Default)]
 pub(crate) struct Oracle {
     /// Decided entries from index 1 on, each with the ballot in which it was first known to be decided.
@@ -34,8 +34,8 @@ impl Oracle {
         Index(self.decided.len() as u64)
     }
 
-    /// `node`, in `ballot`, was told that `key` is decided at `index`. `holds` says who holds it durably; it is
-    /// asked once per slot. Answers whether this is news.
+    /// Records that `node`, in `ballot`, considers `key` decided at `index`. `holds` reports which replicas hold it
+    /// durably, and is consulted only for a new slot. Returns whether the slot is new.
     pub(crate) fn decide(
         &mut self,
         (node, ballot): (NodeId, Ballot),
@@ -46,7 +46,7 @@ impl Oracle {
         if let Some((known, _)) = self.decided.get(index.0 as usize - 1) {
             return match known.same_value(key) {
                 true => Ok(false),
-                false => Err(format!("slot {index} holds {key:?} at {node} and was decided as {known:?}")),
+                false => Err(format!("slot {index} holds {key:?} at {node}, but was decided as {known:?}")),
             };
         }
         if index.0 != self.decided.len() as u64 + 1 {
@@ -55,7 +55,7 @@ impl Oracle {
         let is_change = key.kind == EntryKind::Config;
         if !self.memberships.may_decide(index, is_change, &holds) {
             let held: Vec<u64> = (1..64).filter(|replica| holds(ReplicaId(*replica))).collect();
-            return Err(format!("{node} takes slot {index} for decided, but only the disks of {held:?} hold it"));
+            return Err(format!("{node} considers slot {index} decided, but it is durable only on {held:?}"));
         }
         self.memberships.decide(index, is_change);
         self.decided.push((*key, ballot));
@@ -68,9 +68,9 @@ impl Oracle {
         if first != node {
             return Err(format!("{node} and {first} both lead {ballot}"));
         }
-        // A leader of an old ballot may learn late that it was elected: it cannot decide anything any more, and what
-        // was decided since need not be in its log. That tells the ballot of the decision, not the entry's stamp: an
-        // entry of an old ballot may be decided in a later one.
+        // A node may learn late that it won an old ballot. It can no longer decide anything, and its log need not
+        // contain later decisions. The ballot of the decision matters here, not the entry's stamp, because an entry of
+        // an old ballot may be decided in a later one.
         for ((key, decided), index) in self.decided.iter().zip(1..).skip(log.base().0 as usize) {
             if *decided >= ballot {
                 continue;
@@ -85,7 +85,7 @@ impl Oracle {
         Ok(self.last_leader.replace(node) != Some(node))
     }
 
-    /// `leader` proposes to end a lease whose time was up at `until`, by its clock.
+    /// Checks that `leader` may propose to expire a lease with the deadline `until`, on its own clock.
     pub(crate) fn ends_lease(
         &self,
         leader: (ReplicaId, Ballot),
@@ -94,23 +94,23 @@ impl Oracle {
     ) -> Result<(), String> {
         let (replica, ballot) = leader;
         let Some(until) = until else {
-            return Err(format!("{replica}, leader of {ballot}, ends {lease}, which it does not know"));
+            return Err(format!("{replica}, leader of {ballot}, expires the unknown lease {lease}"));
         };
-        // It counted with the membership of its log when the answers came, which may have changed since.
+        // The leader used the membership in effect when the responses arrived, which may have changed since.
         match self.memberships.all().any(|membership| self.confirmations.led_at(leader, until, membership)) {
             true => Ok(()),
             false => Err(format!(
-                "{replica}, leader of {ballot}, ends {lease}, and no quorum has confirmed since that it leads"
+                "{replica}, leader of {ballot}, expires {lease} without a quorum's confirmation after its deadline"
             )),
         }
     }
 
-    /// `node` has applied everything up to `index`. Answers whether there was something to compare with.
+    /// `node` has applied everything up to `index`. Returns whether there was something to compare with.
     pub(crate) fn applied(&mut self, node: NodeId, index: Index, state: StateHash) -> Result<bool, String> {
         match self.states.insert(index, state) {
             None => Ok(false),
             Some(known) if known == state => Ok(true),
-            Some(known) => Err(format!("{node} at {index} is in {state:?}, another node was in {known:?}")),
+            Some(known) => Err(format!("{node} has state {state:?} at {index}, but another node had {known:?}")),
         }
     }
 }
@@ -140,7 +140,7 @@ mod tests {
         let one = (NodeId(1), Ballot::new(1, NodeId(1)));
         let two = (NodeId(2), one.1);
         let first = |number: u64| move |replica: ReplicaId| replica.0 <= number;
-        assert!(oracle.decide(one, Index(1), &key("a"), first(1)).is_err(), "one disk is no quorum");
+        assert!(oracle.decide(one, Index(1), &key("a"), first(1)).is_err(), "one disk is not a quorum");
         assert_eq!(oracle.decide(one, Index(1), &key("a"), first(2)), Ok(true));
         assert_eq!(oracle.decide(two, Index(1), &key("a"), first(0)), Ok(false));
         assert!(oracle.decide(two, Index(1), &key("b"), first(3)).is_err());

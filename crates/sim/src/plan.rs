@@ -1,7 +1,7 @@
-//! The plan of a run, its faults and operations, as plain data: a failing run is reduced by removing parts of its plan.
+//! The plan of a run: its faults and operations as plain data. A failing run is shrunk by removing parts of its plan.
 //!
-//! Invariant: lasting damage (lost data, drives that lie about syncs, bit rot) hits only the *victims*, a minority
-//! chosen once per run, because the cluster cannot survive more. Only the profile "over the limit" ignores this bound.
+//! Invariant: permanent damage (lost data, lost or misdirected writes, bit rot) hits only the *victims*, a minority
+//! chosen once per run, because the cluster cannot tolerate more. Only the profile `over-the-limit` ignores this bound.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,18 +20,18 @@ use crate::workload::{self, PlannedOperation};
 pub struct PlannedFault {
     /// World time in microseconds after the start.
     pub at: u64,
-    /// What.
+    /// The fault.
     pub fault: Fault,
 }
 
-/// What the machines and the cluster are like in a run.
+/// The parameters of the machines and the cluster in a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shape {
     /// Heartbeat interval.
     pub heartbeat: Duration,
     /// Election timeout.
     pub election_timeout: Duration,
-    /// The weather on all links when nothing is wrong.
+    /// The delay and reliability of links without faults.
     pub fair: Weather,
     /// Time of a sync of the disk, in microseconds: shortest and longest.
     pub sync_us: (u64, u64),
@@ -43,42 +43,43 @@ pub struct Shape {
     pub segment_bytes: u64,
     /// Log kept behind the applied index.
     pub log_retained_bytes: u64,
-    /// Whether every second node keeps more than that: it can help others where a snapshot was needed before.
+    /// Whether every second node retains more log, so that it can serve a follower that would otherwise need a
+    /// snapshot.
     pub uneven_retention: bool,
     /// Bytes in a chunk of a snapshot.
     pub chunk_bytes: usize,
     /// Decided and unapplied entries above which proposals are refused.
     pub apply_backlog_max: u64,
-    /// Events looked at by one piece of the sweep.
+    /// The number of events that one batch of the sweep examines.
     pub sweep_events: usize,
-    /// Answers to clients that are lost, in a thousand.
+    /// Lost responses to clients, per thousand.
     pub answers_lost: u64,
-    /// The level of the older release that every second founder runs until it restarts, if any.
+    /// The cluster version of the older release that every second initial member runs until it restarts, if any.
     pub upgrades_from: Option<ClusterVersion>,
-    /// Revisions that the clock of several partitions gives out for each entry in its log.
+    /// The number of revisions that the revision oracle reserves with each log entry.
     pub window: u64,
     /// Size thresholds of the store and the node.
     pub thresholds: Thresholds,
 }
 
-/// Everything that is going to happen.
+/// The parameters, faults and operations of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// What things are like.
+    /// The parameters of the machines and the cluster.
     pub shape: Shape,
-    /// What goes wrong, in order of time.
+    /// The faults, in order of time.
     pub faults: Vec<PlannedFault>,
-    /// What clients ask for, in order of time.
+    /// The client operations, in order of time.
     pub operations: Vec<PlannedOperation>,
 }
 
-/// Without faults at first, so that there is something to lose.
+/// The initial period without faults, in which clients write data that could be lost.
 pub(crate) const WARM_UP_US: u64 = 3_000_000;
 
-/// Machines that become members later, in a run.
+/// The maximum number of members added in a run.
 const NEWCOMERS_MAX: u64 = 4;
 
-/// The plan that the seed decides on.
+/// Derives the plan from the seed.
 #[must_use]
 pub fn plan(config: &Config) -> Plan {
     let upgrades_from = draw_old_release(config);
@@ -133,7 +134,7 @@ struct Draw<'a> {
     config: &'a Config,
     prng: Prng,
     nodes: Vec<NodeId>,
-    /// Who may suffer lasting damage.
+    /// The nodes that may suffer permanent damage.
     victims: Vec<NodeId>,
     /// New members so far.
     joined: u64,
@@ -141,7 +142,7 @@ struct Draw<'a> {
 }
 
 impl Plan {
-    /// Machines there are: the founders, and whoever becomes a member later.
+    /// The number of machines: initial members and those added later.
     pub(crate) fn machines(&self, founders: u64) -> u64 {
         let joins = self.faults.iter().filter_map(|planned| match &planned.fault {
             Fault::Join { node } | Fault::Replace { by: node, .. } => Some(node.0),
@@ -150,7 +151,7 @@ impl Plan {
         joins.max().unwrap_or(0).max(founders)
     }
 
-    /// Who suffers damage that lasts.
+    /// The nodes that suffer permanent damage.
     pub(crate) fn victims(&self) -> BTreeSet<NodeId> {
         self.faults.iter().filter_map(|planned| planned.fault.victim()).collect()
     }
@@ -184,7 +185,7 @@ impl<'a> Draw<'a> {
             return faults;
         }
         for kind in kinds {
-            // Lasting faults come once or twice, the others again and again.
+            // Permanent faults occur once or twice, the others repeatedly.
             let pause = match kind {
                 FaultKind::Lose | FaultKind::Wipe | FaultKind::OldCopy | FaultKind::CrashAll | FaultKind::Storm => {
                     (self.end / 2, self.end)
@@ -219,8 +220,8 @@ impl<'a> Draw<'a> {
             | Profile::WildClock
             | Profile::Members => 65,
         };
-        // An old copy comes only where a plan names it: it needs a time in which everybody meets its victim again. With
-        // one partition nothing is committed over several.
+        // Old copies appear only in explicit plans, because all peers must reconnect to the victim in between. A single
+        // partition has no cross-partition commits.
         let is_possible = |kind: &FaultKind| match kind {
             FaultKind::OldCopy => false,
             FaultKind::CrashInCommit => self.config.has_clock(),
@@ -330,7 +331,7 @@ impl<'a> Draw<'a> {
                 }
             }
             FaultKind::Leave => {
-                // Mostly another one comes first.
+                // Usually a new member is added first.
                 let newcomer = if percent(&mut self.prng, 70) { self.newcomer() } else { None };
                 faults.extend(newcomer.map(|node| PlannedFault { at, fault: Fault::Join { node } }));
                 faults.push(PlannedFault { at: at + 2_000_000, fault: Fault::Leave { node } });
@@ -384,7 +385,7 @@ impl<'a> Draw<'a> {
                 if broken.is_empty() { vec![*pick(&mut self.prng, &all)] } else { broken }
             }
             _ => {
-                // A chain: everybody reaches the neighbours only.
+                // A chain: each node reaches only its neighbors.
                 all.into_iter().filter(|link| !kept(link, false)).collect()
             }
         }
@@ -424,7 +425,7 @@ mod tests {
         }
     }
 
-    /// How the links that a cut leaves lie, of five nodes.
+    /// Classifies the topology that a cut leaves in a cluster of five nodes.
     fn shape(cut: &[Link]) -> &'static str {
         let nodes = || (1..=5).map(NodeId);
         let is_open = |a: NodeId, b: NodeId| a != b && !cut.contains(&(a, b));
@@ -437,7 +438,7 @@ mod tests {
             _ if is_one_way => "one way",
             [0, ..] => "alone",
             [2, 2, 2, 2, 2] => "ring",
-            // A pair and three of a kind have as many links as a chain.
+            // A pair plus a triangle has the same degrees as a chain.
             [1, 1, 2, 2, 2] if !is_open(ends[0], ends[1]) => "chain",
             _ => "halves",
         }
@@ -462,7 +463,7 @@ mod tests {
         for seed in 0..200 {
             let kinds: BTreeSet<_> =
                 plan(&Config::new(seed).with_partitions(2)).faults.iter().map(|f| f.fault.kind()).collect();
-            assert!(kinds.len() < FaultKind::ALL.len(), "seed {seed} has every fault: no swarm");
+            assert!(kinds.len() < FaultKind::ALL.len(), "seed {seed} has every kind of fault instead of a subset");
             seen.extend(kinds);
         }
         // A storm is made of crashes, and old copies are not drawn.

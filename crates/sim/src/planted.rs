@@ -1,4 +1,4 @@
-//! The hunts: for each planted defect, the kind of runs that must find it.
+//! For each planted defect, the runs that must find it. Such a set of runs is called a hunt.
 //!
 //! Invariant: a hunt finds its defect within its number of seeds, whichever seeds are chosen; the README of the
 //! crate has the rates.
@@ -13,37 +13,37 @@ use crate::fault::{Fault, Weather};
 use crate::plan::{Plan, PlannedFault, WARM_UP_US, plan};
 use crate::workload::{Intent, PlannedOperation};
 
-/// What goes wrong in a hunt.
+/// The faults that a hunt injects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Aim {
-    /// What the profile draws.
+    /// The random faults of a profile.
     Profile(Profile),
-    /// Old parts of one node's log rot, and then the node has to start from them.
+    /// Old parts of one node's log are corrupted, and then the node restarts.
     RottenStart,
-    /// All disks stand still at once: nobody can follow the leader, who has to notice by itself.
+    /// All disks stall at once. No node can replace the leader, which must detect the stall itself.
     StalledDisks,
-    /// All disks are full now and then, after another few pages each time.
+    /// The disks fill up in turn, each time after a different number of pages.
     FullDisks,
-    /// A node comes back with an empty disk after everybody has met it.
+    /// A node restarts with an empty disk after all peers have connected to it.
     EmptyReturn,
-    /// A node gets back an old copy of its disk after everybody has met it with later data.
+    /// A node restarts with an old copy of its disk after all peers have seen its later data.
     OldCopy,
     /// Every message takes about as long as an election timeout, and many are lost.
     LongWays,
     /// A lease ends while one of its partitions is silent, and all nodes restart before that one is back.
     StrandedLease,
-    /// One partition after another is silent while the others go on.
+    /// The partitions become silent one at a time, while the others continue.
     SilentPartition,
 }
 
-/// Where the simulator looks for a defect.
+/// The runs in which the simulator searches for a defect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hunt {
     /// The defect.
     pub defect: Defect,
     /// The protocol that has it.
     pub protocol: Protocol,
-    /// What brings it to light.
+    /// The faults that expose it.
     pub aim: Aim,
     /// The number of seeds within which the defect must be found.
     pub seeds: u64,
@@ -59,10 +59,10 @@ impl Hunt {
         let duration = Duration::from_secs(Self::SECONDS);
         let Self { defect, protocol, aim, .. } = *self;
         let usual = Config::new(seed);
-        // Half of the members can be taken for a quorum only if their number is even.
+        // Half of the members can be mistaken for a quorum only if their number is even.
         let nodes = if defect == Defect::HalfQuorum { 4 } else { usual.nodes };
-        // Only several partitions have a clock, and it is far away where they are led elsewhere. Transactions need the
-        // keys of a load in many of them.
+        // The revision oracle exists only with several partitions, and is remote when they have other leaders.
+        // Transactions need keys in many partitions.
         let over_partitions = [
             Defect::WatchUnsettled,
             Defect::WatchRevisionSplit,
@@ -100,18 +100,18 @@ impl Aim {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Profile(profile) => profile.name(),
-            Self::RottenStart => "rotten start",
+            Self::RottenStart => "corrupt log",
             Self::StalledDisks => "stalled disks",
             Self::FullDisks => "full disks",
-            Self::EmptyReturn => "empty return",
+            Self::EmptyReturn => "wiped disk",
             Self::OldCopy => "old copy",
-            Self::LongWays => "long ways",
+            Self::LongWays => "slow network",
             Self::StrandedLease => "stranded lease",
             Self::SilentPartition => "silent partition",
         }
     }
 
-    /// The plan with nothing but this in it.
+    /// Replaces the faults of `plan` with those of this aim.
     fn sharpen(self, config: &Config, mut plan: Plan) -> Plan {
         let node = NodeId(1 + config.seed % config.nodes);
         let nodes = || (1..=config.nodes).map(NodeId);
@@ -121,8 +121,8 @@ impl Aim {
         match self {
             Self::Profile(_) => return plan,
             Self::RottenStart => {
-                // Nothing of the log is given up, so what rots is read; and it is in the last segment, since a hole
-                // before that is noticed a second way, by the segment that is missing.
+                // The whole log is retained, so recovery reads the corrupt part. It is in the last segment, because
+                // damage to an earlier one is also detected as a missing segment.
                 plan.shape.log_retained_bytes = u64::MAX;
                 plan.shape.segment_bytes = 16 << 20;
                 let at = 3_000_000 + config.seed % 7 * 1_000_000;
@@ -165,7 +165,7 @@ impl Aim {
     }
 }
 
-/// A client puts keys on a lease in the third second after the warm-up, and lets the lease run out.
+/// A client attaches keys to a lease in the third second after the warm-up, and lets the lease expire.
 fn lease_with_keys(client: u64, node: NodeId) -> Vec<PlannedOperation> {
     let intents = [Intent::Grant { ttl_s: 3 }].into_iter().chain((0..4).map(|key| Intent::Attach { key }));
     let times = (WARM_UP_US + 2_000_000..).step_by(200_000);
@@ -180,9 +180,8 @@ const fn sharp(defect: Defect, protocol: Protocol, aim: Aim, seeds: u64) -> Hunt
     Hunt { defect, protocol, aim, seeds }
 }
 
-/// All hunts. The defects that are missing here need what a run of the simulator rarely or never meets: a few messages
-/// in just one order. The exhaustive search of the crate `explore`, the kernel's scripts and walks, and the log's own
-/// tests have those.
+/// All hunts. The other defects need a specific order of a few messages, which a simulated run rarely or never
+/// produces. The exhaustive search in `explore`, the kernel's scripts and random walks, and the log's tests find those.
 pub const HUNTS: &[Hunt] = {
     use {Defect as D, Profile as On, Protocol as By};
     &[

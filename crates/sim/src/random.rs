@@ -12,12 +12,12 @@ pub(crate) fn percent(prng: &mut Prng, chance: u64) -> bool {
     prng.below(100) < chance
 }
 
-/// One of them. There must be one.
+/// A random element of `choices`, which must not be empty.
 pub(crate) fn pick<'a, T>(prng: &mut Prng, choices: &'a [T]) -> &'a T {
     &choices[prng.below(choices.len() as u64) as usize]
 }
 
-/// A span of time whose logarithm is uniform: short ones are as likely as long ones.
+/// A number whose logarithm is roughly uniform, so that short durations are as likely as long ones.
 pub(crate) fn spread(prng: &mut Prng, low: u64, high: u64) -> u64 {
     let (mut low, mut high) = (low.max(1), high.max(1));
     while high / low >= 2 {
@@ -34,7 +34,7 @@ pub(crate) fn spread(prng: &mut Prng, low: u64, high: u64) -> u64 {
     between(prng, low, high.max(low))
 }
 
-/// A stream of its own for each purpose, so that a change of one does not shift the others.
+/// An independent stream for each purpose, so that additional draws from one do not shift the others.
 pub(crate) fn stream(seed: u64, purpose: u64) -> Prng {
     let mut prng = Prng::new(seed ^ purpose.wrapping_mul(0xD6E8_FEB8_6659_FD93));
     Prng::new(prng.next_u64())
@@ -57,6 +57,6 @@ mod tests {
     fn a_spread_is_short_as_often_as_long() {
         let mut prng = stream(1, 3);
         let short = (0..1000).filter(|_| spread(&mut prng, 10_000, 60_000_000) < 775_000).count();
-        assert!((300..700).contains(&short), "{short} of 1000 below the geometric middle");
+        assert!((300..700).contains(&short), "{short} of 1000 are below the geometric mean");
     }
 }

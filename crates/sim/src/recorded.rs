@@ -1,7 +1,7 @@
-//! Converts the history of a run to the format of the crate `check` (`docs/formats/history.md`), and has it checked.
+//! Converts the history of a run to the format of the crate `check` (`docs/formats/history.md`), and runs its checkers.
 //!
-//! Invariant: the history is complete: every change of the store was requested by a client in the history. With one
-//! partition revisions are dense, too.
+//! Invariant: the history is complete: it has an operation for every change to the store. With one partition, revisions
+//! are also dense.
 
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
@@ -20,9 +20,10 @@ use crate::transactions::Transactions;
 use crate::watches::WatchRecord;
 use crate::workload::{ACCOUNTS, BANK, FENCES, FORKS, LISTS_PREFIX, PAIRS, TOTAL};
 
-/// The history, and whether the answers in it can all be true; if not, why.
+/// Returns the converted history and the result of checking it.
 ///
-/// What clients do not know is filled in from the log: a search would have to try every moment for every such write.
+/// Unknown outcomes are resolved from the log first. Otherwise the search would have to try every time for each such
+/// write.
 pub(crate) fn judge(
     config: &Config,
     history: &[Operation],
@@ -40,7 +41,7 @@ pub(crate) fn judge(
             recorded.operations.extend(ends.iter().zip(recorded.operations.len() as u64..).map(expired));
             let deletions = leases.deletions();
             recorded.operations.extend(deletions.iter().zip(recorded.operations.len() as u64..).map(deleted));
-            // Leases end so much earlier on a clock that runs fast.
+            // Leases expire earlier on a fast clock.
             let judged = check_all(&recorded, config.profile.clock_error_percent());
             (recorded, judged)
         }
@@ -51,12 +52,12 @@ pub(crate) fn judge(
     }
 }
 
-/// Undecided is a failure: nobody would look at it again.
+/// Runs all checkers. An undecided verdict counts as a failure, because it would otherwise go unnoticed.
 fn check_all(history: &History, clocks_fast_percent: u64) -> Result<(), String> {
-    // On a clock that runs half as fast again a lease is over after two thirds of its time.
+    // On a clock that is 50 % fast, a lease expires after two thirds of its TTL.
     let clock_error_percent = 100 - 10_000 / (100 + clocks_fast_percent);
     let options = Options { clock_error_percent, ..Options::default() };
-    history.validate().map_err(|reason| format!("the record itself is wrong: {reason}"))?;
+    history.validate().map_err(|reason| format!("the recorded history is malformed: {reason}"))?;
     for (property, verdict) in check::check_all(history, &options) {
         match verdict {
             Verdict::Possible { .. } => {}
@@ -67,7 +68,7 @@ fn check_all(history: &History, clocks_fast_percent: u64) -> Result<(), String> 
     Ok(())
 }
 
-/// With the times of operations whose clients got no answer.
+/// Converts the history. Operations without a response get their times from the log.
 fn recorded(config: &Config, history: &[(Operation, Option<Moment>)], watches: &[WatchRecord]) -> History {
     let nodes = history.iter().map(|(operation, _)| operation.node.0).max().unwrap_or(0);
     let workloads = vec![
@@ -104,7 +105,7 @@ fn one(routes: &Routes, operation: &Operation, moment: Option<Moment>, id: u64) 
     }
 }
 
-/// A lease that the store ended, as an operation without a client.
+/// A lease expiration, as an operation without a client.
 fn expired((end, id): (&LeaseEnd, u64)) -> record::Operation {
     record::Operation {
         id,
@@ -118,7 +119,7 @@ fn expired((end, id): (&LeaseEnd, u64)) -> record::Operation {
     }
 }
 
-/// Keys that the store deleted with their leases. Nobody has asked for that: its revision alone says when it was.
+/// A deletion of leased keys by the store. It has no invocation, so only its revision orders it.
 fn deleted(((revision, deletion), id): (&(Revision, &Deletion), u64)) -> record::Operation {
     let delete = |key| record::DeleteRange { key: bytes(key), ..record::DeleteRange::default() };
     let success = deletion.keys.iter().map(|key| record::Op::DeleteRange(delete(key))).collect();
@@ -198,7 +199,7 @@ fn request(asked: &Asked) -> Request {
         Asked::KeepAlive(id) => Request::Lease(record::Lease::KeepAlive { id: id.0 }),
         Asked::Lock { name, lease } => Request::Lock(record::Lock::Acquire { name: bytes(name), lease: lease.0 }),
         Asked::Unlock { key } => Request::Lock(record::Lock::Release { key: bytes(key) }),
-        Asked::Write(other) => unreachable!("no client asks for {other:?}"),
+        Asked::Write(other) => unreachable!("no client sends {other:?}"),
     }
 }
 
@@ -212,7 +213,7 @@ fn level(level: Consistency) -> record::Level {
 }
 
 fn range(read: &mvcc::RangeRequest) -> record::Range {
-    // What is not set here is at rest in every request that is made.
+    // The remaining fields have their default values in every simulated request.
     record::Range {
         key: bytes(&read.key),
         range_end: bytes(&read.range_end),
@@ -302,7 +303,7 @@ fn outcome(told: &Told) -> Outcome {
             None => Outcome::Unknown,
         },
         Told::Range(answer) => done(answer.revision, range_response(&answer.result)),
-        // The header of such an answer says nothing about the lease.
+        // The revision in the response header is unrelated to the lease.
         Told::Lease(times) => done(Revision(0), Response::Lease { id: 0, ttl: times.map_or(0, |times| times.ttl_s) }),
         Told::Lock(Some(held)) => done(held.revision, Response::Lock { key: bytes(&held.key), token: held.token.0 }),
         Told::Lock(None) => Outcome::Failed { reason: "the lease is over".to_owned() },
@@ -319,7 +320,7 @@ const fn done(revision: Revision, response: Response) -> Outcome {
     Outcome::Done { revision: revision.0, response }
 }
 
-/// The answer to a command; none if it was too large to be told.
+/// The response to a command. `None` if it was too large to be sent.
 fn response(result: &OutcomeResult) -> Option<Response> {
     Some(match result {
         OutcomeResult::Put(put) => put_response(put),
@@ -329,7 +330,7 @@ fn response(result: &OutcomeResult) -> Option<Response> {
         OutcomeResult::LeaseGrant(granted) => Response::Lease { id: granted.id.0, ttl: granted.ttl_s },
         OutcomeResult::LeaseRevoke => Response::Lease { id: 0, ttl: 0 },
         OutcomeResult::AnswerTooLarge => return None,
-        other => unreachable!("no client asks for what is answered with {other:?}"),
+        other => unreachable!("no client request has the result {other:?}"),
     })
 }
 

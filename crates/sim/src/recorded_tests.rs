@@ -1,10 +1,10 @@
-//! Histories of a few operations, checked like that of a run.
+//! Tests of the history check, on histories of a few operations.
 
 use mvcc::{KeyValue, PutResult, RangeResponse};
 
 use super::*;
 
-/// Without transactions over several partitions.
+/// Checks a history without cross-partition transactions.
 fn judge(
     config: &Config,
     history: &[Operation],
@@ -39,7 +39,7 @@ fn get(called_at: u64, revision: i64, serializable: bool) -> Operation {
     operation(called_at, Asked::Read(request), Told::Range(RangeResponse { revision: Revision(revision), result }))
 }
 
-/// The log did what clients were told, and this.
+/// A log with the acknowledged writes of `history`, followed by those of `also`.
 fn settled(history: &[Operation], also: &[Operation]) -> ByGroup<Settled> {
     let mut settled = Settled::default();
     for operation in history.iter().chain(also) {
@@ -60,7 +60,7 @@ fn a_stale_read_is_found_unless_it_may_be_stale() {
     assert!(verdict(&[put(1, 2), put(6, 3), get(10, 2, false)]).is_err());
     let elsewhere = Operation { node: NodeId(2), ..get(10, 2, true) };
     assert_eq!(verdict(&[put(1, 2), put(6, 3), elsewhere]), Ok(()));
-    assert!(verdict(&[put(1, 2), put(6, 3), get(10, 2, true)]).is_err(), "back on one connection");
+    assert!(verdict(&[put(1, 2), put(6, 3), get(10, 2, true)]).is_err(), "a read on one connection goes backwards");
 }
 
 #[test]

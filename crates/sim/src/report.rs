@@ -14,33 +14,33 @@ use crate::trace::Line;
 /// Which check failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum FailureKind {
-    /// A promise left a node before what it rests on was synced.
+    /// A node sent a promise before the underlying records were synced.
     Durability,
     /// Replicas disagree: two leaders of a ballot, two values of a slot, two states at an index.
     Agreement,
-    /// A node came back without what it had promised, or reads something else than it wrote.
+    /// A node restarted without what it had promised, or read back something other than what it wrote.
     Recovery,
-    /// A request was answered twice, or by the wrong node.
+    /// A request received two responses, or one from the wrong node.
     Answers,
-    /// A message cannot be read.
+    /// A message cannot be decoded.
     Wire,
-    /// A node stopped and nothing had been done to it.
+    /// A node stopped without an injected fault that explains it.
     Stopped,
-    /// No progress although a quorum is well.
+    /// There was no progress although a quorum was healthy.
     Availability,
-    /// Not everything is finished long after the healing.
+    /// Work remained unfinished long after the healing.
     Liveness,
-    /// The answers to the clients cannot all be true.
+    /// No correct store could have produced the clients' history.
     History,
     /// A count differs from the number of pairs in the same range.
     Count,
     /// A cluster that is restored from a snapshot does not start, or differs from the one that was saved.
     Backup,
-    /// A task of a job did not count exactly once.
+    /// A task of a job did not take effect exactly once.
     Jobs,
-    /// An assertion of the code under test.
+    /// An assertion failed in the code under test.
     Panic,
-    /// Hardly anything worked, so nothing was tested.
+    /// Too few operations succeeded for the run to test anything.
     Vacuous,
 }
 
@@ -51,7 +51,7 @@ pub struct Failure {
     pub at: Option<u64>,
     /// Which check.
     pub kind: FailureKind,
-    /// What does not hold.
+    /// A description of the violation.
     pub detail: String,
 }
 
@@ -65,12 +65,12 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The judgement of a run.
+/// The result of a run's checks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Every check held.
+    /// All checks passed.
     Passed,
-    /// The first that did not.
+    /// The first check that failed.
     Failed(Failure),
 }
 
@@ -88,24 +88,24 @@ impl Verdict {
 /// Everything known about a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The judgement.
+    /// The result of the checks.
     pub verdict: Verdict,
     /// Equal if two runs did the same.
     pub trace_hash: u64,
     /// Simulated time in microseconds.
     pub simulated_us: u64,
-    /// What was seen how often.
+    /// The coverage counters.
     pub counters: Counters,
     /// Which sides of the size thresholds were reached.
     pub coverage: Coverage,
     /// Faults planned and their effects, by kind.
     pub effects: BTreeMap<FaultKind, (u64, u64)>,
-    /// What clients asked and were told.
+    /// The clients' requests and replies.
     pub history: Vec<Operation>,
-    /// The same as the crate `check` reads it. Where a client was told nothing, the log says what became of it.
+    /// The history in the format of the crate `check`, with unknown outcomes resolved from the log.
     pub recorded: check::History,
-    /// Who led, was down, stood still.
+    /// When each node was the leader, down or paused.
     pub timeline: Timeline,
-    /// A line for each event, if asked for.
+    /// One line per event, if tracing is enabled.
     pub lines: Vec<Line>,
 }

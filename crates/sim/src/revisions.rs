@@ -1,8 +1,8 @@
-//! The ledger of revisions: what the clock of several partitions gave, judged when a leader or a reader first uses it.
+//! The ledger of revisions: checks each revision from the revision oracle when a leader or a reader first uses it.
 //!
-//! Invariant: a revision belongs to one command, and is above all that anybody had been told when the command came to
-//! its node. Whether the command is ever decided does not matter: a clock that is wrong is found before a client could
-//! notice. A read has a revision at or above what had been told.
+//! Invariant: a revision belongs to one command, and exceeds every revision that had been reported when the command
+//! reached its node. This is checked even for commands that are never decided, so a faulty oracle is detected before a
+//! client could notice. A read's revision is at least the highest one reported before it.
 
 use std::collections::BTreeMap;
 
@@ -11,70 +11,68 @@ use bytes::Bytes;
 
 use crate::trace::hash_bytes;
 
-/// A command's place in a log.
+/// A command's position in a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
     pub(crate) group: GroupId,
     pub(crate) index: Index,
-    /// The leader that put it there.
+    /// The ballot of the leader that appended it.
     pub(crate) origin: Ballot,
 }
 
-/// See the module.
+/// The revisions that were assigned to commands and reported to clients.
 #[derive(Default)]
 pub(crate) struct Revisions {
     given: BTreeMap<Revision, Place>,
-    /// The greatest revision that anybody was told.
+    /// The highest revision reported so far.
     told: Revision,
-    /// By what they ask for: the greatest revision that anybody had been told when the first such request came.
+    /// By command hash: the highest reported revision when the first such command arrived.
     asked: BTreeMap<u64, Revision>,
-    /// The same of each read, by its ticket.
+    /// By ticket: the highest reported revision when each read arrived.
     reads: BTreeMap<u64, Revision>,
 }
 
 impl Revisions {
-    /// A node tells somebody a revision.
+    /// Records that a node has reported a revision.
     pub(crate) fn tell(&mut self, revision: Revision) {
         self.told = self.told.max(revision);
     }
 
-    /// A node is asked to have a command done.
+    /// Records the arrival of a command at a node.
     pub(crate) fn ask(&mut self, command: &Bytes) {
         self.asked.entry(hash_bytes(command)).or_insert(self.told);
     }
 
-    /// A node is asked to read.
+    /// Records the arrival of a read at a node.
     pub(crate) fn ask_to_read(&mut self, ticket: u64) {
         self.reads.insert(ticket, self.told);
     }
 
-    /// The read may be served at this revision.
+    /// Checks that the read may be served at this revision.
     pub(crate) fn read(&self, ticket: u64, revision: Revision) -> Result<(), String> {
         match self.reads.get(&ticket) {
             Some(told) if revision >= *told => Ok(()),
-            Some(told) => Err(format!("read #{ticket} is served at {revision}, and {told} was known before")),
-            None => Err(format!("read #{ticket} is served at {revision}, and nobody has asked for it")),
+            Some(told) => Err(format!("read #{ticket} is served at {revision}, but {told} was reported earlier")),
+            None => Err(format!("read #{ticket} is served at {revision}, but was never requested")),
         }
     }
 
-    /// A leader writes something of the cluster's own with its revision.
+    /// Checks the revision of an internal command that a leader appends.
     pub(crate) fn give_to_own(&mut self, revision: Revision, place: Place) -> Result<(), String> {
         let first = *self.given.entry(revision).or_insert(place);
         if first != place {
-            return Err(format!("revision {revision} is given to {place:?} and to {first:?}"));
+            return Err(format!("revision {revision} is assigned to both {place:?} and {first:?}"));
         }
         Ok(())
     }
 
-    /// A leader writes a client's command with its revision.
+    /// Checks the revision of a client's command that a leader appends.
     pub(crate) fn give(&mut self, revision: Revision, place: Place, command: &Bytes) -> Result<(), String> {
         self.give_to_own(revision, place)?;
         match self.asked.get(&hash_bytes(command)) {
             Some(told) if revision > *told => Ok(()),
-            Some(told) => {
-                Err(format!("{place:?} gets revision {revision}, and {told} was known before it was asked for"))
-            }
-            None => Err(format!("{place:?} gets revision {revision}, and nobody has asked for it")),
+            Some(told) => Err(format!("{place:?} gets revision {revision}, but {told} was reported before it arrived")),
+            None => Err(format!("{place:?} gets revision {revision}, but was never requested")),
         }
     }
 }
@@ -91,7 +89,7 @@ mod tests {
         let place =
             |group, index| Place { group: GroupId(group), index: Index(index), origin: Ballot::new(1, NodeId(1)) };
         let (one, two) = (Bytes::from_static(b"one"), Bytes::from_static(b"two"));
-        assert!(revisions.give(Revision(2), place(1, 1), &one).is_err(), "nobody has asked");
+        assert!(revisions.give(Revision(2), place(1, 1), &one).is_err(), "never requested");
         revisions.ask(&one);
         revisions.tell(Revision(7));
         revisions.ask(&two);
@@ -110,6 +108,6 @@ mod tests {
         revisions.tell(Revision(9));
         assert_eq!(revisions.read(1, Revision(7)), Ok(()), "9 was not known then");
         assert!(revisions.read(1, Revision(6)).is_err());
-        assert!(revisions.read(2, Revision(9)).is_err(), "nobody has asked");
+        assert!(revisions.read(2, Revision(9)).is_err(), "never requested");
     }
 }

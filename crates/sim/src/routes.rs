@@ -1,7 +1,6 @@
-//! Which partitions a simulated client's request is about, by the routing that the server uses.
+//! Maps the requests of simulated clients to partitions, using the server's routing.
 //!
-//! Invariant: what is not about keys belongs to the first group, and so does everything in a cluster with one
-//! partition.
+//! Invariant: requests without keys go to group 0, as do all requests in a cluster with one partition.
 
 use base::{GroupId, Revision};
 use mvcc::{AddedRules, Command, Span};
@@ -12,7 +11,7 @@ use crate::config::Config;
 use crate::history::Asked;
 use crate::workload::FORKS;
 
-/// See the module.
+/// The routing of a run, without the rules that are added during it.
 pub(crate) struct Routes {
     routing: Routing,
     groups: u64,
@@ -29,7 +28,7 @@ impl Routes {
         self.routing.map().count().partitions().map(|partition| partition.group())
     }
 
-    /// The group that this is about; none if the keys may lie in several.
+    /// The group that serves this request. `None` if its keys may be in several.
     pub(crate) fn group_of(&self, asked: &Asked) -> Option<GroupId> {
         match asked {
             Asked::Write(command) => match routing::of_command(&self.routing, command) {
@@ -55,8 +54,8 @@ impl Routes {
         only(self.routing.reach_of(span, Revision(0))).map_or_else(|| self.partitions().collect(), |group| vec![group])
     }
 
-    /// A node may be behind with one partition and not with another, so it promises that its answers do not go back for
-    /// those that are about the same ones. That is as if each had a connection of its own: the number of that one.
+    /// The connection number to record in the history. A node may lag in one partition and not in another, so its
+    /// responses are monotonic only among requests for the same partitions. Each such set counts as a connection.
     pub(crate) fn connection(&self, number: u64, asked: &Asked) -> u64 {
         if self.groups == 1 {
             return number;

@@ -1,4 +1,4 @@
-//! One run from its configuration to its report.
+//! Executes one run, from its configuration to its report.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -9,7 +9,7 @@ use crate::report::{Failure, FailureKind, Report, Verdict};
 use crate::timeline::Timeline;
 use crate::world::World;
 
-/// Runs it. An assertion of the code under test is a failure like any other; it takes the rest of the report with it.
+/// Executes a run. A panic in the code under test is reported as a failure, and the rest of that report is empty.
 #[must_use]
 pub fn run(config: &Config) -> Report {
     let plan = config.plan.clone().unwrap_or_else(|| plan(config));
@@ -20,7 +20,7 @@ pub fn run(config: &Config) -> Report {
     result.map(|report| Report { coverage, ..report }).unwrap_or_else(|panic| {
         let words = panic.downcast_ref::<String>().cloned();
         let words = words.or_else(|| panic.downcast_ref::<&str>().map(|words| (*words).to_owned()));
-        let detail = words.unwrap_or_else(|| "a panic without words".to_owned());
+        let detail = words.unwrap_or_else(|| "a panic without a message".to_owned());
         Report {
             verdict: Verdict::Failed(Failure { at: None, kind: FailureKind::Panic, detail }),
             trace_hash: 0,
@@ -36,7 +36,7 @@ pub fn run(config: &Config) -> Report {
     })
 }
 
-/// Plants the configured defect for as long as it lives.
+/// Keeps the configured defect planted until it is dropped.
 struct Planted;
 
 impl Planted {

@@ -6,7 +6,7 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-/// Something due.
+/// A scheduled event.
 struct Due<T> {
     at: u64,
     number: u64,
@@ -55,19 +55,19 @@ impl<T> Schedule<T> {
         self.next
     }
 
-    /// Lets `what` happen at `at`, or now if that has passed.
+    /// Schedules `what` at `at`, or now if that time has passed.
     pub(crate) fn at(&mut self, at: u64, what: T) {
         let number = self.next;
         self.next += 1;
         self.due.push(Reverse(Due { at: at.max(self.now), number, what }));
     }
 
-    /// Lets `what` happen `delay` microseconds from now.
+    /// Schedules `what` for `delay` microseconds from now.
     pub(crate) fn after(&mut self, delay: u64, what: T) {
         self.at(self.now + delay, what);
     }
 
-    /// The next thing to happen; moves the clock there.
+    /// Removes the next event, and advances the clock to its time.
     pub(crate) fn pop(&mut self) -> Option<T> {
         let Reverse(due) = self.due.pop()?;
         self.now = due.at;

@@ -1,15 +1,15 @@
 //! The true outcome of every command, from the log: whether it was applied, and when the first node applied it.
 //!
-//! Clients often do not learn an outcome, and a history full of "unknown" allows too much. The simulator knows: a
-//! command in the log was done by then, one that is not in the log was not done, and one that is there more often than
-//! it was requested was done twice.
+//! Clients often do not learn an outcome, and a history with many unknown outcomes is a weak test. The log resolves
+//! them: a command in the log was applied, one that is missing was not, and one that appears more often than it was
+//! requested was applied twice.
 //!
-//! It is also the ledger of settled revisions: once somebody has read a partition at a revision, no command at or below
-//! it may still come there. That is judged when the read is served and when a command is first applied, so no client
-//! has to be lucky.
+//! This is also the ledger of settled revisions: after a partition has been read at a revision, no command at or below
+//! that revision may be applied there. This is checked when the read is served and when a command is first applied, so
+//! a violation is detected even if no client observes it.
 //!
-//! Invariant: there is one for each group. Commands are numbered from the start of the log, so a number means the same
-//! command on every node.
+//! Invariant: each group has one ledger. Commands are numbered from the start of the log, so a number identifies the
+//! same command on every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ struct Effect {
     at: u64,
     /// As its client sent it.
     payload: Bytes,
-    /// The revision that the clock gave it.
+    /// The revision that the revision oracle assigned to it.
     stamp: Option<Revision>,
     outcome: Outcome,
 }
@@ -37,24 +37,24 @@ struct Effect {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeaseEnd {
     pub(crate) id: LeaseId,
-    /// The revision at which its keys went; that of the store if it had none.
+    /// The revision at which its keys were deleted, or the store's revision if it had none.
     pub(crate) revision: Revision,
     /// When, in nanoseconds.
     pub(crate) moment: u64,
 }
 
-/// All that took effect, in order.
+/// The applied commands of one group, in order.
 pub(crate) struct Settled {
     effects: Vec<Effect>,
-    /// Leases that ended because their time was up, with the number of the command that did it.
+    /// Expired leases, each with the number of the command that ended it.
     ends: Vec<(usize, LeaseEnd)>,
-    /// Leases that are over, with keys left in other groups. Whether their time was up.
+    /// Leases that have ended but still have keys in other groups, and whether they expired.
     closing: BTreeMap<LeaseId, bool>,
-    /// How many commands there are up to an index, for every index at which a node has stood.
+    /// The number of commands up to each applied index that some node has had.
     counts: BTreeMap<Index, usize>,
     /// The greatest revision at which this group was read together with others.
     read_at: Revision,
-    /// The transactions over several partitions that were committed here.
+    /// The cross-partition transactions that were committed in this group.
     committed: BTreeSet<TxnId>,
 }
 
@@ -67,32 +67,32 @@ impl Default for Settled {
 }
 
 impl Settled {
-    /// Number of the first command after `index`; none if no node has stood there.
+    /// The number of the first command after `index`. `None` if that was never a node's applied index.
     pub(crate) fn number_after(&self, index: Index) -> Option<usize> {
         self.counts.get(&index).copied()
     }
 
-    /// Whether nobody has applied this command before.
+    /// Whether no node has applied this command before.
     pub(crate) fn is_news(&self, number: Option<usize>) -> bool {
         number == Some(self.effects.len())
     }
 
-    /// The next command was applied. An error if a read has shown that there would be none at its revision.
+    /// Records the next applied command. Fails if a read has already settled its revision.
     pub(crate) fn add(&mut self, at: u64, payload: Bytes, outcome: Outcome) -> Result<(), String> {
         let (payload, stamp) = unstamped(payload);
-        // Whoever says it again changes nothing.
+        // A repeated commit has no effect.
         let committed = committed_by(&payload).filter(|(id, _)| self.committed.insert(*id));
         let stamp = stamp.or(committed.map(|(_, revision)| revision));
         self.effects.push(Effect { at, payload, stamp, outcome });
         match stamp.filter(|stamp| *stamp <= self.read_at) {
             Some(stamp) => {
-                Err(format!("a command has revision {stamp}, and was not there when {} was read", self.read_at))
+                Err(format!("a command with revision {stamp} is applied after a read at revision {}", self.read_at))
             }
             None => Ok(()),
         }
     }
 
-    /// The state after so many commands is read at `revision`. An error if more will appear there.
+    /// Records a read at `revision` of the state after `number` commands. Fails if it misses a command.
     pub(crate) fn read(&mut self, number: Option<usize>, revision: Revision) -> Result<(), String> {
         self.read_at = self.read_at.max(revision);
         let rest = &self.effects[number.unwrap_or(self.effects.len())..];
@@ -102,12 +102,12 @@ impl Settled {
         }
     }
 
-    /// A lease is over, and its keys are to go in other groups; because its time was up, or not.
+    /// Records that a lease has expired or was revoked, and still has keys in other groups.
     pub(crate) fn closes(&mut self, id: LeaseId, is_expiry: bool) {
         self.closing.insert(id, is_expiry);
     }
 
-    /// Whether a lease that is gone now ended because its time was up, with this command or before.
+    /// Whether a lease that has just been removed expired, through this command or an earlier one.
     pub(crate) fn has_expired(&mut self, id: LeaseId, is_expiry: bool) -> bool {
         self.closing.remove(&id).unwrap_or(is_expiry)
     }
@@ -118,14 +118,14 @@ impl Settled {
         self.ends.push((self.effects.len() - 1, end));
     }
 
-    /// The command with this number ended a lease with its keys at this revision.
+    /// Sets the revision at which the keys of an expired lease were deleted.
     pub(crate) fn ended_at(&mut self, id: LeaseId, revision: Revision) {
         if let Some((_, end)) = self.ends.iter_mut().rev().find(|(_, end)| end.id == id) {
             end.revision = revision;
         }
     }
 
-    /// What the store ended, with the moments of it.
+    /// The expired leases, with their times.
     pub(crate) fn lease_ends(&self) -> Vec<LeaseEnd> {
         let mut moments = Vec::with_capacity(self.effects.len());
         let mut moment = 0;
@@ -141,7 +141,7 @@ impl Settled {
         self.counts.insert(index, number);
     }
 
-    /// Fills in the outcomes of this group's commands, and takes them off the list of what was asked for.
+    /// Fills in the outcomes of this group's commands, and removes them from the unmatched requests.
     fn resolve(
         &self,
         history: &mut [(Operation, Option<Moment>)],
@@ -150,7 +150,7 @@ impl Settled {
         let mut moment = 0;
         for Effect { at, payload, stamp, outcome } in &self.effects {
             match Command::decode(payload.clone()) {
-                // The operator's or the leader's, and no client's.
+                // Proposed by the operator or the leader, not by a client.
                 Ok(
                     Command::Member(_) | Command::ClusterVersion(_) | Command::ReserveRevisions(_) | Command::Rule(_),
                 ) => continue,
@@ -160,9 +160,9 @@ impl Settled {
                 {
                     continue;
                 }
-                // Of these there is a ledger of its own.
+                // Transactions have their own ledger.
                 _ if outcome.result == OutcomeResult::Transaction => continue,
-                // Every partition has one: what came of all together is the client's to know.
+                // Every partition applies the compaction, so only the client's reply has the combined outcome.
                 Ok(Command::Compact(_)) if stamp.is_some() => {
                     asked.remove(payload);
                     continue;
@@ -172,21 +172,21 @@ impl Settled {
             // What is applied in one batch happened in its order.
             moment = (moment + 1).max(at * 1000);
             if matches!(outcome.result, OutcomeResult::LeaseExpire(_) | OutcomeResult::LeaseCheckpoint(_)) {
-                // The leader's own doing.
+                // Proposed by the leader itself.
                 continue;
             }
             let places = asked.get_mut(payload).map(|places| take(places, history, *at, outcome));
             let Some(place) = places.flatten() else {
-                return Err(format!("{outcome:?} at {at} is the outcome of a command nobody waits for any more"));
+                return Err(format!("a command applied at {at} matches no pending request: {outcome:?}"));
             };
             let (operation, known) = &mut history[place];
             if operation.told == Told::Unknown {
                 operation.told = Told::Outcome(outcome.clone());
-                // Any moment from the decision to this one would do: no read can tell them apart. But its revision may
-                // be older than that, and others know greater ones by now.
+                // No read can distinguish the times between the decision and now. But a revision from the oracle may be
+                // older than the decision, and clients may already have seen higher ones.
                 let since = if stamp.is_some() { operation.called_at * 1000 } else { moment };
                 *known = Some((since, moment));
-                // Nobody was told so on a connection, so no connection promises anything.
+                // No connection delivered this outcome, so no per-connection guarantee applies.
                 operation.connection = u64::MAX - place as u64;
             }
         }
@@ -194,11 +194,11 @@ impl Settled {
     }
 }
 
-/// When an operation happened, in nanoseconds: not before the first, and not after the second.
+/// The earliest and the latest time at which an operation took effect, in nanoseconds.
 pub(crate) type Moment = (u64, u64);
 
-/// The history with all true outcomes. Operations whose client got no answer come with the time at which they happened.
-/// An error if a command was done that no client requested, or more often than requested.
+/// The history with all true outcomes, and with times for the operations that received no response. Fails if a command
+/// was applied without a request, or more often than requested.
 pub(crate) fn resolve(
     groups: &ByGroup<Settled>,
     transactions: &Transactions,
@@ -215,7 +215,7 @@ pub(crate) fn resolve(
     for Committed { command, outcome, at } in transactions.committed()? {
         let places = asked.get_mut(&command.encode()).map(|places| take(places, &history, at, &outcome));
         let Some(place) = places.flatten() else {
-            return Err(format!("{outcome:?} at {at} is the outcome of a transaction nobody waits for any more"));
+            return Err(format!("a transaction committed at {at} matches no pending request: {outcome:?}"));
         };
         let (operation, known) = &mut history[place];
         if operation.told == Told::Unknown {
@@ -224,7 +224,7 @@ pub(crate) fn resolve(
             operation.connection = u64::MAX - place as u64;
         }
     }
-    // The rest never happened, and the run is over.
+    // The run has ended, so the remaining requests were never applied.
     for place in asked.into_values().flatten() {
         let (operation, known) = &mut history[place];
         if operation.told == Told::Unknown {
@@ -235,8 +235,7 @@ pub(crate) fn resolve(
     Ok(history)
 }
 
-/// A command as its client sent it, and the revision that it got. Of a transaction over several partitions, this
-/// one's part is what was sent.
+/// A command as its client sent it, and its revision. For a cross-partition transaction, this partition's part.
 pub(crate) fn unstamped(payload: Bytes) -> (Bytes, Option<Revision>) {
     match Command::decode(payload.clone()) {
         Ok(Command::Stamped(stamped)) => match stamped.command {
@@ -263,8 +262,8 @@ fn committed_by(payload: &Bytes) -> Option<(TxnId, Revision)> {
     }
 }
 
-/// Takes the operation that this effect belongs to off the list: the one that was told so, or one of those that were
-/// told nothing. Equal commands are worth the same, so any of them will do.
+/// Removes and returns the operation that produced this outcome: one that received it, or else one without a response.
+/// Equal commands are interchangeable.
 fn take(places: &mut Vec<usize>, history: &[(Operation, Option<Moment>)], at: u64, outcome: &Outcome) -> Option<usize> {
     // With several partitions, the revision in the response to a lease command comes from a read barrier.
     let is_about_lease = matches!(outcome.result, OutcomeResult::LeaseGrant(_) | OutcomeResult::LeaseRevoke);

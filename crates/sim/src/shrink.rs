@@ -1,4 +1,4 @@
-//! Reduces a failing run: less time, fewer faults, clients and operations, as long as the same check fails.
+//! Shrinks a failing run: removes time, faults, clients and operations as long as the same check fails.
 //!
 //! Invariant: the reduced run fails in the same way as the original, and is an ordinary configuration with an explicit
 //! plan.
@@ -11,11 +11,11 @@ use crate::plan::{Plan, plan};
 use crate::report::{FailureKind, Report};
 use crate::run::run;
 
-/// A failing run without what it does not need.
+/// A minimized failing run.
 pub struct Shrunk {
     /// The smallest configuration found.
     pub config: Config,
-    /// How it went.
+    /// The report of that run.
     pub report: Report,
     /// Runs tried.
     pub runs: u32,
@@ -39,7 +39,7 @@ pub fn shrink(config: &Config, runs_max: u32) -> Option<Shrunk> {
     let kind = report.verdict.failure()?.kind;
     let mut search = Search { best, report, kind, runs: 1, runs_max };
     search.end_early();
-    // What was needed only together with something that is gone may go in a second round.
+    // A second round removes what was needed only together with something already removed.
     for _ in 0..2 {
         search.drop_kinds();
         search.drop_faults();
@@ -72,7 +72,7 @@ impl Search {
         self.attempt(Config { plan: Some(plan), ..self.best.clone() })
     }
 
-    /// Everything heals sooner, and what was to come later does not come.
+    /// Halves the duration repeatedly, and drops the later faults and operations.
     fn end_early(&mut self) {
         loop {
             let half = self.best.duration / 2;
@@ -136,7 +136,7 @@ impl Search {
 }
 
 impl Shrunk {
-    /// What is left, one line for each thing that happens.
+    /// Describes the remaining plan, with one line per fault and operation.
     #[must_use]
     pub fn describe(&self) -> String {
         let mut text = String::new();

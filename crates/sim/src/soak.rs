@@ -1,7 +1,7 @@
-//! Runs many seeds on all cores, and sums up the results.
+//! Runs many seeds on several threads and aggregates the results.
 //!
-//! Invariant: the results are a function of the seeds. The distribution over cores changes only the order of the
-//! report.
+//! Invariant: the results are a function of the seeds. The distribution over threads affects only the order in which
+//! they are reported.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -18,7 +18,7 @@ use crate::random::stream;
 use crate::report::{Failure, Report, Verdict};
 use crate::run::run;
 
-/// Profiles in turn: mostly everything at once, and each by itself.
+/// The rotation of profiles: each at least once, and `swarm` most often.
 const TURNS: &[Profile] = &[
     Profile::Swarm,
     Profile::Network,
@@ -35,8 +35,8 @@ const TURNS: &[Profile] = &[
 ];
 
 impl Config {
-    /// A run of a soak: the protocols and the profiles take turns, and the seed decides the rest. Half of the clusters
-    /// have several partitions. A run with many groups is shorter, so that all take about the same work.
+    /// The soak run for this seed. Protocols and profiles rotate, and the seed decides the rest. Half of the clusters
+    /// have several partitions. Runs with more groups are shorter, so that all take about the same work.
     #[must_use]
     pub fn in_turn(seed: u64, duration: Duration) -> Self {
         let protocols = Protocol::ALL.len() as u64;
@@ -61,14 +61,14 @@ impl Config {
     }
 }
 
-/// What many runs found.
+/// The aggregated results of many runs.
 #[derive(Default)]
 pub struct Tally {
     /// Runs.
     pub runs: u64,
     /// Simulated time of all.
     pub simulated_us: u64,
-    /// What was seen how often.
+    /// The coverage counters.
     pub counters: Counters,
     /// Which sides of the size thresholds were reached.
     pub coverage: Coverage,
@@ -112,7 +112,7 @@ pub fn soak(
             scope.spawn(move || {
                 while let Some(config) = next() {
                     let report = run(&config);
-                    // Nobody listens any more: the soak is over.
+                    // The receiver is gone, so the soak has ended.
                     if sender.send((config, report)).is_err() {
                         return;
                     }

@@ -1,4 +1,4 @@
-//! The timeline of a run: when each node led, was down, was cut off or stood still.
+//! The timeline of a run: when each node was the leader, down, cut off or paused.
 
 use std::collections::BTreeMap;
 
@@ -13,42 +13,42 @@ pub enum SpanKind {
     Leads,
     /// Its process does not run.
     Down,
-    /// Its process stands still.
+    /// Its process is paused.
     Paused,
-    /// Its disk stands still.
+    /// Its disk is stalled.
     Stalled,
 }
 
-/// Something that lasts, in world time.
+/// A period in which a node was in some state, in world time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Span {
-    /// Of whom.
+    /// The node.
     pub node: NodeId,
-    /// What.
+    /// The state.
     pub kind: SpanKind,
-    /// From.
+    /// The start time.
     pub from: u64,
-    /// Until.
+    /// The end time.
     pub until: u64,
-    /// More about it.
+    /// A description for reports.
     pub words: String,
 }
 
-/// A link that carries nothing.
+/// A period in which a link was cut.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cut {
-    /// Which.
+    /// The link.
     pub link: Link,
-    /// From.
+    /// The start time.
     pub from: u64,
-    /// Until.
+    /// The end time.
     pub until: u64,
 }
 
 /// The locks of a transaction over several partitions, in one of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Locked {
-    /// The node that the client asked.
+    /// The node that received the client's request.
     pub coordinator: NodeId,
     /// All partitions that prepared.
     pub participants: Vec<GroupId>,
@@ -77,7 +77,7 @@ const TRAFFIC_US: u64 = 100_000;
 /// Spans, cuts and single events of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Timeline {
-    /// What lasted.
+    /// The states of nodes.
     pub spans: Vec<Span>,
     /// Links that were cut.
     pub cuts: Vec<Cut>,
@@ -139,11 +139,11 @@ impl Timeline {
     }
 
     pub(crate) fn pauses(&mut self, node: NodeId, from: u64, until: u64) {
-        self.spans.push(Span { node, kind: SpanKind::Paused, from, until, words: "stands still".into() });
+        self.spans.push(Span { node, kind: SpanKind::Paused, from, until, words: "paused".into() });
     }
 
     pub(crate) fn stalls(&mut self, node: NodeId, from: u64, until: u64) {
-        self.spans.push(Span { node, kind: SpanKind::Stalled, from, until, words: "its disk stands still".into() });
+        self.spans.push(Span { node, kind: SpanKind::Stalled, from, until, words: "disk stalled".into() });
     }
 
     pub(crate) fn cuts(&mut self, link: Link, from: u64, until: u64) {
@@ -164,7 +164,7 @@ impl Timeline {
         }
     }
 
-    /// The run is over: nothing lasts longer.
+    /// Ends all open spans at the end of the run.
     pub(crate) fn close(&mut self, at: u64) {
         let (leading, down) = (std::mem::take(&mut self.leading), std::mem::take(&mut self.down));
         for (node, (from, ballot)) in leading {

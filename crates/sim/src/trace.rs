@@ -1,11 +1,11 @@
 //! The trace of a run: a hash over all events and, on request, a line for each.
 //!
-//! Invariant: runs with equal hashes did the same. The hash covers every event with its time and its bytes, but not the
-//! lines, so tracing does not change it.
+//! Invariant: runs with equal hashes had the same events. The hash covers each event's time and bytes but not its text,
+//! so tracing does not change it.
 
 use std::fmt;
 
-/// One event in words.
+/// One line of the trace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Line {
     /// World time in microseconds.
@@ -27,7 +27,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// `lines`: whether to keep the words.
+    /// `lines`: whether to keep the text of events.
     pub(crate) fn new(lines: bool) -> Self {
         Self { hash: 0xCBF2_9CE4_8422_2325, lines: lines.then(Vec::new) }
     }
@@ -42,7 +42,7 @@ impl Trace {
         self.mix(hash_bytes(bytes));
     }
 
-    /// Notes an event: its time and kind for the hash, its words for people.
+    /// Records an event. Its time and kind go into the hash, and its text into the trace.
     pub(crate) fn note(&mut self, at: u64, kind: u64, words: impl FnOnce() -> String) {
         self.mix(at);
         self.mix(kind);

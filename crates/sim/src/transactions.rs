@@ -1,7 +1,7 @@
-//! The ledger of transactions over several partitions: what each partition said about them, and how they ended.
+//! The ledger of cross-partition transactions: each partition's vote, and the outcome.
 //!
-//! Invariant: all replicas of a partition find the same, all partitions end a transaction in the same way, at one
-//! revision, and nobody is told anything else. What a client was not told is known from here.
+//! Invariant: all replicas of a partition compute the same evaluation, all partitions reach the same outcome at the
+//! same revision, and clients see only that outcome. This ledger resolves the outcomes that clients did not receive.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::timeline::Locked;
 /// One transaction.
 #[derive(Default)]
 struct Seen {
-    /// What each partition was asked, and what it found.
+    /// Each partition's operations and their evaluation.
     parts: BTreeMap<GroupId, (Bytes, Bytes)>,
     /// How it ended, and when that was first applied.
     end: Option<(End, u64)>,
@@ -26,16 +26,16 @@ struct Seen {
 }
 
 impl Seen {
-    /// Whether the cluster ends leases with it. No client has asked for that.
+    /// Whether this is an internal transaction that ends leases.
     fn ends_leases(&self) -> bool {
         self.parts.values().any(|(operations, _)| is_end(operations))
     }
 }
 
-/// What the partitions of a transaction are asked.
+/// The operations of a transaction, by partition.
 type Parts = BTreeMap<GroupId, Bytes>;
 
-/// See the module.
+/// All cross-partition transactions of a run.
 #[derive(Default)]
 pub(crate) struct Transactions {
     seen: BTreeMap<TxnId, Seen>,
@@ -52,7 +52,7 @@ pub(crate) struct Committed {
 }
 
 impl Transactions {
-    /// A client asks for a command that these partitions do together.
+    /// Records a client's command and its division into parts.
     pub(crate) fn ask(&mut self, parts: Parts, command: &Command) {
         self.asked.insert(parts, command.clone());
     }
@@ -66,7 +66,7 @@ impl Transactions {
             seen.locked.entry(group).or_insert((at, None));
             let first = seen.parts.entry(group).or_insert_with(|| found.clone());
             if *first != found {
-                return Err(format!("{} finds {found:?} in {group}, and {first:?} on another node", txn.id));
+                return Err(format!("{} evaluates to {found:?} in {group}, but to {first:?} on another node", txn.id));
             }
         }
         if let (Entry::Finish(..), Some(Answer::Closed(Some(end)))) = (&step.entry, &step.answer) {
@@ -116,7 +116,7 @@ impl Transactions {
 
     fn outcome(&self, seen: &Seen, revision: Revision) -> Result<(Command, Outcome), String> {
         let parts = seen.parts.iter().map(|(group, (operations, _))| (*group, operations.clone())).collect();
-        let command = self.asked.get(&parts).ok_or("nobody has asked for it, or not all of its partitions prepared")?;
+        let command = self.asked.get(&parts).ok_or("no client requested it, or not all of its partitions prepared")?;
         let evaluations = seen.parts.values().map(|(_, evaluation)| Evaluation::decode(evaluation.clone()));
         let evaluations: Vec<_> = evaluations.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let outcome = answer(command, &evaluations, revision).map_err(|fault| fault.to_string())?;

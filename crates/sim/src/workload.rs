@@ -1,7 +1,7 @@
 //! The operations that clients perform, as plain data.
 //!
-//! Invariant: every value is written at most once in a run, so that an answer identifies the write it saw. Balances are
-//! the exception: there only the sum is checked.
+//! Invariant: every value is written at most once in a run, so a response identifies the write that it observed.
+//! Account balances are the exception: only their sum is checked.
 
 use base::{NodeId, Prng};
 
@@ -15,22 +15,22 @@ pub struct PlannedOperation {
     pub at: u64,
     /// Which client.
     pub client: u64,
-    /// Whom it asks.
+    /// The node that receives the request.
     pub node: NodeId,
-    /// How long it waits for an answer, in microseconds.
+    /// The client's timeout, in microseconds.
     pub patience_us: u64,
-    /// What it asks for.
+    /// The operation.
     pub intent: Intent,
 }
 
-/// What a client wants. Keys are numbers; the bytes are made from them.
+/// An operation of the workload. Keys are numbers, from which their bytes are derived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Intent {
     /// Store a unique value, with this many bytes of padding.
     Put {
         /// The key.
         key: u64,
-        /// Bytes beside the name of the value.
+        /// The number of bytes appended to the value.
         padding: u64,
     },
     /// Delete a key.
@@ -40,32 +40,32 @@ pub enum Intent {
     },
     /// Delete the keys from one to below another.
     DeleteRange {
-        /// The first.
+        /// The first key.
         from: u64,
-        /// One past the last.
+        /// The exclusive end.
         until: u64,
     },
     /// Read a key.
     Get {
         /// The key.
         key: u64,
-        /// From the node's own state, however old.
+        /// Whether the node's local, possibly stale state is read.
         serializable: bool,
     },
     /// Read keys from one to below another.
     Range {
-        /// The first.
+        /// The first key.
         from: u64,
-        /// One past the last.
+        /// The exclusive end.
         until: u64,
-        /// From the node's own state, however old.
+        /// Whether the node's local, possibly stale state is read.
         serializable: bool,
     },
     /// Read at a past revision, this many before the latest.
     GetPast {
         /// The key.
         key: u64,
-        /// How far back.
+        /// The number of revisions to go back.
         back: u64,
     },
     /// Read a key and replace it if it is unchanged.
@@ -82,30 +82,30 @@ pub enum Intent {
     AppendSeveral {
         /// The first list.
         first: u64,
-        /// How many, from that one on and around.
+        /// The number of consecutive lists, wrapping around.
         count: u64,
     },
     /// Read all accounts and move an amount between two if neither was changed meanwhile.
     Transfer {
-        /// Whose balance falls.
+        /// The account that is debited.
         from: u64,
-        /// Whose rises.
+        /// The account that is credited.
         to: u64,
-        /// By how much.
+        /// The amount.
         amount: u64,
-        /// The accounts are read from the node's own state, however old.
+        /// Whether the accounts are read from the node's local, possibly stale state.
         serializable: bool,
     },
     /// Read all accounts.
     Accounts {
-        /// From the node's own state, however old.
+        /// Whether the node's local, possibly stale state is read.
         serializable: bool,
     },
     /// Create one key of a pair if neither is there, else read both.
     Pair {
         /// The pair.
         pair: u64,
-        /// The second of the two.
+        /// Whether to create the second key rather than the first.
         second: bool,
     },
     /// Delete both keys of a pair.
@@ -113,11 +113,11 @@ pub enum Intent {
         /// The pair.
         pair: u64,
     },
-    /// Create a key nobody else creates, beside those of all others.
+    /// Create a unique key of the long-fork workload.
     Fork,
-    /// Read all keys created so.
+    /// Read all keys of the long-fork workload.
     Forks {
-        /// From the node's own state, however old.
+        /// Whether the node's local, possibly stale state is read.
         serializable: bool,
     },
     /// Write two keys in one transaction, if the first is absent or not.
@@ -149,19 +149,19 @@ pub enum Intent {
         /// How long a new lease lives without a renewal.
         ttl_s: i64,
     },
-    /// Write under the token of the lock that the client believes to hold; else see what others wrote.
+    /// Write under the token of the lock that the client believes it holds. Otherwise read the fenced key.
     Guarded {
-        /// Where to look.
+        /// The lock whose fenced key is read otherwise.
         lock: u64,
     },
-    /// Give back the lock that the client believes to hold; else see what others wrote.
+    /// Release the lock that the client believes it holds. Otherwise read the fenced key.
     Unlock {
-        /// Where to look.
+        /// The lock whose fenced key is read otherwise.
         lock: u64,
     },
     /// Compact up to a past revision, this many before the latest.
     Compact {
-        /// How far back.
+        /// The number of revisions to go back.
         back: u64,
     },
 }
@@ -182,7 +182,7 @@ pub(crate) const TOTAL: i64 = 400;
 pub(crate) const PAIRS: &str = "pair/";
 /// Pairs.
 const PAIRS_MAX: u64 = 2;
-/// Keys on leases begin with this, and lie in several directories.
+/// The prefix of leased keys, which are in several directories.
 pub(crate) const LEASED: &str = "leased";
 /// Clients that have leases and nothing else.
 const LEASING_CLIENTS: u64 = 2;
@@ -197,7 +197,7 @@ const LOCKING_CLIENTS: u64 = 4;
 /// Keys that are created by one client each begin with this.
 pub(crate) const FORKS: &str = "fork/";
 
-/// The operations that the seed decides on.
+/// Derives the operations from the seed.
 pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
     let mut prng = stream(config.seed, 3);
     let keys = *pick(&mut prng, &[1, 3, 10, KEYS_MAX]);
@@ -205,7 +205,7 @@ pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
     let reads = between(&mut prng, 10, 70);
     let compactions = *pick(&mut prng, &[0, 1, 4]);
     let mut all = Vec::new();
-    // Clients go on after the healing, so that there is something to be done.
+    // Clients continue after the healing, so that recovery is tested under load.
     let end = config.duration.as_micros() as u64 + 4_000_000;
     for client in 0..config.clients {
         let pause = 1_000_000 * config.clients / config.operations_per_second.max(1);
@@ -231,7 +231,7 @@ pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
     all
 }
 
-/// What clients with leases do: a renewal now and then, sometimes too late.
+/// The operations of lease clients: periodic renewals, some of them too late.
 fn leases(config: &Config, end: u64) -> Vec<PlannedOperation> {
     let mut prng = stream(config.seed, 5);
     let mut all = Vec::new();
@@ -253,8 +253,8 @@ fn leases(config: &Config, end: u64) -> Vec<PlannedOperation> {
     all
 }
 
-/// What clients that want locks do: they wait for them without renewing anything, hold them for a while, write, and
-/// sleep now and then for longer than their lease lives.
+/// The operations of lock clients. They wait without renewing their lease, hold the lock, write, and sometimes sleep
+/// beyond the lease's TTL.
 fn locks(config: &Config, end: u64) -> Vec<PlannedOperation> {
     let mut prng = stream(config.seed, 6);
     let mut all = Vec::new();
@@ -354,7 +354,7 @@ pub(crate) fn fence_bytes(lock: u64) -> String {
     format!("{FENCES}{lock}")
 }
 
-/// The first key behind all that begin with `prefix`, which ends in a slash.
+/// The exclusive end of the range of keys with `prefix`, which ends in a slash.
 pub(crate) fn prefix_end(prefix: &str) -> String {
     format!("{}0", prefix.trim_end_matches('/'))
 }

@@ -1,4 +1,4 @@
-//! Jobs on real replicas: under every fault that must be survived, each task counts once.
+//! Jobs on real replicas: under all tolerated faults, each task takes effect once.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn each_task_counts_once_whatever_happens_to_members_and_workers() {
 #[test]
 fn each_task_counts_once_when_the_partition_of_a_lane_has_no_majority() {
     let spread = |seed| Config { spread: false, ..config(seed, Profile::Swarm, false) }.with_partitions(2);
-    // The two lanes and the keys that tasks change lie in groups 1 and 2.
+    // The two lanes and the keys that tasks change are in groups 1 and 2.
     let is_silence =
         |fault: &Fault| matches!(fault, Fault::Silence { group, for_us } if group.0 > 0 && *for_us > 2_000_000);
     let has_silence = |config: &Config| sim::plan(config).faults.iter().any(|planned| is_silence(&planned.fault));
@@ -44,6 +44,6 @@ fn a_result_without_a_token_is_found() {
         Verdict::Failed(failure) => Some(failure),
         Verdict::Passed => None,
     });
-    let failure = found.expect("nobody noticed results without a token");
+    let failure = found.expect("results without a token were not detected");
     assert_eq!(failure.kind, FailureKind::Jobs, "{failure}");
 }

@@ -1,4 +1,4 @@
-//! Proof that the checks can fail: defects planted in the production code, and the check that finds each.
+//! Shows that the checks can fail: each test plants a defect in the production code and expects a check to find it.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ fn found(defect: Defect, profile: Profile, kinds: &[FailureKind]) -> Config {
     first(defect, (0..60).map(|seed| config(seed, profile, Some(defect))), kinds)
 }
 
-/// The same where the hunt for this defect looks.
+/// The first run of the defect's hunt that finds it, which must be through one of these checks.
 fn hunted(defect: Defect, kinds: &[FailureKind]) -> Config {
-    let hunt = sim::HUNTS.iter().find(|hunt| hunt.defect == defect).expect("somebody looks for it");
+    let hunt = sim::HUNTS.iter().find(|hunt| hunt.defect == defect).expect("the defect has a hunt");
     first(defect, (0..hunt.seeds).map(|seed| hunt.config(seed)), kinds)
 }
 
@@ -30,7 +30,7 @@ fn first(defect: Defect, configs: impl Iterator<Item = Config>, kinds: &[Failure
             return config;
         }
     }
-    panic!("{defect:?} stays unseen");
+    panic!("{defect:?} was not found");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn an_early_acknowledgement_is_found_by_the_ledger() {
 
 #[test]
 fn a_state_apart_from_its_position_is_found_by_the_hashes() {
-    // Or by the clients: something was done twice. Or by the recovery that is tried on a copy of each disk.
+    // The history check (a command applied twice) or the recovery from a disk copy may find it first.
     let kinds = [FailureKind::Agreement, FailureKind::History, FailureKind::Recovery];
     found(Defect::MarkApart, Profile::Crash, &kinds);
     found(Defect::ApplyTwice, Profile::Crash, &kinds);
@@ -81,7 +81,7 @@ fn a_new_leader_that_ends_leases_too_early_is_found_by_the_histories() {
 #[test]
 fn a_lock_without_a_second_look_is_found_by_the_histories() {
     found(Defect::LockWithoutRecheck, Profile::Calm, &[FailureKind::History]);
-    // The checker of locks says so in most runs, that of leases in the others: the lease was over.
+    // The lock checker finds it in most runs. In the others, the lease checker finds that the lease had ended.
     let failures = (0..20).filter_map(|seed| {
         let report = sim::run(&config(seed, Profile::Calm, Some(Defect::LockWithoutRecheck)));
         report.verdict.failure().map(|failure| failure.detail.clone())
@@ -127,7 +127,7 @@ fn a_log_that_forgets_is_found_when_it_starts_or_before() {
     let kinds = [FailureKind::Recovery];
     found(Defect::DamageTruncated, Profile::Disk, &kinds);
     found(Defect::DirectoryUnsynced, Profile::Crash, &kinds);
-    // What a sync lost is missing at the next start; with a later flush behind the gap the log says so itself.
+    // Data lost by a sync is missing at the next start. If a later flush follows the gap, the log itself reports it.
     found(Defect::SyncRetried, Profile::Disk, &[FailureKind::Recovery, FailureKind::Stopped]);
 }
 
@@ -190,7 +190,7 @@ fn a_failing_run_shrinks_and_still_fails_in_the_same_way() {
     let config = configs.find(is_agreement).expect("the hashes find it");
     let before = sim::plan(&config);
     let shrunk = sim::shrink(&config, 150).expect("it fails");
-    let after = shrunk.config.plan.as_ref().expect("the plan is written down");
+    let after = shrunk.config.plan.as_ref().expect("the plan is explicit");
     assert_eq!(shrunk.report.verdict.failure().map(|failure| failure.kind), Some(FailureKind::Agreement));
     assert!(after.faults.len() <= 2 && after.faults.len() < before.faults.len(), "{} faults left", after.faults.len());
     assert!(after.operations.len() * 4 < before.operations.len(), "{} operations left", after.operations.len());

@@ -1,4 +1,4 @@
-//! Runs of whole clusters: every profile, many seeds, the same run twice.
+//! Runs of whole clusters: all profiles, many seeds, and determinism.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn passes(config: &Config) -> Report {
     report
 }
 
-/// Runs seeds of a profile; what they met together.
+/// Runs seeds of a profile. Returns their combined counters and fault effects.
 fn batch(profile: Profile, seeds: std::ops::Range<u64>, seconds: u64) -> (Counters, BTreeMap<sim::FaultKind, u64>) {
     let (mut counters, mut effects) = (Counters::default(), BTreeMap::new());
     for seed in seeds {
@@ -31,10 +31,10 @@ fn batch(profile: Profile, seeds: std::ops::Range<u64>, seconds: u64) -> (Counte
 
 fn met(counters: &Counters, expected: &[Counter]) {
     let unmet: Vec<_> = expected.iter().filter(|counter| counters.get(**counter) == 0).collect();
-    assert!(unmet.is_empty(), "these runs never met {unmet:?}");
+    assert!(unmet.is_empty(), "these runs never reached {unmet:?}");
 }
 
-/// What clients that want locks go through.
+/// The counters of the lock workload.
 const LOCKING: [Counter; 5] =
     [Counter::LocksGranted, Counter::LockWaits, Counter::LocksLost, Counter::GuardedWrites, Counter::GuardsHeld];
 
@@ -55,7 +55,7 @@ fn the_recorded_history_says_enough_to_be_judged_by_every_checker() {
     history.validate().expect("well formed");
     for (property, verdict) in check::check_all(&history, &check::Options::default()) {
         let check::Verdict::Possible { judged } = verdict else { panic!("{property}: {verdict:?}") };
-        assert!(judged > 10, "{property} judges {judged} operations only");
+        assert!(judged > 10, "{property} checks only {judged} operations");
     }
     let mut file = Vec::new();
     let mut writer = check::history::Writer::new(&mut file, &history.header).expect("memory");
@@ -63,7 +63,7 @@ fn the_recorded_history_says_enough_to_be_judged_by_every_checker() {
     assert_eq!(check::history::read(&file[..]).expect("own file"), history);
 }
 
-/// Locks go through every protocol, and through every profile but the one in which nothing has to work.
+/// Covers every protocol, and every profile that requires progress.
 #[test]
 fn locks_have_one_holder_whatever_happens() {
     for protocol in kernel::Protocol::ALL {
@@ -76,7 +76,7 @@ fn locks_have_one_holder_whatever_happens() {
                     verdict => panic!("{protocol} in {profile}: {verdict:?}"),
                 };
             }
-            assert!(judged > 10, "{protocol} in {profile} judges {judged} operations on locks only");
+            assert!(judged > 10, "{protocol} in {profile} checks only {judged} lock operations");
         }
     }
 }
@@ -199,15 +199,15 @@ fn the_same_seed_is_the_same_run() {
         assert_eq!(one.trace_hash, other.trace_hash, "seed {seed} runs differently the second time");
         assert_eq!(one.history, other.history);
         let traced = sim::run(&Config { trace: true, ..config.clone() });
-        assert_eq!(traced.trace_hash, one.trace_hash, "looking at seed {seed} changes it");
+        assert_eq!(traced.trace_hash, one.trace_hash, "tracing changes seed {seed}");
         assert!(traced.lines.len() > 1000 && one.lines.is_empty());
         let next = sim::run(&Config { seed: seed + 1, ..config });
         assert_ne!(next.trace_hash, one.trace_hash, "the seed makes no difference");
     }
 }
 
-/// Cut off while others came and the founders went, itself among them: it waits for founders who are gone, and nobody
-/// can tell it. The rest must not wait for it.
+/// A member is cut off while new members join and all initial ones, including itself, are removed. It waits for members
+/// that no longer exist, and no node can inform it. The others must not wait for it.
 #[test]
 fn a_member_that_missed_its_own_removal_and_knows_nobody_left_holds_up_nobody() {
     let (lone, others) = (NodeId(2), [NodeId(1), NodeId(3)]);
@@ -224,5 +224,5 @@ fn a_member_that_missed_its_own_removal_and_knows_nobody_left_holds_up_nobody() 
     ];
     let report = passes(&Config { nodes: 3, plan: Some(Plan { faults, ..plan }), ..config });
     assert_eq!(report.counters.get(Counter::MembersRemoved), 3);
-    assert_eq!(report.counters.get(Counter::StoodDown), 2, "the one that was cut off runs on");
+    assert_eq!(report.counters.get(Counter::StoodDown), 2, "the member that was cut off keeps running");
 }

@@ -27,7 +27,7 @@ fn every_protocol_survives_every_profile() {
     }
 }
 
-/// One run in a hundred carries a defect nobody announced. The runner must report it, and nothing else.
+/// One of a hundred runs has a planted defect. The runner must report that run and no other.
 #[test]
 fn a_canary_among_a_hundred_runs_is_heard() {
     let configs = (0..100).map(|seed| {

@@ -1,6 +1,7 @@
-//! Clients that watch: several watches on one stream, resumed elsewhere when the stream ends.
+//! Watch clients. Each has several watches on one stream, and resumes them on a new stream when that one breaks.
 //!
-//! Invariant: a client resumes after the last revision it received, so its watches together must have every event.
+//! Invariant: a client resumes after the last revision that it received, so its watches together must deliver every
+//! event.
 
 use std::collections::VecDeque;
 
@@ -20,19 +21,19 @@ const WATCHES_MAX: usize = 5;
 /// One watch from its creation to its end, and what it delivered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WatchRecord {
-    /// Who watched.
+    /// The client.
     pub client: u64,
-    /// Where.
+    /// The node that served the watch.
     pub node: NodeId,
     /// The stream.
     pub connection: u64,
-    /// When it was asked for, in world time.
+    /// The world time of the request.
     pub invoked: u64,
     /// When it ended for its client.
     pub returned: Option<u64>,
-    /// What was asked for.
+    /// The request.
     pub create: Create,
-    /// Why there was no watch.
+    /// Why the watch was refused, if it was.
     pub refused: Option<String>,
     /// What was delivered.
     pub batches: Vec<WatchBatch>,
@@ -52,7 +53,7 @@ pub(crate) enum Ask {
 pub(crate) enum Act {
     Nothing,
     Ask(Ask),
-    /// Goes on at another node.
+    /// Reconnects to another node.
     Move,
 }
 
@@ -66,25 +67,25 @@ struct Watched {
     next: i64,
 }
 
-/// See the module.
+/// A client with one stream of watches.
 struct WatchClient {
     prng: Prng,
     node: NodeId,
     stream: Option<StreamId>,
     watches: Vec<Watched>,
-    /// Watches that were asked for, in the order in which they will be answered.
+    /// Pending create requests, in the order of their responses.
     asked: VecDeque<usize>,
-    /// Watches that lost their history, to be begun again at the floor.
+    /// Watches that were cancelled by a compaction, to be restarted at the compaction revision.
     again: Vec<Create>,
     is_slow: bool,
-    /// The highest revision it was told of.
+    /// The highest revision that it has received.
     seen: i64,
-    /// The highest revision up to which all its watches were told to have everything.
+    /// The highest revision of a progress notification for all its watches.
     told: i64,
     sent_until: u64,
 }
 
-/// All of them, and what they were told.
+/// All watch clients, and the responses that they received.
 pub(crate) struct WatchClients {
     clients: Vec<WatchClient>,
     next_stream: u64,
@@ -149,7 +150,7 @@ impl WatchClients {
         at
     }
 
-    /// A new stream to some node, and all watches again on it.
+    /// Opens a stream to a random node, and recreates all watches on it.
     pub(crate) fn dial(&mut self, client: usize, now: u64, to: impl Fn(NodeId, u64) -> NodeId) -> Vec<Ask> {
         let id = StreamId(self.next_stream);
         self.next_stream += 1;
@@ -194,7 +195,7 @@ impl WatchClients {
         }
     }
 
-    /// What the client does, some time in the run.
+    /// Draws the client's next action.
     pub(crate) fn act(&mut self, client: usize, now: u64) -> Act {
         let state = &mut self.clients[client];
         if state.stream.is_none() {
@@ -221,7 +222,7 @@ impl WatchClients {
         }
     }
 
-    /// What the client does when nothing is written any more, until it has everything up to `last`.
+    /// The client's next action after the last write, until it has all events up to `last`.
     pub(crate) fn finish(&mut self, client: usize, last: Revision) -> Act {
         let state = &mut self.clients[client];
         state.is_slow = false;
@@ -234,7 +235,7 @@ impl WatchClients {
         }
     }
 
-    /// A client that was not told that its watches have everything up to `last`.
+    /// A client without a progress notification up to `last`, if any.
     pub(crate) fn behind(&self, last: Revision) -> Option<usize> {
         self.clients.iter().position(|client| !client.has_everything(last))
     }
@@ -299,7 +300,7 @@ impl WatchClients {
 }
 
 impl Watched {
-    /// The same from where it stopped. A watch from now on that was never told what now is starts over.
+    /// The request that resumes this watch. A watch without a start revision starts over if it was never confirmed.
     fn again(&self) -> Create {
         Create { start: Revision(self.next), ..self.create.clone() }
     }
@@ -326,7 +327,7 @@ impl WatchClient {
         if ids.is_empty() { Act::Nothing } else { Act::Ask(Ask::Cancel(*pick(&mut self.prng, &ids))) }
     }
 
-    /// What to watch, and from where on.
+    /// Draws a key range and a start revision.
     fn draw(&mut self) -> Create {
         let prng = &mut self.prng;
         let key = prng.below(KEYS_MAX);

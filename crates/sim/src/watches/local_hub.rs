@@ -1,4 +1,4 @@
-//! The watches of one node: its hub, and the queue of steps on their way to it.
+//! The watches of one node: its hub, and the queue of applied steps that feeds it.
 //!
 //! Invariant: as in the server, steps are queued only while there are watches, the queue is bounded, and the hub
 //! notices the gap if steps were dropped.
@@ -21,7 +21,7 @@ pub(crate) struct ClientStream {
     pub(crate) is_pumping: bool,
     /// When the last response arrives: they do not overtake each other.
     pub(crate) arrives_at: u64,
-    /// A watch waits for the present revision, and these requests for the watch.
+    /// Whether a create request waits for the current revision. Later requests queue up in `waiting`.
     pub(crate) is_asking: bool,
     pub(crate) waiting: VecDeque<Ask>,
 }
@@ -32,7 +32,7 @@ impl ClientStream {
     }
 }
 
-/// See the module.
+/// A node's watch hub with its step queue and client streams.
 pub(crate) struct LocalHub {
     pub(crate) hub: Hub,
     is_wanted: bool,

@@ -1,6 +1,6 @@
-//! When snapshots are saved during a run. `crate::backup` restores and checks them.
+//! Decides when snapshots are saved during a run. `crate::backup` restores and checks them.
 //!
-//! Invariant: saving draws no randomness and changes no machine, so a run takes the same course with and without it.
+//! Invariant: saving draws no random numbers and changes no machine, so it does not affect the run.
 
 use std::sync::Arc;
 
@@ -23,9 +23,9 @@ const INTERVAL_US: u64 = 4_000_000;
 enum Reason {
     /// A read barrier has passed for all partitions, and some have writes after its revision.
     LaterWrites,
-    /// The same, and some of these writes are behind an open transaction.
+    /// Like `LaterWrites`, and some of those writes follow an open transaction.
     OpenTransaction,
-    /// A member saves what it has, without a read barrier.
+    /// A member saves its local state, without a read barrier.
     Alone,
 }
 
@@ -68,7 +68,7 @@ impl World<'_> {
         }
     }
 
-    /// The members take turns to save what they have, as one with a single partition or without a leader does.
+    /// The members take turns saving their local state, as a member does with one partition or without a leader.
     pub(super) fn maybe_back_up_alone(&mut self) {
         let now = self.now();
         let machine = (now / INTERVAL_US) as usize % self.machines.len();

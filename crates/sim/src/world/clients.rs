@@ -1,4 +1,4 @@
-//! The clients: each has one request at a time, with a timeout, and records the answer.
+//! The simulated clients. Each sends one request at a time, with a timeout, and records the reply.
 
 mod locking;
 
@@ -22,17 +22,17 @@ use crate::workload::{
 };
 use locking::{Holding, look_at_fence};
 
-/// Who waits for an answer.
+/// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Caller {
     Client(u64),
-    /// Somebody who asked for a handover.
+    /// The operator, for a leadership transfer or a partition rule.
     Operator,
-    /// Somebody who asked for a change of the members.
+    /// The operator, for a membership change.
     Members,
-    /// A worker of a job, or whoever looks after it.
+    /// A job's worker or reaper.
     Job,
-    /// The node itself, for one that waits for a lock; with the operation in the history.
+    /// The node's lock service, with the index of the operation in the history.
     LockService(Errand, usize),
     /// The node itself, for its watches.
     Hub,
@@ -53,16 +53,16 @@ pub(crate) enum Reading {
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) caller: Caller,
-    /// Place of the node's machine, and its life.
+    /// The index of the node's machine.
     pub(crate) machine: usize,
     pub(crate) life: u64,
-    /// The group that is asked.
+    /// The group that serves the request.
     pub(crate) group: GroupId,
     /// The read to serve once the node is fresh enough.
     pub(crate) read: Option<Reading>,
 }
 
-/// What was to begin so long ago is left out when everything heals.
+/// Operations that are overdue by more than this are skipped at the healing.
 const OVERDUE_US: u64 = 4_000_000;
 
 /// A client.
@@ -74,15 +74,15 @@ struct Client {
     waiting: Option<u64>,
     /// The operation in the history it waits for, and the plan it belongs to.
     current: Option<(usize, usize)>,
-    /// What comes after the answer.
+    /// The step that follows the reply.
     then: Then,
-    /// The highest revision it was told of.
+    /// The highest revision that it has received.
     seen: Revision,
     /// Counts its writes, for unique values.
     writes: u64,
     /// The lease it has, as far as it knows.
     lease: Option<LeaseId>,
-    /// The lock it asked for last.
+    /// The lock that it requested last.
     wants: u64,
     /// The lock it holds, as far as it knows.
     holds: Option<Holding>,
@@ -99,7 +99,7 @@ enum Then {
     Lock(u64),
 }
 
-/// All clients, and all requests on their way.
+/// All clients, and all requests in progress.
 pub(crate) struct Clients {
     plan: Vec<PlannedOperation>,
     clients: Vec<Client>,
@@ -112,7 +112,7 @@ pub(crate) struct Clients {
 /// What a client does next.
 pub(crate) enum Next {
     Nothing,
-    /// Look again at this time.
+    /// Check again at this time.
     Wait(u64),
     /// Send this.
     Ask {
@@ -136,7 +136,7 @@ impl Clients {
         self.clients.len() as u64
     }
 
-    /// Nobody makes up for what the faults have held up for long.
+    /// Drops the operations that faults have delayed for too long.
     pub(crate) fn skip_overdue(&mut self, now: u64) {
         let plan = &self.plan;
         for client in &mut self.clients {
@@ -154,7 +154,7 @@ impl Clients {
         self.clients[client as usize].waiting == Some(ticket)
     }
 
-    /// The client has nothing under way and looks what to do. `start` is the world time of the plan's zero.
+    /// The next action of an idle client. `start` is the world time at which the plan starts.
     pub(crate) fn next(&mut self, client: u64, start: u64, now: u64) -> Next {
         let place = client as usize;
         if self.clients[place].current.is_some() {
@@ -181,7 +181,8 @@ impl Clients {
         self.begin(client, number, now, asked)
     }
 
-    /// The levels in turn. A session goes on from what any client has seen, as if they had passed their revisions on.
+    /// Rotates through the consistency levels. A session continues from the highest revision that any client has seen,
+    /// as if the clients had shared their revisions.
     fn level(&self, number: usize) -> Consistency {
         match number % 4 {
             0 => Consistency::Session(self.clients.iter().map(|client| client.seen).max().unwrap_or_default()),
@@ -211,14 +212,14 @@ impl Clients {
         self.clients[client as usize].waiting = Some(ticket);
     }
 
-    /// The request arrived at this node in this life of it, if the client still cares.
+    /// Records the node and life at which the request arrived, if the client still waits for it.
     pub(crate) fn arrived(&mut self, client: u64, ticket: u64, (node, life): (NodeId, u64)) {
         if let Some((operation, _)) = self.clients[client as usize].current.filter(|_| self.waits_for(client, ticket)) {
             (self.history[operation].node, self.history[operation].connection) = (node, life);
         }
     }
 
-    /// The client learns what became of its request. Answers what it does next.
+    /// Records the reply to the client's request. Returns its next action.
     pub(crate) fn told(&mut self, client: u64, now: u64, told: Told) -> Next {
         let place = client as usize;
         self.clients[place].waiting = None;
@@ -326,7 +327,7 @@ impl Clients {
         Asked::Write(Command::LeaseGrant(LeaseGrant { id, ttl_s }))
     }
 
-    /// One key of a pair, if neither is there; of every other pair, if nothing is where both would be.
+    /// Creates one key of a pair if neither exists. Odd pairs compare the range instead of the two keys.
     fn create_of_pair(&mut self, client: u64, pair: u64, second: bool) -> Asked {
         let prefix = format!("{PAIRS}{pair}/");
         let (one, other) = (format!("{prefix}a"), format!("{prefix}b"));
@@ -354,7 +355,7 @@ impl Clients {
         };
         let failure: Vec<Op> = writes.iter().map(|(key, _)| Op::Range(read(key.clone(), None, false))).collect();
         let compares = writes.iter().map(|(key, _)| unchanged(key, found)).collect();
-        // The transaction shows what it read, so that its order among others can be told.
+        // The transaction returns what it read, so that the checker can order it.
         let puts = writes.into_iter().map(|(key, value)| Op::Put(put(key, value)));
         let success = failure.iter().cloned().chain(puts).collect();
         Asked::Write(Command::Txn(Txn { compares, success, failure }))
@@ -367,7 +368,7 @@ impl Clients {
         (key, before.map_or(mine.clone(), |before| format!("{before},{mine}")))
     }
 
-    /// An element nobody appends twice: a decimal number.
+    /// A unique list element: a decimal number.
     fn element(&mut self, client: u64) -> String {
         let writes = &mut self.clients[client as usize].writes;
         *writes += 1;
@@ -400,7 +401,7 @@ fn read_prefix(prefix: &str, serializable: bool) -> RangeRequest {
     read(prefix.to_owned(), Some(prefix_end(prefix)), serializable)
 }
 
-/// That a key is as it was found.
+/// A comparison that succeeds if the key is unchanged since it was read.
 fn unchanged(key: &str, found: &[KeyValue]) -> Compare {
     let revision = found.iter().find(|kv| kv.key == key.as_bytes()).map_or(Revision(0), |kv| kv.mod_revision);
     compare(key.to_owned(), CompareResult::Equal, CompareTarget::ModRevision(revision))

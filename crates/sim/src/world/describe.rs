@@ -18,22 +18,22 @@ pub(super) fn describe(message: &PeerMessage) -> String {
             let end = if *last { ", the last" } else { "" };
             format!("snapshot {:x} at {} chunk {sequence}{end}", id.0, mark.position.index)
         }
-        PeerMessage::SnapshotAck { id, next } => format!("snapshot {:x} wants chunk {next}", id.0),
+        PeerMessage::SnapshotAck { id, next } => format!("snapshot {:x} requests chunk {next}", id.0),
         PeerMessage::SnapshotRefused { id } => format!("snapshot {:x} refused", id.0),
-        PeerMessage::LeaseAsk { id, lease, ask, .. } => format!("ask {id:x} about lease {:x}: {ask:?}", lease.0),
-        PeerMessage::LeaseReply { id, answer } => format!("ask {id:x}: {answer:?}"),
-        PeerMessage::Host(word) => format!("word {word:x} for the host"),
+        PeerMessage::LeaseAsk { id, lease, ask, .. } => format!("request {id:x} for lease {:x}: {ask:?}", lease.0),
+        PeerMessage::LeaseReply { id, answer } => format!("response {id:x}: {answer:?}"),
+        PeerMessage::Host(word) => format!("host message {word:x}"),
         PeerMessage::Transaction(txn::Message::Propose(group, entry)) => format!("{group}, {}", describe_entry(entry)),
-        PeerMessage::Transaction(txn::Message::Inquire(group, txn)) => format!("{group}, what of {}?", txn.id),
+        PeerMessage::Transaction(txn::Message::Inquire(group, txn)) => format!("{group}, inquire about {}", txn.id),
         PeerMessage::Transaction(txn::Message::Answer(group, id, answer)) => {
             format!("{group} on {id}: {}", describe_answer(answer))
         }
-        PeerMessage::Clock { promised, message, .. } => format!("clock {promised} {message:?}"),
+        PeerMessage::Clock { promised, message, .. } => format!("revision oracle {promised} {message:?}"),
         PeerMessage::Quiesce(offers) => format!("quiesce {} groups", offers.len()),
         PeerMessage::Quiesced { accepted, awake } => {
             format!("{} groups quiesced, {} awake", accepted.len(), awake.len())
         }
-        PeerMessage::Understands(level) => format!("understands level {level}"),
+        PeerMessage::Understands(level) => format!("supports cluster version {level}"),
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) fn describe_entry(entry: &Entry) -> String {
     }
 }
 
-/// One line about what a partition says of a transaction.
+/// One line about a partition's response to a transaction.
 pub(super) fn describe_answer(answer: &Answer) -> String {
     match answer {
         Answer::Prepared(vote) => format!("prepared at {}", vote.revision),
@@ -67,7 +67,7 @@ fn describe_body(body: &Body) -> String {
             format!("vote?{forced} log to {}@{}", last.index, last.stamp)
         }
         Body::ElectReply { granted, .. } => format!("vote {}", yes(*granted)),
-        Body::FetchLog { from } => format!("send me your log from {from}"),
+        Body::FetchLog { from } => format!("fetch log from {from}"),
         Body::FetchLogReply { from, entries } => format!("{} entries from {from}", entries.len()),
         Body::Append { prev, entries, commit, confirm_seq, .. } => match entries.last() {
             None => format!("heartbeat {confirm_seq} after {} commit {commit}", prev.index),
@@ -86,7 +86,7 @@ fn describe_body(body: &Body) -> String {
         },
         Body::TimeoutNow { last } => format!("take over, log to {}", last.index),
         Body::SnapshotInstalled { position } => format!("snapshot to {} is installed", position.index),
-        Body::Removed { index } => format!("you were removed at {index}"),
+        Body::Removed { index } => format!("removed at {index}"),
     }
 }
 

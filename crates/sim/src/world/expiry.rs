@@ -1,7 +1,8 @@
-//! Checks that a leader ends a lease only after its time was up and its leadership was confirmed afterwards.
+//! Checks that a leader expires a lease only after its deadline has passed and a quorum has then confirmed the
+//! leadership.
 //!
-//! Invariant: this is checked when the proposal is about to be written, so that a missing confirmation is found even if
-//! the leader still leads.
+//! Invariant: the check runs before the proposal is written, so a missing confirmation is detected even if the node is
+//! still the leader.
 
 use base::{GroupId, NodeId, ReplicaId};
 use kernel::{Entry, EntryKind, Record};
@@ -13,19 +14,19 @@ use crate::counters::Counter;
 use crate::report::FailureKind;
 
 impl World<'_> {
-    /// Only a confirmed leader knows which leases are over, and it proposes their end itself: a node never forwards
-    /// one.
+    /// Checks that lease expirations and checkpoints are never forwarded. Only a confirmed leader may propose them.
     pub(super) fn only_leaders_end_leases(&mut self, machine: usize, to: NodeId, message: &PeerMessage) {
         let PeerMessage::Forward { payload, .. } = message else { return };
         self.counters.count(Counter::Forwards);
         if let Ok(Command::LeaseExpire(_) | Command::LeaseCheckpoint(_)) = Command::decode(payload.clone()) {
             let node = self.machines[machine].id;
-            let detail = format!("{node} asks {to} to end leases, which only a confirmed leader may find over");
+            let detail =
+                format!("{node} forwards a lease expiration or checkpoint to {to}, but only a leader may propose one");
             self.fail(FailureKind::Agreement, detail);
         }
     }
 
-    /// A leader that finds the time of leases up asks whether it still leads, and only then proposes to end them.
+    /// Checks that the leader confirmed its leadership between a lease's deadline and proposing its expiration.
     pub(super) fn only_confirmed_leaders_end_leases(&mut self, machine: usize, batch: &[(GroupId, Vec<Record>)]) {
         let state = &self.machines[machine];
         let Some(process) = &state.process else { return };

@@ -19,7 +19,7 @@ use crate::report::FailureKind;
 
 /// Bytes of a block of the disk.
 const BLOCK: usize = 4096;
-/// Where a log segment's frames begin with.
+/// The first bytes of every frame in a log segment.
 const FRAME_MAGIC: &[u8] = b"SWL1";
 
 impl World<'_> {
@@ -73,7 +73,7 @@ impl World<'_> {
             Fault::OldCopy { node, after_us } => {
                 let place = self.place(*node);
                 if self.machines[place].process.is_some() && self.machines[place].copy.is_none() {
-                    // It goes on in another life than that of the copy.
+                    // The machine continues in a later life than that of the copy.
                     self.crash(place, false, Some(50_000));
                     self.machines[place].copy_disk();
                     self.schedule.after(*after_us, Happening::FaultEnds(number));
@@ -191,11 +191,11 @@ impl World<'_> {
                 self.machines[place].disk.set_capacity(Some(used + spare_bytes));
                 self.schedule.after(for_us, Happening::FaultEnds(number));
             }
-            _ => unreachable!("{fault} is no fault of a disk"),
+            _ => unreachable!("{fault} is not a disk fault"),
         }
     }
 
-    /// A machine stands still, until this fault of the plan ends.
+    /// Pauses a machine until the plan's fault `number` ends.
     pub(super) fn pause(&mut self, number: usize, place: usize, for_us: u64) {
         let at = self.now();
         let machine = &mut self.machines[place];
@@ -215,15 +215,15 @@ impl World<'_> {
         }
     }
 
-    /// The process dies; with `power` the machine does. It starts again after `down_us`, if given.
+    /// Crashes the process, and with `power` the machine. It restarts after `down_us`, if given.
     pub(super) fn crash(&mut self, machine: usize, power: bool, down_us: Option<u64>) {
         let now = self.now();
         let state = &mut self.machines[machine];
         let Some(process) = state.process.take() else { return };
         let node = state.id;
         self.trace
-            .note(now, 21 + u64::from(power), || format!("{node} {}", if power { "loses power" } else { "dies" }));
-        // A write that was under way may have come any part of the way.
+            .note(now, 21 + u64::from(power), || format!("{node} {}", if power { "loses power" } else { "crashes" }));
+        // A write in progress may have completed partially.
         let mut process = process;
         if process.log.taking > 0 && !state.disk.is_off() {
             state.disk.power_off_after(*pick(&mut self.chance.crash, &[0, 1, 1, 1, 2]));
@@ -232,12 +232,12 @@ impl World<'_> {
                     break;
                 }
             }
-            // Whatever comes of it, nobody is told.
+            // The result is never reported.
             drop(process.wal.sync());
         }
         drop(process);
         if percent(&mut self.chance.crash, 20) {
-            // It died just after a flush of the engine.
+            // The crash came just after a flush of the engine.
             drop(state.flush(self.config));
         }
         state.engine.crash();
@@ -302,8 +302,8 @@ impl World<'_> {
         self.lives_met.retain(|(host, _), _| *host != node);
     }
 
-    /// Puts an earlier copy in the place of a disk. Nodes that have met the machine in a later life must refuse it. If
-    /// one of them has not, it could not tell the difference, and the cluster could not survive the fault.
+    /// Replaces a disk with an earlier copy. Peers that have seen a later life of the machine must refuse it. A peer
+    /// that has not could not detect the fault, so this waits until all have.
     fn put_back(&mut self, number: usize, node: NodeId) {
         let place = self.place(node);
         if self.healed || self.machines[place].wounds.wiped {
@@ -328,7 +328,7 @@ impl World<'_> {
         self.lives_met.retain(|(host, _), _| *host != node);
     }
 
-    /// The machine's process starts, or tries to.
+    /// Attempts to start the machine's process.
     pub(super) fn start(&mut self, machine: usize) {
         let now = self.now();
         let random = self.chance.host.next_u64();
@@ -341,7 +341,7 @@ impl World<'_> {
         match state.start(self.config, &self.plan.shape, now, random) {
             Ok(started) => {
                 self.trace.note(now, 23, || {
-                    let torn = if started.torn.is_some() { ", cuts a torn tail" } else { "" };
+                    let torn = if started.torn.is_some() { ", truncates a torn tail" } else { "" };
                     format!("{node} starts{torn}")
                 });
                 self.counters.add(Counter::TornTails, u64::from(started.torn.is_some()));
@@ -359,7 +359,7 @@ impl World<'_> {
             }
             Err(StartError::Forgot(detail)) if state.wounds.lies => {
                 self.counters.count(Counter::KeptOut);
-                self.refuse(machine, format!("the drive lied about the end of the log: {detail}"));
+                self.refuse(machine, format!("the drive lost the end of the log: {detail}"));
             }
             Err(StartError::Forgot(detail)) => {
                 self.fail(FailureKind::Recovery, format!("{node} starts without what it had promised: {detail}"));
@@ -399,7 +399,7 @@ impl World<'_> {
         self.machines[machine].standing = Standing::Refused(reason);
     }
 
-    /// Place of a node that leads the group and works.
+    /// The index of a working machine that leads the group.
     pub(super) fn leader(&self, group: GroupId) -> Option<usize> {
         let now = self.now();
         self.machines.iter().position(|machine| {
@@ -433,10 +433,10 @@ impl World<'_> {
         self.tell(machine, Event::Request(Ticket(ticket), request));
     }
 
-    /// Everything that can be mended is.
+    /// Ends all faults that are not permanent.
     pub(super) fn heal(&mut self) {
         let now = self.now();
-        self.trace.note(now, 26, || "*** everything heals".to_owned());
+        self.trace.note(now, 26, || "*** all faults are healed".to_owned());
         self.healed = true;
         self.silent.clear();
         self.clients.skip_overdue(now);
@@ -450,7 +450,7 @@ impl World<'_> {
             state.clock.set_rate(now, 0);
             state.disk.set_capacity(None);
             if !state.disk.is_off() {
-                // Faults that wait for a write that has not come are forgotten.
+                // Cancels the disk faults that have not been triggered.
                 state.disk.kill();
             }
             let life = state.life;
@@ -474,7 +474,7 @@ impl World<'_> {
     }
 }
 
-/// Inverts bits of a frame of the log that is not the newest: what stands behind it proves that it was whole.
+/// Flips bits in a log frame other than the newest. A later frame proves that it had been written completely.
 fn rot(disk: &MemDisk, seed: u64) -> bool {
     let mut prng = stream(seed, 4);
     let mut frames = Vec::new();
@@ -503,7 +503,7 @@ fn rot(disk: &MemDisk, seed: u64) -> bool {
     let within = if percent(&mut prng, 20) { prng.below(57) } else { 64 + prng.below((*body).max(1)) };
     disk.flip(path, offset + within, 1 << prng.below(8));
     if percent(&mut prng, 30) {
-        // The drive is dying: no old frame is whole any more.
+        // A failing drive: all old frames are corrupted.
         for (_, path, offset, body) in &frames {
             disk.flip(path, offset + 64 + prng.below((*body).max(1)), 1 << prng.below(8));
         }

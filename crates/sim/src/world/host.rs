@@ -1,7 +1,7 @@
-//! The threads of a node's host: the node's turns, the log, the state machine, the maintenance of the engine.
+//! The threads of a node's host: the node's turns, the log, the state machine, and engine maintenance.
 //!
-//! As in the server: effects of a turn in their order, one write and one sync for all batches that wait, decided
-//! commands in one atomic batch with the log position, checkpoints and the sweep beside all that.
+//! As in the server, the effects of a turn execute in order, all waiting batches share one write and one sync, and
+//! decided commands are applied in one atomic batch with the log position. Checkpoints and the sweep run concurrently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,21 +23,21 @@ use crate::report::FailureKind;
 
 /// Commands in one batch of the engine at most.
 const BATCH_COMMANDS_MAX: usize = 2048;
-/// The log's upkeep comes when it was idle for so long.
+/// Log maintenance runs after the log has been idle for this long.
 const LOG_IDLE_US: u64 = 50_000;
 /// Batches between two rounds of upkeep on a busy log.
 const UPKEEP_EVERY: u32 = 64;
-/// How long a node that was removed goes on, for the answers that are on their way.
+/// How long a removed node keeps running, so that its last responses are delivered.
 const LAST_WORDS_US: u64 = 1_000_000;
-/// Every so many turns the invariants of the whole node are checked.
+/// The number of turns between checks of the node's invariants.
 const CHECK_EVERY: u64 = 8;
-/// Every so many syncs the disk is compared with the ledger.
+/// The number of syncs between comparisons of a disk with its ledger.
 const AUDIT_EVERY: u64 = 48;
-/// Every so many indexes the states of the nodes are compared: once they differ, they stay different.
+/// States are compared at multiples of this index. That suffices, because diverged states stay different.
 const HASHED_EVERY: u64 = 4;
 
 impl World<'_> {
-    /// Something for the node to look at.
+    /// Queues an event for the node, and schedules a turn.
     pub(super) fn tell(&mut self, machine: usize, event: Event) {
         let life = self.machines[machine].life;
         let Some(process) = &mut self.machines[machine].process else { return };
@@ -49,7 +49,7 @@ impl World<'_> {
         }
     }
 
-    /// Word of what is applied: it waits for the next turn if the node does not wait for it, as in production.
+    /// Queues an event from the apply thread. As in the server, it causes a turn only if the node is waiting for it.
     fn leave_word(&mut self, machine: usize, event: Event) {
         let Some(process) = &mut self.machines[machine].process else { return };
         if process.node.waits_for_apply() {
@@ -68,7 +68,7 @@ impl World<'_> {
         if process.node.next_deadline() <= now { self.turn(machine) } else { self.arm(machine) }
     }
 
-    /// Sees to it that the node wakes up in time.
+    /// Schedules a wake-up at the node's next deadline.
     fn arm(&mut self, machine: usize) {
         let now = self.now();
         let state = &mut self.machines[machine];
@@ -76,7 +76,7 @@ impl World<'_> {
         let Some(process) = &mut state.process else { return };
         let due = match state.clock.when(process.node.next_deadline()) {
             due if due > now => due,
-            // After a turn nothing is overdue; should it be, time goes on all the same.
+            // Nothing should be overdue after a turn. If something is, time must still advance.
             _ => now + 50_000,
         };
         if due < process.wake_at {
@@ -85,7 +85,7 @@ impl World<'_> {
         }
     }
 
-    /// The clock changed its rate: the wake-up is computed anew.
+    /// Recomputes the wake-up after a change to the clock.
     pub(super) fn rearm(&mut self, machine: usize) {
         if let Some(process) = &mut self.machines[machine].process {
             process.wake_at = u64::MAX;
@@ -116,7 +116,7 @@ impl World<'_> {
         let mut is_paused = false;
         for effect in effects {
             if is_paused && matches!(effect, Effect::Send(_, PeerMessage::Transaction(_))) {
-                // The others do not hear of it. It is said again.
+                // The other partitions do not receive this message. It is retransmitted later.
                 continue;
             }
             if let Some((effects, down_us)) = &mut self.machines[machine].crash_in_turn {
@@ -130,7 +130,7 @@ impl World<'_> {
             }
             let dies = self.dies_in_commit(machine, &effect);
             match effect {
-                // A crash loses what is on the wire, and this message is to be the last one that arrives.
+                // A crash loses the messages in transit, so this last one is delivered immediately.
                 Effect::Send(to, message) if dies.is_some_and(|dies| dies.pause.is_none()) => {
                     let mut frame = Vec::new();
                     message.encode(&mut frame);
@@ -157,7 +157,7 @@ impl World<'_> {
         self.arm(machine);
     }
 
-    /// What is to happen to a coordinator after this message.
+    /// The pending crash that this effect triggers in a coordinator, if any.
     fn dies_in_commit(&self, machine: usize, effect: &Effect) -> Option<CrashInCommit> {
         let crash = self.machines[machine].crash_in_commit?;
         let Effect::Send(_, PeerMessage::Transaction(Message::Propose(_, entry))) = effect else { return None };
@@ -218,7 +218,7 @@ impl World<'_> {
         }
     }
 
-    /// The node takes everything up to `until` for decided: is it?
+    /// Checks that the entries up to `until`, which the node is about to apply, are decided.
     fn decide(&mut self, machine: usize, group: GroupId, until: Index) {
         let Some(process) = &mut self.machines[machine].process else { return };
         let handed = &mut process.groups[group].handed;
@@ -236,7 +236,7 @@ impl World<'_> {
         self.judge(FailureKind::Agreement, result);
     }
 
-    /// Looks at the memberships in effect, before anything is done that rests on them.
+    /// Records the memberships in effect, before any effect that depends on them is checked.
     fn observe_members(&mut self, machine: usize) {
         let life = self.machines[machine].life;
         let Some(process) = &mut self.machines[machine].process else { return };
@@ -258,13 +258,13 @@ impl World<'_> {
         }
     }
 
-    /// The process has known for a while that it was removed.
+    /// Stops a removed node at the end of its grace period.
     pub(super) fn stand_down(&mut self, machine: usize) {
         let fault = Fault::Refused(format!("{} was removed", self.machines[machine].id));
         self.stop(machine, &fault);
     }
 
-    /// Looks at the roles after a turn.
+    /// Records changes of leadership after a turn.
     fn observe(&mut self, machine: usize) {
         self.config.groups().for_each(|group| self.observe_role(machine, group));
     }
@@ -285,7 +285,7 @@ impl World<'_> {
             if group == GroupId::META {
                 self.timeline.stops_leading(node, now);
             }
-            self.trace.note(now, 2, || format!("{node} leads {group} no more"));
+            self.trace.note(now, 2, || format!("{node} stops leading {group}"));
             return;
         }
         *led = ballot;
@@ -298,17 +298,17 @@ impl World<'_> {
         self.judge(FailureKind::Agreement, result);
     }
 
-    /// The process cannot go on.
+    /// Stops the process because of a fault.
     pub(super) fn stop(&mut self, machine: usize, fault: &Fault) {
         if self.machines[machine].disk.is_off() {
-            // After the healing nobody says how long any more.
+            // The healing clears the planned downtime.
             let down_us = self.machines[machine].crash_on_disk.take().unwrap_or(100_000);
             self.had_effect(FaultKind::CrashOnDisk);
             return self.crash(machine, true, Some(down_us));
         }
         if !self.is_excused(machine, fault) {
             let node = self.machines[machine].id;
-            return self.fail(FailureKind::Stopped, format!("{node} stops and nothing was done to it: {fault}"));
+            return self.fail(FailureKind::Stopped, format!("{node} stops without an injected fault: {fault}"));
         }
         self.counters.count(Counter::Stopped);
         let now = self.now();
@@ -381,10 +381,10 @@ impl World<'_> {
         self.schedule_upkeep(machine, LOG_IDLE_US);
     }
 
-    /// Whether a crash right now would find everything that was promised.
+    /// Checks that everything promised would survive a crash at this moment.
     fn audit(&mut self, machine: usize) {
         let state = &self.machines[machine];
-        // What a lying or damaged disk would give back is judged when the node starts from it.
+        // A disk with lost writes or corruption is checked when the node starts from it.
         if state.wounds.lies || state.wounds.damage || state.disk.is_off() {
             return;
         }
@@ -414,7 +414,7 @@ impl World<'_> {
         }
     }
 
-    /// One step of the log's upkeep; whether there is more to do.
+    /// Runs one step of log maintenance. Returns whether more work remains.
     fn maintain_log(&mut self, machine: usize) -> bool {
         let Some(process) = &mut self.machines[machine].process else { return false };
         match process.wal.maintain() {
@@ -495,9 +495,9 @@ impl World<'_> {
         let running = &mut process.groups[group];
         let (revision, level_before) = (running.state.state().revision, running.state.level());
         let mut apply = running.state.begin(store.view())?;
-        // Somebody may have begun to watch while the batch was being made.
+        // Sometimes drops the changes, as when a watch starts while the batch is being applied.
         let is_kept = process.watches.is_wanted() && !percent(&mut self.chance.host, 2);
-        // They tell which leases ended when.
+        // The changes show when each lease's keys were deleted.
         apply.keep_changes();
         let (mut leases, mut expired, mut unsettled) = (Vec::new(), BTreeSet::new(), None);
         let mut replies: Vec<(Ticket, Told)> = Vec::new();
@@ -545,7 +545,7 @@ impl World<'_> {
                 ends.insert(lease, change.revision);
             }
         }
-        // The last one that deleted keys on it: whoever deletes them one by one does so before it ends.
+        // Uses the last deletion on each lease, because clients delete its keys only before it ends.
         ends.into_iter().for_each(|(lease, revision)| settled.ended_at(lease, revision));
         let understood = state.understands(&self.plan.shape);
         let unsettled = unsettled.map_or(Ok(()), |detail| Err(format!("{group} at {}: {detail}", state.id)));
@@ -597,25 +597,27 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A member was raised to a level: it must understand it.
+    /// Checks that a member supports the cluster version that it has reached.
     fn reach_level(&mut self, machine: usize, group: GroupId, level: ClusterVersion, understood: ClusterVersion) {
         self.counters.count(Counter::LevelsReached);
         if level > understood {
             let node = self.machines[machine].id;
-            return self
-                .fail(FailureKind::Agreement, format!("{node} is raised to level {level} and knows {understood}"));
+            return self.fail(
+                FailureKind::Agreement,
+                format!("{node} reaches cluster version {level}, but supports {understood}"),
+            );
         }
         self.leave_word(machine, Event::LevelReached { group, level });
     }
 
-    /// The same index must be the same state everywhere.
+    /// Checks that all nodes have the same state at this index.
     pub(super) fn compare_state(&mut self, machine: usize, group: GroupId, index: Index) -> Result<(), Fault> {
         let state = &self.machines[machine];
         let hash = match mvcc::hash(&*state.view(group), base::Revision(0)) {
             Ok(hash) => hash,
             Err(mvcc::range::ReadError::Fault(fault)) => return Err(fault),
             Err(mvcc::range::ReadError::Reject(reject)) => {
-                self.fail(FailureKind::Agreement, format!("the present cannot be hashed: {reject}"));
+                self.fail(FailureKind::Agreement, format!("the current state cannot be hashed: {reject}"));
                 return Ok(());
             }
         };
@@ -628,7 +630,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The engine's maintenance: flush, tell the node, sweep.
+    /// Engine maintenance: flushes, sweeps, and reports the new checkpoints to the node.
     pub(super) fn checkpoint(&mut self, machine: usize) {
         let (low, high) = self.plan.shape.checkpoint_us;
         let life = self.machines[machine].life;
@@ -657,7 +659,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A few pieces at a time: batches are applied in between.
+    /// Sweeps a few batches at a time, so that commands are applied in between.
     fn sweep(&mut self, machine: usize, group: GroupId) -> Result<(), Fault> {
         let store = self.machines[machine].store(group);
         for _ in 0..8 {
@@ -674,7 +676,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// An engine of its own for what was received.
+    /// Creates an engine from the rows of a snapshot.
     pub(super) fn engine_from(rows: Vec<(bytes::Bytes, bytes::Bytes)>) -> Result<mvcc::MemEngine, Fault> {
         let engine = mvcc::MemEngine::new();
         engine.write(mvcc::Batch { rows: rows.into_iter().map(|(key, value)| (key, Some(value))).collect() })?;

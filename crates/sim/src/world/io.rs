@@ -1,4 +1,4 @@
-//! The io thread of a node's host: entries for followers that lag, snapshots out and in.
+//! The I/O thread of a node's host: loads entries for lagging followers, and sends and receives snapshots.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -67,7 +67,7 @@ impl World<'_> {
                         && appended.get(entry.index) == written
                 };
                 if let Some(wrong) = entries.iter().find(known) {
-                    let detail = format!("{node} reads entry {} from its log as another one", wrong.index);
+                    let detail = format!("{node} reads entry {} from its log, but wrote a different one", wrong.index);
                     self.fail(FailureKind::Recovery, detail);
                 }
                 self.counters.count(Counter::Loads);
@@ -165,7 +165,7 @@ impl World<'_> {
         self.trace.note(at, 9, || format!("{node} installs a snapshot at {index}"));
         self.counters.count(Counter::SnapshotsInstalled);
         self.timeline.installs(node, at);
-        // What happened on the way there is in the history that came along.
+        // Watches read the skipped changes from the snapshot's history.
         self.publish(machine, group, (base::Revision(0), revision), None);
         self.compare_state(machine, group, index)?;
         self.follow_members(machine);

@@ -15,7 +15,7 @@ use crate::random::{between, percent};
 use crate::report::FailureKind;
 
 impl World<'_> {
-    /// A node sends.
+    /// Sends a message from a node.
     pub(super) fn send(&mut self, machine: usize, to: NodeId, message: &PeerMessage) {
         let link = (self.machines[machine].id, to);
         if !self.network.link(link).connected {
@@ -73,7 +73,7 @@ impl World<'_> {
         }
     }
 
-    /// A message arrives, if its connection still stands.
+    /// Delivers a message if its connection is still open.
     pub(super) fn arrive_frame(&mut self, link: Link, epoch: Option<u64>, frame: Bytes) {
         let state = self.network.link(link);
         let gone = epoch.is_some_and(|epoch| epoch != state.epoch);
@@ -86,7 +86,8 @@ impl World<'_> {
         let message = match PeerMessage::decode(frame) {
             Ok(message) => message,
             Err(error) => {
-                return self.fail(FailureKind::Wire, format!("{} cannot read what {} sent: {error}", link.1, link.0));
+                return self
+                    .fail(FailureKind::Wire, format!("{} cannot decode a message from {}: {error}", link.1, link.0));
             }
         };
         self.trace.note(now, 31 + 16 * place as u64, || format!("{} < {} {}", link.1, link.0, describe(&message)));
@@ -97,7 +98,7 @@ impl World<'_> {
         self.tell(place, Event::Peer(link.0, message));
     }
 
-    /// A node that just started dials everybody, and everybody dials it.
+    /// Schedules connection attempts between a node that has just started and all other nodes.
     pub(super) fn dial_all(&mut self, machine: usize) {
         let node = self.machines[machine].id;
         for link in self.network.links_of(node) {
@@ -106,7 +107,7 @@ impl World<'_> {
                 continue;
             }
             if self.network.link(link).severed {
-                // The new process answers what is meant for the old one with a reset.
+                // The new process responds to the old connection with a reset.
                 self.lose_connection(link);
             }
             let delay = between(&mut self.chance.network, 1_000, 60_000);
@@ -119,11 +120,11 @@ impl World<'_> {
         self.schedule.after(delay, Happening::Connect { link, lives });
     }
 
-    /// An attempt to connect: both must run, the way must be open, and neither may have forgotten who it was.
+    /// Attempts to connect. Both nodes must be running and reachable, and neither may have lost its data.
     pub(super) fn connect(&mut self, link: Link, lives: (u64, u64)) {
         let (from, to) = (self.place(link.0), self.place(link.1));
         let alive = self.machines[from].process.is_some() && self.machines[to].process.is_some();
-        // Who starts later dials again.
+        // A node that starts later dials again.
         if !alive || lives != (self.machines[from].life, self.machines[to].life) || self.network.link(link).connected {
             return;
         }
@@ -132,7 +133,7 @@ impl World<'_> {
             return;
         }
         let awake = self.machines[from].is_working(now) && self.machines[to].is_working(now);
-        // The two shake hands, so it takes both directions.
+        // The handshake needs both directions.
         let open = self.network.link(link).cuts == 0 && self.network.link((link.1, link.0)).cuts == 0;
         // A node connects to the members it knows, and refuses connections from others: one of the two may have to
         // catch up first.
@@ -159,8 +160,9 @@ impl World<'_> {
         self.tell(from, Event::PeerConnected(link.1));
     }
 
-    /// An unknown node has connected. It may have been added while `host` was down, and may even lead by now, so `host`
-    /// asks the members it knows. A member that takes `host` for a node that lost its data does not answer.
+    /// Handles a connection from an unknown node, which may have been added while `host` was down and may even be the
+    /// leader. `host` queries the members that it knows. A member that considers `host` to have lost its data does not
+    /// respond.
     fn ask_about(&mut self, host: usize, stranger: NodeId) {
         let id = self.machines[host].id;
         let Some(incarnation) = self.machines[host].process.as_ref().map(|process| process.incarnation) else { return };
@@ -182,8 +184,8 @@ impl World<'_> {
         self.machines[host].directory.meet(told);
     }
 
-    /// `host` meets `guest` and notes whose data it speaks from. False if they do not talk: a guest that has forgotten
-    /// who it was stops.
+    /// `host` records the incarnation of `guest`. Returns false if the handshake fails. A guest that has lost its data
+    /// stops.
     fn introduce(&mut self, host: usize, guest: usize) -> bool {
         let id = self.machines[guest].id;
         let Some(incarnation) = self.machines[guest].process.as_ref().map(|process| process.incarnation) else {
@@ -196,7 +198,10 @@ impl World<'_> {
             }
             Ok(_) => {
                 self.counters.count(Counter::Forgetful);
-                let fault = base::Fault::Refused(format!("{} knows {id} from other data", self.machines[host].id));
+                let fault = base::Fault::Refused(format!(
+                    "{} knows {id} with a different data directory",
+                    self.machines[host].id
+                ));
                 self.stop(guest, &fault);
                 false
             }
@@ -207,8 +212,8 @@ impl World<'_> {
         }
     }
 
-    /// `guest` tells `host` of its latest starts. False if they do not talk: a guest with an old copy of its data
-    /// stops.
+    /// `guest` reports its latest starts to `host`. Returns false if the handshake fails. A guest with an old copy of
+    /// its data stops.
     fn compare_starts(&mut self, host: usize, guest: usize) -> bool {
         let link = (self.machines[host].id, self.machines[guest].id);
         let told = self.machines[guest].process.as_ref().and_then(|process| process.starts.as_ref());
@@ -221,14 +226,14 @@ impl World<'_> {
                 let before = self.lives_met.insert(link, life);
                 let is_outdated = copied_in.is_some_and(|copied_in| before.is_some_and(|before| before > copied_in));
                 if is_outdated && !self.machines[host].wounds.lies {
-                    let detail = format!("{} listens to {}, which has an old copy of its data", link.0, link.1);
+                    let detail = format!("{} accepts {}, which has an old copy of its data", link.0, link.1);
                     self.fail(FailureKind::Recovery, detail);
                 }
                 true
             }
             Ok(Some(_)) => {
                 self.counters.count(Counter::OldCopies);
-                let fault = base::Fault::Refused(format!("{} has met {} with later data", link.0, link.1));
+                let fault = base::Fault::Refused(format!("{} has seen {} with newer data", link.0, link.1));
                 self.stop(guest, &fault);
                 false
             }
@@ -245,13 +250,13 @@ impl World<'_> {
         let first = *self.met.entry(link).or_insert(incarnation);
         let place = self.place(link.0);
         if first != incarnation && !self.machines[place].wounds.lies {
-            let detail = format!("{} takes {}, which has lost its data, for its old self", link.0, link.1);
+            let detail = format!("{} accepts {}, which has lost its data", link.0, link.1);
             self.fail(FailureKind::Recovery, detail);
         }
         first == incarnation || self.machines[place].wounds.lies
     }
 
-    /// What a node knows of the members has changed: it hangs up on those that left.
+    /// Closes a node's connections to removed members.
     pub(super) fn follow_members(&mut self, machine: usize) {
         let node = self.machines[machine].id;
         for link in self.network.links_of(node) {
@@ -269,7 +274,7 @@ impl World<'_> {
         }
         let ended = self.network.link(link).cuts == 0;
         if ended && !self.network.link(link).severed {
-            // The way was open again before anybody noticed.
+            // The link recovered before the sender noticed.
             return;
         }
         self.lose_connection(link);
@@ -287,7 +292,7 @@ impl World<'_> {
         self.dial(link, delay);
     }
 
-    /// A process died: its own connections are gone at once, the others' when they notice.
+    /// Closes the connections of a crashed process: outgoing ones at once, incoming ones when their senders notice.
     pub(super) fn hang_up(&mut self, machine: usize, power: bool) {
         let node = self.machines[machine].id;
         for link in self.network.links_of(node) {
@@ -295,7 +300,7 @@ impl World<'_> {
                 self.network.disconnect(link);
                 continue;
             }
-            // What was sent to it is gone, noticed or not: nobody is there to read it.
+            // Messages sent to it are lost, whether or not the sender has noticed.
             let state = self.network.link_mut(link);
             if !state.connected {
                 continue;
@@ -346,7 +351,7 @@ impl World<'_> {
                     self.schedule.after(delay, Happening::Frame { link: *link, epoch: None, frame });
                 }
             }
-            _ => unreachable!("{fault} is no fault of links"),
+            _ => unreachable!("{fault} is not a link fault"),
         }
     }
 
@@ -402,13 +407,13 @@ impl World<'_> {
         }
     }
 
-    /// Whether every two of these nodes reach each other soon and surely.
+    /// Whether all links between these nodes are connected and free of faults.
     pub(super) fn are_connected(&self, nodes: &[NodeId]) -> bool {
         let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (*from, *to)));
         pairs.filter(|(from, to)| from != to).all(|link| self.network.is_fair(link))
     }
 
-    /// A link for which nobody will dial any more although both ends run: a bug of the simulator.
+    /// Redials disconnected links between running nodes. A link that would otherwise stay down is a simulator bug.
     pub(super) fn redial_dead_links(&mut self) {
         for link in self.network.all() {
             let (from, to) = (self.place(link.0), self.place(link.1));

@@ -1,4 +1,4 @@
-//! Reads that may be old: served from a node's own state if that meets their level, by the rule that the server uses.
+//! Reads that may be stale. They use the node's local state if it meets their consistency level, by the server's rule.
 
 use base::{GroupId, Instant};
 use mvcc::RangeRequest;
@@ -10,7 +10,7 @@ use crate::counters::Counter;
 use crate::history::{Asked, Told};
 
 impl World<'_> {
-    /// Answers a read from what the node has. If that will not do, the read waits for a read barrier.
+    /// Serves a read from the local state if possible. Otherwise the read waits for a read barrier.
     pub(super) fn read_at_level(
         &mut self,
         ticket: u64,
@@ -19,7 +19,7 @@ impl World<'_> {
         request: RangeRequest,
     ) -> Option<Told> {
         let level = match level {
-            // The client knows how slow clocks may run here, and asks for so much less.
+            // The client reduces its bound by the maximum clock drift of this run.
             Consistency::Bounded(age_max) => {
                 Consistency::Bounded(age_max * (100 - self.config.profile.clock_error_percent() as u32) / 100)
             }
@@ -40,7 +40,7 @@ impl World<'_> {
         told
     }
 
-    /// The answer, and whether a refresh is due; nothing if the state is too old, or was compacted.
+    /// The reply, and whether a refresh is due. `None` if the state is too old or was compacted.
     fn read_here(
         &mut self,
         machine: usize,
@@ -72,7 +72,7 @@ impl World<'_> {
         Some((told, refresh))
     }
 
-    /// The read barrier of a request is passed.
+    /// Records that the read barrier of a request has passed.
     pub(super) fn confirmed(&mut self, machine: usize, ticket: u64, read: &Reading) {
         let groups = self.groups_of(read);
         if let (Some(asked_at), Some(process)) = (self.confirming.remove(&ticket), &mut self.machines[machine].process)

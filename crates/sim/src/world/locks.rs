@@ -1,7 +1,7 @@
-//! The events of a node's lock service, between its clients and its store.
+//! Runs a node's lock service: handles its clients' requests and the store's responses.
 //!
 //! Invariant: as in the server, waiting contenders are checked against the node's own engine, which may lag. Requests
-//! to the store are linearizable, and are in the history as operations of the node itself.
+//! to the store are linearizable, and appear in the history as operations of the node itself.
 
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
@@ -17,15 +17,15 @@ use crate::locks::{Contender, Errand, LOCK_SERVICE_CLIENTS, LockService, Standin
 use crate::random::between;
 use crate::report::FailureKind;
 
-/// The shortest way of an answer.
+/// The minimum delay of a response.
 const ANSWER_US: u64 = 50;
 
-/// Something about locks that happens at a node, in one life of its machine.
+/// An event of a node's lock service.
 #[derive(Clone, Copy)]
 pub(crate) enum LockStep {
-    /// Those who wait look whether the keys before theirs are gone.
+    /// Waiting contenders check whether the keys ahead of them were deleted.
     Wake,
-    /// The client of this request went away.
+    /// The client of this request has disconnected.
     HangUp { ticket: u64 },
 }
 
@@ -58,7 +58,7 @@ impl World<'_> {
         self.run_errand(machine, Errand::Join(ticket), Asked::Write(Command::Txn(join)));
     }
 
-    /// A lock is given back.
+    /// An unlock request arrived.
     pub(super) fn begin_unlock(&mut self, machine: usize, ticket: u64, key: Bytes) {
         let delete = DeleteRange { key: key.clone(), prev_kv: true, ..DeleteRange::default() };
         let Some(locks) = self.locks(machine) else { return };
@@ -66,13 +66,13 @@ impl World<'_> {
         self.run_errand(machine, Errand::Unlock(ticket), Asked::Write(Command::DeleteRange(delete)));
     }
 
-    /// The node asks its store, like a client of its own.
+    /// Sends a request to the node's own store, and records it in the history.
     fn run_errand(&mut self, machine: usize, errand: Errand, asked: Asked) {
         let (ticket, now) = (self.ticket(), self.now());
         let state = &self.machines[machine];
         let (node, life) = (state.id, state.life);
         let operation = self.clients.history.len();
-        self.trace.note(now, 42, || format!("{node} asks itself #{ticket}, for {errand:?}: {asked:?}"));
+        self.trace.note(now, 42, || format!("{node} requests #{ticket} for {errand:?}: {asked:?}"));
         self.clients.history.push(Operation {
             client: LOCK_SERVICE_CLIENTS + machine as u64,
             node,
@@ -87,11 +87,11 @@ impl World<'_> {
         self.submit(machine, ticket, call, asked);
     }
 
-    /// The store answered.
+    /// Handles the store's reply.
     pub(super) fn errand_done(&mut self, machine: usize, errand: Errand, operation: usize, told: Told) {
         let now = self.now();
         let entry = &mut self.clients.history[operation];
-        // As late as a client would have known: commands of one batch happen within these microseconds.
+        // Adds the delay that a client would have, because the commands of one batch take effect within it.
         entry.returned_at = (told != Told::Unknown).then_some(now + ANSWER_US);
         entry.told = told.clone();
         match errand {
@@ -123,7 +123,7 @@ impl World<'_> {
     fn look_at_queue(&mut self, machine: usize, ticket: u64, waited: bool) {
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
         contender.standing = Standing::Looking { waited };
-        let look = contender.place.as_ref().map(Place::look).expect("looks at the queue it stands in");
+        let look = contender.place.as_ref().map(Place::look).expect("the contender has joined the queue");
         self.run_errand(machine, Errand::Look(ticket), Asked::ReadTxn(look));
     }
 
@@ -155,7 +155,7 @@ impl World<'_> {
         self.answer(machine, Ticket(ticket), Told::Lock(Some(held)));
     }
 
-    /// The request comes to nothing.
+    /// Ends a request without granting the lock.
     fn end_lock(&mut self, machine: usize, ticket: u64, told: Told) {
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.remove(&ticket)) else { return };
         self.answer(machine, Ticket(ticket), told);
@@ -163,7 +163,7 @@ impl World<'_> {
     }
 
     fn leave_queue(&mut self, machine: usize, place: Option<Place>) {
-        // A place that was there before belongs to another request of that lease.
+        // A key that already existed belongs to another request with the same lease.
         if let Some(place) = place.filter(|place| place.is_new) {
             let leave = recipe::leave(&place.key, place.created);
             self.run_errand(machine, Errand::Leave, Asked::Write(Command::Txn(leave)));
@@ -182,7 +182,7 @@ impl World<'_> {
         self.answer(machine, Ticket(ticket), told);
     }
 
-    /// The engine shows a new state, or somebody begins to wait.
+    /// Schedules a check of the waiting contenders, after the engine has changed or a contender has started to wait.
     pub(super) fn wake_locks(&mut self, machine: usize) {
         let life = self.machines[machine].life;
         let Some(locks) = self.locks(machine).filter(|locks| locks.is_wanted() && !locks.wakes) else { return };
@@ -204,13 +204,13 @@ impl World<'_> {
             recipe::is_gone(&*self.machines[machine].view(group), &key, created).map(|gone| (ticket, gone))
         };
         let waiting: Result<Vec<_>, _> = waiting.into_iter().map(is_gone).collect();
-        let found = waiting.map_err(|error| format!("a contender cannot look at the engine: {error:?}"));
+        let found = waiting.map_err(|error| format!("a contender cannot read the engine: {error:?}"));
         for (ticket, _) in self.judge(FailureKind::Stopped, found).into_iter().flatten().filter(|(_, gone)| *gone) {
             self.look_at_queue(machine, ticket, true);
         }
     }
 
-    /// A client does not wait for this request any more. Mostly the node learns of it.
+    /// Handles a client's timeout. The node usually notices the disconnect.
     pub(super) fn give_up_lock(&mut self, ticket: u64) {
         let Some(Call { machine, life, .. }) = self.clients.calls.get(&ticket).cloned() else { return };
         let is_lock = self.locks(machine).is_some_and(|locks| locks.contenders.contains_key(&ticket));
@@ -221,7 +221,7 @@ impl World<'_> {
     }
 }
 
-/// What the store did.
+/// The revision and result of a request that was applied.
 fn done(told: &Told) -> Option<(Revision, &OutcomeResult)> {
     match told {
         Told::Outcome(outcome) => Some((outcome.revision, &outcome.result)),
@@ -229,7 +229,7 @@ fn done(told: &Told) -> Option<(Revision, &OutcomeResult)> {
     }
 }
 
-/// What the client is told when the store did not answer what was asked.
+/// The client's reply when the store did not return the expected result.
 fn refusal(told: &Told) -> Told {
     if *told == Told::Unknown { Told::Unknown } else { Told::NotDone }
 }

@@ -60,12 +60,12 @@ use watch_partitions::HubAsk;
 use watches::WatchStep;
 use workers::{JobStep, Work};
 
-/// World time at the start: zero would hide errors.
+/// The world time at the start. Zero would hide errors.
 pub(crate) const START_US: u64 = 1_000_000;
-/// How often the monitor looks.
+/// The interval between the monitor's checks.
 const LOOK_US: u64 = 100_000;
 
-/// Something that happens. `machine` is a place in the list, `life` the life it is meant for.
+/// A scheduled event. `machine` is an index into the machines, and `life` identifies the process that it is for.
 pub(crate) enum Happening {
     Fault(usize),
     FaultEnds(usize),
@@ -93,14 +93,14 @@ pub(crate) enum Happening {
     Look,
 }
 
-/// Streams of chance, one for each purpose.
+/// One stream of random numbers for each purpose.
 pub(crate) struct Chance {
     pub(crate) network: Prng,
     pub(crate) host: Prng,
     pub(crate) crash: Prng,
 }
 
-/// See the module.
+/// The complete state of a run.
 pub(crate) struct World<'a> {
     pub(crate) config: &'a Config,
     pub(crate) plan: &'a Plan,
@@ -109,12 +109,12 @@ pub(crate) struct World<'a> {
     pub(crate) network: Network,
     pub(crate) clients: Clients,
     pub(crate) watches: WatchClients,
-    /// What hubs have asked the cluster, by ticket, and about which groups.
+    /// The pending requests of watch hubs and their groups, by ticket.
     pub(crate) hub_asks: BTreeMap<u64, (HubAsk, Vec<GroupId>)>,
     procedures: Procedures,
     /// How many partition rules the run has tried to add.
     rules_started: u32,
-    /// When the read barriers of reads with bounded staleness were asked for, by their node's clock.
+    /// When the read barriers of bounded-staleness reads were requested, on their node's clock.
     confirming: BTreeMap<u64, base::Instant>,
     /// A job, if there is one.
     jobs: Option<Work>,
@@ -135,15 +135,15 @@ pub(crate) struct World<'a> {
     backups: backups::Backups,
     pub(crate) failure: Option<Failure>,
     next_ticket: u64,
-    /// By machine: what waits for the end of a pause or a stall.
+    /// By machine: the events that wait for the end of a pause or a stall.
     pub(crate) waiting: Vec<Vec<Happening>>,
-    /// Links into leaders that hear nothing, by fault.
+    /// The held links of each active `Deafen` fault.
     pub(crate) deaf: BTreeMap<usize, Vec<Link>>,
-    /// Partitions that hear nothing of their own, by fault.
+    /// The group of each active `Silence` fault.
     pub(crate) silent: BTreeMap<usize, GroupId>,
-    /// Whose data each node (first) met behind each name (second).
+    /// The incarnation that the first node of each link initially recorded for the second.
     pub(crate) met: BTreeMap<Link, u64>,
-    /// The last life in which each node (first) met another (second).
+    /// The last life of the second node of each link that the first has seen.
     pub(crate) lives_met: BTreeMap<Link, u64>,
     pub(crate) healed: bool,
     done: bool,
@@ -199,7 +199,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Runs to the end and says how it went.
+    /// Runs to the end and returns the report.
     pub(crate) fn run(mut self) -> Report {
         self.prepare();
         while self.failure.is_none() && !self.done {
@@ -305,8 +305,8 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Whether this happens now. What is meant for an earlier life never does; a paused process, or a disk that stands
-    /// still until `not_before`, lets it wait.
+    /// Whether an event can be processed now. An event for an earlier life is dropped. It is deferred while the process
+    /// is paused or the disk is stalled until `not_before`.
     fn is_due(&mut self, machine: usize, life: u64, not_before: u64, again: impl FnOnce() -> Happening) -> bool {
         let state = &self.machines[machine];
         if state.life != life || state.process.is_none() {
@@ -319,7 +319,7 @@ impl<'a> World<'a> {
         true
     }
 
-    /// A pause or a stall may be over: what waited for it happens, in its order.
+    /// Reschedules the events that waited for a pause or a stall, in order.
     pub(crate) fn resume(&mut self, machine: usize) {
         for happening in std::mem::take(&mut self.waiting[machine]) {
             self.schedule.after(0, happening);
@@ -344,13 +344,13 @@ impl<'a> World<'a> {
         self.next_ticket - 1
     }
 
-    /// A check failed: the run is over.
+    /// Records a failed check, which ends the run.
     pub(crate) fn fail(&mut self, kind: FailureKind, detail: String) {
         let at = self.now();
         self.failure.get_or_insert(Failure { at: Some(at), kind, detail });
     }
 
-    /// Fails the run if a check did.
+    /// Fails the run if `result` is an error.
     pub(crate) fn judge<T>(&mut self, kind: FailureKind, result: Result<T, String>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
@@ -366,7 +366,7 @@ impl<'a> World<'a> {
         self.effects.entry(kind).or_default().1 += 1;
     }
 
-    /// Everything is as it should be at the end: the run is over.
+    /// Ends the run.
     pub(crate) fn settle(&mut self) {
         self.done = true;
     }
@@ -428,7 +428,7 @@ impl<'a> World<'a> {
         Some(Failure { at: None, kind: FailureKind::Vacuous, detail })
     }
 
-    /// The fault that ends a process, unless somebody has done something to it.
+    /// Whether an injected fault explains this fault of a process.
     pub(crate) fn is_excused(&self, machine: usize, fault: &Fault) -> bool {
         let wounds = self.machines[machine].wounds;
         match fault {
@@ -438,7 +438,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Nodes that run and are not standing still.
+    /// The machines whose process is running, even if it is paused.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|machine| machine.standing == Standing::Running)
     }

@@ -1,4 +1,4 @@
-//! Checks for progress: while the faults are few enough to be tolerated, and after all have healed.
+//! Checks progress: during the faults while a quorum is healthy, and after all faults are healed.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,27 @@ use crate::machine::{Machine, Standing};
 use crate::members::is_quorum;
 use crate::report::FailureKind;
 
-/// With a quorum that works and is connected, so long without an acknowledged write is too long.
+/// The longest time without an acknowledged write while a quorum is healthy and connected.
 const STANDSTILL_US: u64 = 10_000_000;
-/// A node counts as working after it has done so for so long.
+/// A node counts as healthy after it has worked for this long.
 const SETTLED_US: u64 = 2_000_000;
-/// After the healing, and the last request, everything is over within this time.
+/// All work must finish within this time after the healing and the last request.
 const CONVERGENCE_US: u64 = 30_000_000;
-/// Clients go on for so long after the healing.
+/// Clients continue for this long after the healing.
 pub(super) const TAIL_US: u64 = 4_000_000;
 
-/// What is remembered between two looks.
+/// The state that the monitor keeps between checks.
 #[derive(Default)]
 pub(crate) struct Monitor {
     /// Since when which quorum has been working and connected.
     quorums: BTreeMap<u64, u64>,
     /// When a write was last acknowledged, by group.
     wrote_at: BTreeMap<GroupId, u64>,
-    /// Writes asked for, by node and group: the times of the last few.
+    /// The times of the last few write attempts, by node and group.
     attempts: BTreeMap<(NodeId, GroupId), Vec<u64>>,
-    /// Looks at a healthy cluster; ten are a second.
+    /// The number of checks that found a healthy quorum. There are ten per second.
     healthy_looks: u64,
-    /// How long each node has been well.
+    /// Since when each node has been healthy.
     well_since: BTreeMap<NodeId, u64>,
 }
 
@@ -49,7 +49,7 @@ impl Monitor {
 }
 
 impl World<'_> {
-    /// Looks at the whole, ten times a second.
+    /// Runs the periodic checks, ten times per second.
     pub(super) fn look(&mut self) {
         self.operate();
         self.look_for_stuck_leaders();
@@ -60,7 +60,7 @@ impl World<'_> {
         }
     }
 
-    /// A leader whose own disk has stood still for several election timeouts must have noticed.
+    /// A leader whose disk has stalled for several election timeouts must have stepped down.
     fn look_for_stuck_leaders(&mut self) {
         let now = self.now();
         let limit = 4 * self.plan.shape.election_timeout.as_micros() as u64 + 500_000;
@@ -68,13 +68,13 @@ impl World<'_> {
             let Some(process) = &machine.process else { return false };
             let stuck = process.log.taking > 0 && now.saturating_sub(process.log.writing_since) > limit;
             let awake = now.saturating_sub(machine.paused_until) > limit;
-            // Who leads a group of which nothing waits has nothing to notice yet.
+            // A leader cannot notice the stall in a group without pending writes.
             let waits = process.log.queue.iter().take(process.log.taking).flat_map(|(_, batch)| batch);
             let leads = |group| process.node.replica(group).is_some_and(kernel::Replica::is_leader);
             stuck && awake && waits.into_iter().any(|(group, _)| leads(*group))
         };
         if let Some(machine) = self.machines.iter().find(stuck) {
-            let detail = format!("{} leads on although its disk stands still", machine.id);
+            let detail = format!("{} remains leader although its disk is stalled", machine.id);
             self.fail(FailureKind::Availability, detail);
         }
     }
@@ -92,7 +92,7 @@ impl World<'_> {
     fn look_for_standstill(&mut self) {
         let now = self.now();
         if !self.silent.is_empty() {
-            // A quorum may be connected and hear nothing: the time counts from the end of that.
+            // A connected quorum may receive nothing, so the time counts from the end of the silence.
             self.monitor.quorums.clear();
             return;
         }
@@ -123,24 +123,24 @@ impl World<'_> {
         self.config.groups().for_each(|group| self.look_for_standstill_of(group, name, since));
     }
 
-    /// The nodes of a quorum, by the bits of its name, have been well since then.
+    /// Checks one group. The quorum with the node bitmask `name` has been healthy since `since`.
     fn look_for_standstill_of(&mut self, group: GroupId, name: u64, since: u64) {
         let now = self.now();
         let from = self.monitor.wrote_at.get(&group).copied().unwrap_or_default().max(since);
         if now - from < STANDSTILL_US {
             return;
         }
-        // Somebody must have asked, early enough to have been answered by now.
+        // Clients must have sent writes early enough to have received a response.
         let asked = self.monitor.attempts.iter().filter(|((node, of), _)| name >> node.0 & 1 == 1 && *of == group);
         let asked = asked.flat_map(|(_, times)| times).filter(|at| **at > from && **at + STANDSTILL_US / 2 < now);
         if asked.count() >= 3 {
             let seconds = (now - from) / 1_000_000;
-            let detail = format!("no write to {group} succeeds for {seconds} s although a quorum is well");
+            let detail = format!("no write to {group} has succeeded for {seconds} s although a quorum is healthy");
             self.fail(FailureKind::Availability, detail);
         }
     }
 
-    /// Whether these nodes decide in every membership that may count now, and no fewer of them would.
+    /// Whether these nodes are a minimal quorum of all memberships that may be in effect.
     fn is_least_quorum(&self, nodes: &[NodeId]) -> bool {
         let decide = |without: Option<&NodeId>| {
             let holds = |replica: ReplicaId| nodes.iter().any(|node| node.0 == replica.0 && Some(node) != without);
@@ -150,7 +150,7 @@ impl World<'_> {
         decide(None) && !nodes.iter().any(|node| decide(Some(node)))
     }
 
-    /// All requests answered, all nodes in the same state.
+    /// Ends the run once all requests are complete and all nodes have the same state.
     fn look_for_the_end(&mut self) {
         let end = START_US + self.config.duration.as_micros() as u64 + TAIL_US;
         let now = self.now();
@@ -159,16 +159,16 @@ impl World<'_> {
         }
         match self.unfinished() {
             None => self.settle(),
-            // Nothing has to work any more; what was answered before is judged all the same.
+            // Progress is not required, but the history is still checked.
             Some(_) if now >= end + 10_000_000 && self.is_over_the_limit() => self.settle(),
             Some(what) if now >= end + CONVERGENCE_US => {
-                self.fail(FailureKind::Liveness, format!("long after everything healed, {what}"));
+                self.fail(FailureKind::Liveness, format!("long after all faults were healed, {what}"));
             }
             Some(_) => {}
         }
     }
 
-    /// A transaction that nobody has brought to its end, in words.
+    /// Describes a transaction that is still open, if any.
     fn open_transaction(&self) -> Option<String> {
         let groups = || self.config.groups().filter(|_| self.config.has_clock());
         let is_open = |record: &txn::Record| matches!(record.progress, txn::Progress::Open { .. });
@@ -181,19 +181,19 @@ impl World<'_> {
         })
     }
 
-    /// What is still to be done, in words.
+    /// Describes some unfinished work, if any.
     fn unfinished(&self) -> Option<String> {
         if let Some(machine) = self.machines.iter().find(|machine| machine.standing == Standing::Down) {
             return Some(format!("{} is down", machine.id));
         }
         if !self.clients.are_idle() {
-            return Some("clients wait".to_owned());
+            return Some("clients are still waiting".to_owned());
         }
         if self.are_workers_busy() {
             return Some("a job is not done".to_owned());
         }
         if let Some((ticket, call)) = self.clients.calls.iter().next() {
-            return Some(format!("n{} owes an answer to request {ticket}", call.machine + 1));
+            return Some(format!("n{} has not responded to request {ticket}", call.machine + 1));
         }
         if let Some(wrong) = self.wrong_members() {
             return Some(wrong);
@@ -208,13 +208,13 @@ impl World<'_> {
         let leases =
             |machine: &&Machine| mvcc::leases(&*machine.view(GroupId::META)).is_ok_and(|leases| !leases.is_empty());
         if let Some(machine) = self.running().filter(|machine| !self.is_astray(machine)).find(leases) {
-            return Some(format!("{} has leases that nobody renews", machine.id));
+            return Some(format!("{} has leases that have not expired", machine.id));
         }
         if let Some(open) = self.open_transaction() {
             return Some(open);
         }
         let last = self.last_revision()?;
         let client = self.watches.behind(last)?;
-        Some(format!("watching client {client} was not told that it has everything up to revision {last}"))
+        Some(format!("watch client {client} has no progress notification up to revision {last}"))
     }
 }

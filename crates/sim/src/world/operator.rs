@@ -1,9 +1,8 @@
-//! The operator: adds, removes and replaces members with the same requests as the command line tools, in the server's
+//! The operator: adds, removes and replaces members with the same requests as the command-line tools, in the server's
 //! order. A member is recorded before it joins the groups, is a learner before it votes, and is marked as removed after
-//! it left them. The operator changes the first group, and the partitions follow it by themselves, unless
-//! `Config::follows` says otherwise.
+//! it has left them. The operator changes group 0, and the partitions follow unless `Config::follows` is false.
 //!
-//! Invariant: a healthy member is not removed if lasting damage could then hit a majority.
+//! Invariant: a healthy member is not removed if permanent damage could then hit a majority.
 
 use std::collections::BTreeSet;
 
@@ -20,37 +19,37 @@ use crate::machine::{Machine, Standing};
 use crate::members::{Directory, record};
 use crate::random::{between, percent};
 
-/// Wishes worked on at a time: two people at it do not wait for each other.
+/// The number of concurrent changes, as with two operators who do not coordinate.
 const AT_A_TIME: usize = 2;
 
-/// What is to become of a member.
+/// A membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wish {
     Add(NodeId),
     Remove(NodeId),
 }
 
-/// A wish that is not fulfilled yet.
+/// A membership change in progress.
 struct Open {
     wish: Wish,
-    /// What it is for.
+    /// The planned fault that caused it.
     kind: FaultKind,
     /// The request under way for it.
     ticket: Option<u64>,
 }
 
-/// See the module.
+/// The intended members, and the changes in progress.
 pub(crate) struct Operator {
     open: Vec<Open>,
-    /// Who votes once the wishes to remove are fulfilled, and before those to add are.
+    /// The voters after the pending removals and before the pending additions.
     members: BTreeSet<NodeId>,
-    /// Who may suffer lasting damage.
+    /// The nodes that may suffer permanent damage.
     victims: BTreeSet<NodeId>,
 }
 
-/// What to do next for a wish.
+/// The next step of a change.
 enum Action {
-    /// At this machine.
+    /// Send a request to this machine.
     Ask(usize, Request),
     /// The member can be started.
     Start(NodeId),
@@ -77,7 +76,8 @@ impl Operator {
         self.members.contains(&node) && rest.len() >= 2 && 2 * damaged < rest.len()
     }
 
-    /// Whom to ask in place of `node`: itself, unless it is no member any more. Now and then a new one.
+    /// The node to contact instead of `node`: usually itself, sometimes a new member, and another one if it was
+    /// removed.
     pub(crate) fn in_place_of(&self, node: NodeId, founders: u64, turn: u64) -> NodeId {
         let late: Vec<NodeId> = self.members.iter().copied().filter(|member| member.0 > founders).collect();
         let is_member = self.members.contains(&node);
@@ -89,7 +89,7 @@ impl Operator {
         }
     }
 
-    /// The request for a wish came to an end, whatever it was.
+    /// Records that the request of a change has ended, successfully or not.
     pub(crate) fn answered(&mut self, ticket: u64) {
         if let Some(open) = self.open.iter_mut().find(|open| open.ticket == Some(ticket)) {
             open.ticket = None;
@@ -136,7 +136,7 @@ impl World<'_> {
         }
     }
 
-    /// What is to be done next; `first` leads the first group.
+    /// The next step of a change. `first` leads group 0.
     fn next_action(&self, first: usize, wish: Wish) -> Action {
         let directory = &self.machines[first].directory;
         let is_written = |id| directory.members.contains(id);
@@ -160,7 +160,7 @@ impl World<'_> {
             Wish::Remove(id) => {
                 let mut groups: Vec<GroupId> = self.config.groups().collect();
                 if !self.config.follows {
-                    // Whoever has left the first group gets no revisions.
+                    // A node that has left group 0 gets no revisions.
                     groups.reverse();
                 }
                 let mut actions = groups.into_iter().map(next_in);
@@ -194,7 +194,7 @@ impl World<'_> {
             Wish::Add(id) if learns(membership, id) => reconfigure(Reconfiguration::Promote(id)),
             Wish::Add(_) if !is_settled => Action::Wait,
             Wish::Add(_) => Action::Done,
-            // The server lets a leader hand over first; a group must do without that, too.
+            // The server transfers leadership first, but a group must also work without that.
             Wish::Remove(id) if is_in(id) && leader.id == id && (self.now() / 100_000).is_multiple_of(2) => {
                 Action::Ask(place, Request::TransferLeadership { group, to: None })
             }
@@ -205,8 +205,8 @@ impl World<'_> {
         }
     }
 
-    /// Whether another new member is on its way into some group. One after the other, or two could wait for each other,
-    /// each in a group that the other needs.
+    /// Whether another new member is a learner in some group. Members are added one at a time, because two could
+    /// otherwise deadlock, each in a group that the other needs.
     fn another_learns(&self, id: NodeId) -> bool {
         let learns = |group| {
             let leader = self.leader(group).and_then(|leader| self.machines[leader].process.as_ref());
@@ -218,9 +218,9 @@ impl World<'_> {
         self.config.groups().any(learns)
     }
 
-    /// Whether, without this one, some member would know no other member that knows it: it missed that the others were
-    /// added, and they cannot tell it from a machine that lost its data. It has to catch up first, and not only in
-    /// memory.
+    /// Whether removing `leaver` would leave a member without a peer that it knows and that knows it. Such a member
+    /// missed the addition of the others, and they cannot distinguish it from a machine that lost its data. It must
+    /// catch up durably first.
     fn leaves_a_stranger(&self, leaver: NodeId) -> bool {
         let stays = |machine: &&Machine| machine.id != leaver && self.operator.members.contains(&machine.id);
         let serves = |machine: &&Machine| matches!(machine.standing, Standing::Running | Standing::Down);
@@ -232,7 +232,7 @@ impl World<'_> {
         !staying.iter().all(|one| staying.iter().any(|other| vouches(one, other)))
     }
 
-    /// A machine with an empty disk is started as the member that was added, and told by the others who they are.
+    /// Starts a machine with an empty disk as the added member, with the leader's list of members.
     fn install_member(&mut self, leader: usize, node: NodeId) {
         let mut told = self.machines[leader].directory.members.clone();
         told.insert(node);
@@ -259,22 +259,22 @@ impl World<'_> {
         self.operator.wish(Wish::Add(by), FaultKind::Replace);
     }
 
-    /// A member goes, if the others can do without.
+    /// Removes a member if the cluster can spare it.
     pub(super) fn leave(&mut self, node: NodeId) {
         if self.operator.can_spare(node) {
             self.operator.wish(Wish::Remove(node), FaultKind::Leave);
         }
     }
 
-    /// Whether a machine knows none of the present members, because it lost its data, or was cut off when it was
-    /// removed itself. It waits for the founders, which are all gone. It does no harm, and no member can reach it.
+    /// Whether a machine knows none of the current members, because it lost its data or was cut off during its own
+    /// removal. It waits for initial members that no longer exist. It is harmless, and no member can reach it.
     pub(super) fn is_astray(&self, machine: &Machine) -> bool {
         let mut known = machine.directory.members.intersection(&self.operator.members);
         let wounds = machine.wounds;
         (wounds.wiped || wounds.removed) && known.all(|member| *member == machine.id)
     }
 
-    /// Whether a member has missed the addition of another, and all present members that could tell it are destroyed.
+    /// Whether a member has missed the addition of another, and all current members that could inform it are destroyed.
     /// It accepts no connection from an unknown node, so it counts as a second lost member.
     pub(super) fn is_stranded(&self, machine: &Machine) -> bool {
         let members = &self.operator.members;
@@ -287,7 +287,7 @@ impl World<'_> {
             && known.iter().all(|other| matches!(other.standing, Standing::Refused(_)))
     }
 
-    /// What is wrong with the members once everything should be as it was wished for, in words.
+    /// Describes how the members differ from the intended ones, if they do.
     pub(super) fn wrong_members(&self) -> Option<String> {
         if let Some(open) = self.operator.open.first() {
             return Some(format!("{:?} is not done", open.wish));
@@ -296,7 +296,7 @@ impl World<'_> {
         for machine in self.running().filter(|machine| !self.is_astray(machine)) {
             let id = machine.id;
             if !meant.contains(&id) {
-                return Some(format!("{id} was removed and runs on"));
+                return Some(format!("{id} was removed but is still running"));
             }
             for group in self.config.groups() {
                 let Some(replica) = machine.process.as_ref().and_then(|process| process.node.replica(group)) else {
@@ -306,7 +306,7 @@ impl World<'_> {
                 let voters: BTreeSet<NodeId> = membership.voters.iter().map(|voter| membership.nodes[voter]).collect();
                 let is_right = voters == *meant && !membership.is_joint() && membership.learners.is_empty();
                 if !is_right || machine.directory.members != *meant {
-                    return Some(format!("{id} takes {membership:?} for the members of {group}, not {meant:?}"));
+                    return Some(format!("{id} has the membership {membership:?} for {group}, expected {meant:?}"));
                 }
             }
         }
@@ -314,7 +314,7 @@ impl World<'_> {
     }
 }
 
-/// Whether a member learns.
+/// Whether a member is a learner.
 fn learns(membership: &Membership, id: NodeId) -> bool {
     membership.learners.iter().any(|replica| membership.nodes.get(replica) == Some(&id))
 }
@@ -331,12 +331,12 @@ mod tests {
     #[test]
     fn nobody_leaves_if_the_rest_could_lose_its_majority() {
         let mut operator = Operator::new(3, BTreeSet::from([NodeId(3)]));
-        assert!(!operator.can_spare(NodeId(1)), "of two, one may fail");
+        assert!(!operator.can_spare(NodeId(1)), "one of the remaining two may fail");
         assert!(operator.can_spare(NodeId(3)), "the others are sound");
         operator.members.insert(NodeId(4));
         assert!(operator.can_spare(NodeId(1)));
         operator.wish(Wish::Remove(NodeId(1)), FaultKind::Leave);
-        assert!(!operator.can_spare(NodeId(2)), "who is to leave counts no more");
+        assert!(!operator.can_spare(NodeId(2)), "a member that is being removed does not count");
     }
 
     #[test]

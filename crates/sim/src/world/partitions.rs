@@ -1,7 +1,7 @@
-//! Reads and revisions in a cluster of several partitions: a read shows all its partitions at one revision.
+//! Reads and revisions in a partitioned cluster. A read sees all its partitions at one revision.
 //!
-//! Invariant: whatever a node is told to read, nothing will appear any more at or below the revision. That is judged by
-//! the ledger of settled revisions when the read is served.
+//! Invariant: no command appears at or below a revision after it has been read. The ledger of settled revisions checks
+//! this when the read is served.
 
 use base::{GroupId, Revision};
 use kernel::Record;
@@ -19,7 +19,7 @@ use crate::revisions::Place;
 use crate::settled::unstamped;
 
 impl World<'_> {
-    /// The request for a read as fresh as can be.
+    /// The read barrier request for a linearizable read.
     pub(super) fn across(&self, read: &Reading) -> Request {
         Request::ReadPartitions { groups: self.groups_of(read) }
     }
@@ -44,7 +44,7 @@ impl World<'_> {
         }
     }
 
-    /// A leader writes commands with the revisions that it got from the clock.
+    /// Checks the revisions of the commands that a leader appends.
     pub(super) fn judge_revisions(&mut self, machine: usize, batch: &[(GroupId, Vec<Record>)]) {
         let node = self.machines[machine].id;
         for (group, records) in batch.iter().filter(|(group, _)| *group != GroupId::META) {
@@ -64,8 +64,8 @@ impl World<'_> {
         }
     }
 
-    /// The node says that its stores have everything up to `revision`. Nothing if the read has to be asked for again:
-    /// nobody named that revision, and it was compacted meanwhile.
+    /// Serves a read whose barrier has passed at `revision`. If that revision has been compacted in the meantime,
+    /// requests a new barrier and returns `None`, because the client did not choose the revision.
     pub(super) fn read_across(
         &mut self,
         machine: usize,
@@ -94,7 +94,7 @@ impl World<'_> {
         }
     }
 
-    /// Nothing may appear at or below a revision that is read.
+    /// Checks that no command at or below `revision` is missing in these groups.
     pub(super) fn judge_complete(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
         for group in groups {
             let node = self.machines[machine].id;
@@ -106,7 +106,7 @@ impl World<'_> {
         }
     }
 
-    /// A client hears of a write.
+    /// Records that the node has reported a write at this revision.
     pub(super) fn told_here(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
         if let Some(process) = &mut self.machines[machine].process {
             process.freshness.told(groups, revision);

@@ -1,4 +1,4 @@
-//! Delivers the requests of clients to nodes, and the answers back.
+//! Delivers the requests of clients to nodes, and the replies to clients.
 
 use base::{GroupId, NodeId};
 use mvcc::View;
@@ -18,7 +18,7 @@ use crate::report::FailureKind;
 const READ_BYTES_MAX: usize = 1 << 20;
 
 impl World<'_> {
-    /// A client looks what to do.
+    /// Lets a client take its next action.
     pub(super) fn client(&mut self, client: u64) {
         let now = self.now();
         let next = self.clients.next(client, START_US, now);
@@ -34,7 +34,7 @@ impl World<'_> {
                 self.clients.sent(client, ticket);
                 let node = self.operator.in_place_of(node, self.config.nodes, ticket);
                 let now = self.now();
-                self.trace.note(now, 40, || format!("client {client} asks {node} #{ticket}: {asked:?}"));
+                self.trace.note(now, 40, || format!("client {client} sends #{ticket} to {node}: {asked:?}"));
                 let delay = between(&mut self.chance.network, 50, 400) + self.race_with_rule(&asked);
                 self.schedule.after(delay, Happening::Arrive { ticket, node, client, asked: Box::new(asked) });
                 self.schedule.after(patience_us, Happening::Patience { client, ticket });
@@ -47,7 +47,7 @@ impl World<'_> {
         let machine = self.place(node);
         let state = &self.machines[machine];
         if state.process.is_none() {
-            // Nobody listens: surely not done.
+            // The connection is refused, so the request is not applied.
             return self.send_answer(client, ticket, Told::NotDone);
         }
         self.clients.arrived(client, ticket, (node, state.life));
@@ -80,7 +80,7 @@ impl World<'_> {
         }
     }
 
-    /// The node is asked, in whosever name.
+    /// Submits a request to a node, for any kind of caller.
     pub(super) fn submit(&mut self, machine: usize, ticket: u64, call: Call, asked: Asked) {
         let group = call.group;
         let (read, request) = match asked {
@@ -90,7 +90,7 @@ impl World<'_> {
             Asked::ReadTxn(txn) => (Some(Reading::Txn(txn)), Request::Read { group }),
             Asked::KeepAlive(lease) => (None, Request::Lease { group, lease, ask: LeaseAsk::KeepAlive }),
             Asked::Write(command) => return self.write(machine, ticket, call, command),
-            Asked::Lock { .. } | Asked::Unlock { .. } => unreachable!("the lock service asks for something else"),
+            Asked::Lock { .. } | Asked::Unlock { .. } => unreachable!("the lock service handles lock requests"),
         };
         let request = match &read {
             Some(read) if self.config.has_clock() => {
@@ -103,7 +103,7 @@ impl World<'_> {
         self.tell(machine, Event::Request(Ticket(ticket), request));
     }
 
-    /// Reads what a node has.
+    /// Serves a read from a view of the store.
     pub(super) fn read(&mut self, view: &dyn View, read: &Reading) -> Told {
         match read {
             Reading::Range(request) => self.read_range(view, request),
@@ -139,13 +139,13 @@ impl World<'_> {
         match mvcc::read_txn(view, txn, READ_BYTES_MAX) {
             Ok(outcome) => Told::Outcome(outcome),
             Err(fault) => {
-                self.fail(FailureKind::Stopped, format!("a transaction that reads fails: {fault}"));
+                self.fail(FailureKind::Stopped, format!("a read-only transaction fails: {fault}"));
                 Told::NotDone
             }
         }
     }
 
-    /// The node answers a request itself.
+    /// Handles a response from the node itself, rather than from the state machine.
     pub(super) fn reply(&mut self, machine: usize, ticket: Ticket, response: &Response) {
         match self.clients.calls.get(&ticket.0).map(|call| call.caller) {
             Some(Caller::Hub) => return self.hub_told(machine, ticket, response),
@@ -165,13 +165,16 @@ impl World<'_> {
                     }
                     (Some(read), _) => self.read(&*self.machines[machine].view(GroupId::META), &read),
                     (None, _) => {
-                        let detail = format!("request {} is no read and is told to read", ticket.0);
+                        let detail = format!("request {} passes a read barrier, but is not a read", ticket.0);
                         return self.fail(FailureKind::Answers, detail);
                     }
                 }
             }
             Response::Committed { .. } | Response::Aborted { .. } | Response::Transactions(_) => {
-                return self.fail(FailureKind::Answers, format!("request {} gets {response:?}", ticket.0));
+                return self.fail(
+                    FailureKind::Answers,
+                    format!("request {} gets the unexpected response {response:?}", ticket.0),
+                );
             }
             Response::Done => {
                 let caller = self.clients.calls.get(&ticket.0).map(|call| call.caller);
@@ -185,17 +188,17 @@ impl World<'_> {
         self.answer(machine, ticket, told);
     }
 
-    /// An answer leaves a node: exactly one for each request.
+    /// Sends a reply from a node. Each request must get exactly one.
     pub(super) fn answer(&mut self, machine: usize, ticket: Ticket, told: Told) {
         let now = self.now();
         let life = self.machines[machine].life;
-        self.trace.note(now, 41, || format!("n{} answers #{}: {told:?}", machine + 1, ticket.0));
+        self.trace.note(now, 41, || format!("n{} replies to #{}: {told:?}", machine + 1, ticket.0));
         let Some(call) = self.clients.calls.remove(&ticket.0) else {
-            let detail = format!("n{} answers request {} again: {told:?}", machine + 1, ticket.0);
+            let detail = format!("n{} replies to request {} twice: {told:?}", machine + 1, ticket.0);
             return self.fail(FailureKind::Answers, detail);
         };
         if (call.machine, call.life) != (machine, life) {
-            let detail = format!("n{} answers request {} of another node: {told:?}", machine + 1, ticket.0);
+            let detail = format!("n{} replies to request {} of another node: {told:?}", machine + 1, ticket.0);
             return self.fail(FailureKind::Answers, detail);
         }
         if let (Told::Outcome(outcome), None) = (&told, &call.read) {
@@ -233,7 +236,7 @@ impl World<'_> {
         self.schedule.after(delay, Happening::Answer { client, ticket, told: Box::new(told) });
     }
 
-    /// An answer arrives.
+    /// Delivers a reply to its client.
     pub(super) fn answered(&mut self, client: u64, ticket: u64, told: Told) {
         if !self.clients.waits_for(client, ticket) {
             return;
@@ -247,11 +250,11 @@ impl World<'_> {
         self.follow(client, next);
     }
 
-    /// The client has waited long enough.
+    /// Handles a client's timeout.
     pub(super) fn impatient(&mut self, client: u64, ticket: u64) {
         if self.clients.waits_for(client, ticket) {
             self.give_up_lock(ticket);
-            // A read that nobody hears the answer of has no effect; of a write nobody can tell.
+            // The outcome of a write is unknown. A read without a reply has no effect.
             let now = self.now();
             self.count(&Told::Unknown);
             let next = self.clients.told(client, now, Told::Unknown);
@@ -259,7 +262,7 @@ impl World<'_> {
         }
     }
 
-    /// The node died: whoever waits there learns that the connection broke.
+    /// Fails the requests of a crashed node: their callers see a broken connection.
     pub(super) fn break_calls(&mut self, machine: usize) {
         self.break_watches(machine);
         self.procedures.abort(machine);
@@ -269,7 +272,7 @@ impl World<'_> {
                 Caller::Client(client) => self.send_answer(client, ticket, Told::Unknown),
                 Caller::Members => self.operator.answered(ticket),
                 Caller::Job => self.answer_job(ticket, Told::Unknown),
-                // Nobody is there to be told: what the node asked for itself stays unknown.
+                // There is no caller to notify, so the outcome stays unknown.
                 Caller::Operator | Caller::LockService(..) | Caller::Procedure | Caller::Refresh => {}
                 Caller::Hub => drop(self.hub_asks.remove(&ticket)),
             }

@@ -1,8 +1,8 @@
-//! What a node's hub has to ask about partitions, as in the server: up to which revision nothing is still to come, and
-//! from which one a new watch begins.
+//! The read barriers of a node's watch hub in a partitioned cluster. As in the server, they determine the revision up
+//! to which partitions are complete, and the revision at which a new watch starts.
 //!
-//! Invariant: the answer to a question reaches the hub behind every step that was published before it. The requests of
-//! a stream are served in their order.
+//! Invariant: the hub receives a barrier's result after every step that was published before it. The requests of a
+//! stream are served in order.
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Span, State, View};
@@ -17,7 +17,7 @@ use crate::watches::Ask;
 /// What the hub waits for.
 pub(crate) enum HubAsk {
     Question(Question),
-    /// The present revision, for a watch that begins now.
+    /// The current revision, for a watch without a start revision.
     Present(StreamId, Create),
 }
 
@@ -26,7 +26,7 @@ impl World<'_> {
         self.routes.partitions().collect()
     }
 
-    /// Where the keys of a watch lie.
+    /// The partitions that hold the keys of a watch.
     fn source_of(&self, create: &Create) -> Source {
         let key = if create.key.is_empty() { vec![0].into() } else { create.key.clone() };
         match self.routes.groups_in(&Span::new(&key, &create.range_end))[..] {
@@ -45,7 +45,7 @@ impl World<'_> {
         mvcc::joined::newest(&self.stores_of(machine, source))
     }
 
-    /// Takes a request of a stream, unless it has to wait for the one before it, or for an answer.
+    /// Serves a request of a stream, or queues it behind one that waits for a read barrier.
     pub(super) fn watch_request(&mut self, machine: usize, client: usize, stream: StreamId, ask: Ask) {
         let Some(process) = &mut self.machines[machine].process else { return };
         if ask != Ask::Close
@@ -65,7 +65,7 @@ impl World<'_> {
         }
     }
 
-    /// Begins a watch. One from now on gets what follows `present`.
+    /// Creates a watch. One without a start revision receives the events after `present`.
     pub(super) fn create_watch(
         &mut self,
         machine: usize,
@@ -102,7 +102,7 @@ impl World<'_> {
         self.tell(machine, Event::Request(Ticket(ticket), Request::ReadPartitions { groups }));
     }
 
-    /// The cluster's word, or that nobody could tell.
+    /// Handles the result of a hub's read barrier, which may have failed.
     pub(super) fn hub_told(&mut self, machine: usize, ticket: Ticket, response: &Response) {
         self.clients.calls.remove(&ticket.0);
         let Some((ask, groups)) = self.hub_asks.remove(&ticket.0) else { return };
@@ -128,7 +128,7 @@ impl World<'_> {
         }
     }
 
-    /// The requests that waited behind one of the stream.
+    /// Serves the requests that were queued behind a completed one.
     fn go_on(&mut self, machine: usize, stream: StreamId) {
         let on = |world: &mut Self| -> Option<(usize, Ask)> {
             let streams = &mut world.machines[machine].process.as_mut()?.watches.streams;

@@ -1,4 +1,4 @@
-//! The events of watches: between the state machine, a node's hub, and the clients' streams.
+//! Runs watches: moves events from the state machine through a node's hub to the clients' streams.
 //!
 //! Invariant: as in the server, a hub receives changes after the engine has applied them, pages of history are read
 //! concurrently, and a stream's responses arrive in order or not at all.
@@ -17,9 +17,9 @@ use crate::watches::{Act, Ask, ClientStream, LocalHub};
 /// A page of history, or the floor below which it is gone.
 type Page = Result<EventPage, Revision>;
 
-/// Something about watches that happens. What happens at a node is meant for one life of its machine.
+/// An event of the watch subsystem. An event at a node is valid for one life of its machine.
 pub(crate) enum WatchStep {
-    /// A client looks what to do.
+    /// A client takes its next action.
     Act { client: usize },
     /// A client opens a stream.
     Dial { client: usize },
@@ -33,7 +33,7 @@ pub(crate) enum WatchStep {
     StepsArrive { machine: usize, life: u64 },
     /// The hub's next deadline may have passed.
     Tick { machine: usize, life: u64, at: u64 },
-    /// The client has room for a response.
+    /// The client can accept a response.
     Pump { machine: usize, life: u64, stream: StreamId },
     /// A page of history is read.
     Read { machine: usize, life: u64, stream: StreamId, read: Box<PageRead> },
@@ -101,7 +101,7 @@ impl World<'_> {
         let (now, end) = (self.now(), self.end_of_load());
         let is_astray = self.is_astray(&self.machines[self.place(self.watches.node(client))]);
         let act = match self.last_revision() {
-            // Nothing will ever be heard there: clients leave a node that has no leader.
+            // That node will never deliver anything, and clients leave a node without a leader.
             Some(_) if self.healed && is_astray && self.watches.stream(client).is_some() => Act::Move,
             Some(last) if self.healed && now >= end => self.watches.finish(client, last),
             _ => self.watches.act(client, now),
@@ -140,7 +140,7 @@ impl World<'_> {
         let machine = self.place(self.watches.node(client));
         let life = self.machines[machine].life;
         let at = self.watches.arrival(client, now);
-        self.trace.note(now, 50, || format!("watching client {client} asks n{}: {ask:?}", machine + 1));
+        self.trace.note(now, 50, || format!("watch client {client} sends to n{}: {ask:?}", machine + 1));
         self.schedule.at(at, Happening::Watch(WatchStep::Request { machine, life, client, stream, ask }));
     }
 
@@ -163,14 +163,14 @@ impl World<'_> {
             return;
         }
         let now = self.now();
-        self.trace.note(now, 51, || format!("watching client {client} has lost its stream"));
+        self.trace.note(now, 51, || format!("watch client {client} has lost its stream"));
         self.watches.cut(client, now);
         self.counters.count(Counter::WatchStreamsLost);
         let pause = self.watches.between(client, 1_000, 400_000);
         self.after(pause, WatchStep::Dial { client });
     }
 
-    /// The node died: who watched there learns that the connection broke.
+    /// Breaks the watch streams of a crashed node.
     pub(super) fn break_watches(&mut self, machine: usize) {
         for client in 0..self.watches.count() {
             let Some(stream) = self.watches.stream(client) else { continue };
@@ -186,7 +186,7 @@ impl World<'_> {
             return;
         }
         let now = self.now();
-        self.trace.note(now, 52, || format!("watching client {client} is told {response:?}"));
+        self.trace.note(now, 52, || format!("watch client {client} receives {response:?}"));
         self.trace.mix(response.revision.0 as u64);
         match &response.kind {
             ResponseKind::Events { events, .. } => self.counters.add(Counter::WatchEvents, events.len() as u64),
@@ -213,7 +213,7 @@ impl World<'_> {
                 local.hub.close(stream);
                 local.streams.remove(&stream);
             }
-            Ask::Create(_) => unreachable!("it begins by itself"),
+            Ask::Create(_) => unreachable!("`watch_request` handles create requests"),
             Ask::Cancel(id) => local.hub.cancel(stream, id, state.revision),
             Ask::Progress => local.hub.progress(stream, state.revision),
         });
@@ -232,7 +232,7 @@ impl World<'_> {
         let life = self.machines[machine].life;
         let Some(process) = &mut self.machines[machine].process else { return };
         if process.watches.publish(group, before, after, changes) {
-            // Most of the time at once; sometimes the thread has other things to do.
+            // Usually immediate, but sometimes the thread is busy.
             let late = percent(&mut self.chance.host, 10);
             let delay = between(&mut self.chance.host, 2, if late { 60_000 } else { 300 });
             self.after(delay, WatchStep::StepsArrive { machine, life });
@@ -258,7 +258,7 @@ impl World<'_> {
         }
     }
 
-    /// Changes the hub, then wakes whom that concerns.
+    /// Changes the hub, and then wakes the affected streams.
     pub(super) fn change_hub(&mut self, machine: usize, change: impl FnOnce(&mut LocalHub)) {
         let now = self.now();
         let state = &mut self.machines[machine];
@@ -282,7 +282,7 @@ impl World<'_> {
         }
     }
 
-    /// Asks for the stream's next response as soon as its client has room.
+    /// Schedules the stream's next response after `pause`.
     pub(super) fn pump_soon(&mut self, machine: usize, stream: StreamId, pause: u64) {
         let life = self.machines[machine].life;
         let Some(process) = &mut self.machines[machine].process else { return };
@@ -320,7 +320,7 @@ impl World<'_> {
             Next::Yield => self.pump_soon(machine, stream, 100),
             Next::Wait => {}
         }
-        // What was taken may have changed who waits.
+        // Taking a response may have changed which streams wait.
         self.change_hub(machine, |_| {});
     }
 

@@ -1,8 +1,7 @@
-//! Workers of a job beside the other clients: the crews and keepers of the crate `jobs`, on real replicas.
+//! Runs a job alongside the other clients: the worker pools and reapers of the crate `jobs`, on real replicas.
 //!
-//! Invariant: the job knows nothing of the simulator, which only carries out what it wants. Requests go to any node,
-//! and answers get lost like those of all clients. In the end each task must have counted once, read from the nodes'
-//! own state.
+//! Invariant: the job code is unaware of the simulator, which only executes its effects. Requests go to any node, and
+//! responses are lost as for other clients. At the end, the nodes' state must show that each task took effect once.
 
 use std::collections::BTreeMap;
 
@@ -27,16 +26,16 @@ const WORKERS: usize = 4;
 const LANES: usize = 2;
 /// Tasks that a submitter writes in one step.
 const LOADED_MAX: u32 = 20;
-/// How long a process waits for an answer.
+/// How long a process waits for a reply.
 const PATIENCE_US: u64 = 2_000_000;
 const SESSION_TTL_S: i64 = 4;
 const KEEP_US: u64 = 500_000;
-/// In the history, these are clients from here on.
+/// The first client ID under which workers appear in the history.
 const CLIENTS: u64 = 300;
 
-/// What happens to the workers.
+/// An event of the job's workers.
 pub(crate) enum JobStep {
-    /// Somebody looks for the job, which one of them makes.
+    /// A process starts, and submits the job unless it exists.
     Begin {
         process: usize,
         life: u64,
@@ -67,7 +66,7 @@ pub(crate) enum JobStep {
         lease: LeaseId,
         renewed_at: u64,
     },
-    /// A process dies, or stands still.
+    /// A process is killed or paused.
     Hurt,
     Keep,
 }
@@ -84,10 +83,10 @@ enum Errand {
     Grant(usize, LeaseId),
     Open(usize, LeaseId),
     Renew(usize, LeaseId, u64),
-    /// A keeper reads the job, then what it needs for its steps.
+    /// A reaper reads the job, and then the data for its steps.
     KeepFind,
     KeepLook(Box<Known>),
-    /// Nobody waits for the answer.
+    /// The reply is ignored.
     Forget,
 }
 
@@ -142,7 +141,7 @@ fn submission(tasks: u32) -> Txn {
 /// Its next step, from wherever any submitter has stopped.
 fn next_submission(known: &Known, loaded: &TxnResult, now_ms: u64) -> Txn {
     for ((place, range), response) in known.lanes().into_iter().zip(&loaded.responses) {
-        let OpResult::Range(found) = &response.result else { unreachable!("only reads were asked for") };
+        let OpResult::Range(found) = &response.result else { unreachable!("the transaction has only reads") };
         let loaded = job::Loaded::read(found.kvs.first(), range.start).expect("written by a submitter");
         let tasks: Vec<_> = (loaded.next..range.end.min(loaded.next + LOADED_MAX)).map(task).collect();
         if !tasks.is_empty() {
@@ -166,7 +165,7 @@ impl World<'_> {
             self.schedule.after(300_000, Happening::Job(JobStep::Begin { process, life: 0 }));
         }
         self.schedule.after(1_000_000, Happening::Job(JobStep::Hurt));
-        // Two that know nothing of each other.
+        // Two independent reapers.
         self.schedule.after(KEEP_US, Happening::Job(JobStep::Keep));
         self.schedule.after(KEEP_US + 1, Happening::Job(JobStep::Keep));
     }
@@ -227,7 +226,7 @@ impl World<'_> {
             self.clients.history.push(Operation {
                 client: CLIENTS + process as u64,
                 node,
-                // Each request promises for itself.
+                // Each request counts as a separate connection.
                 connection: ticket,
                 called_at: now,
                 returned_at: None,
@@ -253,7 +252,7 @@ impl World<'_> {
         self.submit(machine, ticket, call, asked);
     }
 
-    /// An answer leaves a node.
+    /// Sends a reply from a node to a worker.
     pub(super) fn answer_job(&mut self, ticket: u64, told: Told) {
         let Some(work) = &mut self.jobs else { return };
         if work.prng.below(1000) < self.plan.shape.answers_lost && !self.healed {
@@ -456,7 +455,7 @@ impl World<'_> {
         self.schedule.after(delay, Happening::Job(JobStep::Hurt));
     }
 
-    /// Another process takes its place. Its requests arrive all the same.
+    /// Replaces a process with a new one. Its requests in transit still arrive.
     fn kill_worker(&mut self, process: usize) {
         let Some(work) = &mut self.jobs else { return };
         let life = work.processes[process].life + 1;
@@ -464,7 +463,7 @@ impl World<'_> {
         self.schedule.after(50_000, Happening::Job(JobStep::Begin { process, life }));
     }
 
-    /// Reads each partition at the node that has most of it.
+    /// Reads each partition on the node with the highest applied index.
     fn read_for_job(&self, request: &RangeRequest) -> Vec<mvcc::KeyValue> {
         let request = RangeRequest { limit: 0, ..request.clone() };
         let read = |group| {
@@ -479,7 +478,7 @@ impl World<'_> {
         self.jobs.as_ref().is_some_and(|work| !work.processes.iter().all(|process| process.is_over))
     }
 
-    /// Each task must have counted once, in the state of a node.
+    /// Checks in the nodes' state that each task took effect once.
     pub(super) fn judge_job(&mut self) {
         let Some(work) = &self.jobs else { return };
         let tasks = work.plan.tasks;
@@ -502,14 +501,14 @@ impl World<'_> {
                 }
             }
             Some(Err(damaged)) => Err(damaged.to_string()),
-            None => Err("the job is gone".to_owned()),
+            None => Err("the job does not exist".to_owned()),
         };
         let lost = self.judge(FailureKind::Jobs, judged).unwrap_or(0);
         self.counters.add(Counter::TasksLost, lost);
     }
 }
 
-/// The planted defect: results are written whoever holds the task.
+/// The planted defect: results are written regardless of which worker holds the task.
 fn forget_tokens(txn: &mut Txn) {
     let is_result = |op: &Op| matches!(op, Op::Put(put) if put.key.starts_with(b"job-effects/"));
     if txn.success.iter().any(is_result) {
@@ -522,7 +521,7 @@ fn forget_tokens(txn: &mut Txn) {
     }
 }
 
-/// What the store did.
+/// The revision and result of a request that was applied.
 fn done(told: &Told) -> Option<(Revision, TxnResult)> {
     match told {
         Told::Outcome(outcome) => match &outcome.result {

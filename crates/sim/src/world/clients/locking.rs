@@ -12,7 +12,7 @@ use super::{Clients, Then, put, read};
 use crate::history::{Asked, Told};
 use crate::workload::{fence_bytes, lock_name};
 
-/// A lock that a client was told it holds.
+/// A lock that was granted to a client.
 #[derive(Clone)]
 pub(super) struct Holding {
     lock: u64,
@@ -53,7 +53,7 @@ impl Clients {
         Some(Asked::Unlock { key })
     }
 
-    /// What an answer says about the lock that the client wants or holds.
+    /// Updates the client's lock state from a reply.
     pub(super) fn learn_of_lock(&mut self, client: u64, operation: usize, told: &Told) {
         let is_refused = self.guarded(client, told) == Some(false);
         let state = &mut self.clients[client as usize];
@@ -68,7 +68,7 @@ impl Clients {
         }
     }
 
-    /// Whether a guarded write was done, if that is what the client is told about.
+    /// Whether a guarded write succeeded. `None` if this is not the reply to one.
     pub(crate) fn guarded(&self, client: u64, told: &Told) -> Option<bool> {
         let state = &self.clients[client as usize];
         match told {
@@ -80,7 +80,7 @@ impl Clients {
     }
 }
 
-/// What the holders of a lock wrote.
+/// Reads the key that the holders of a lock write.
 pub(super) fn look_at_fence(lock: u64) -> Asked {
     Asked::Read(read(fence_bytes(lock), None, false))
 }
