@@ -15,6 +15,7 @@
 //!
 //! Invariant: a run is a function of its configuration, byte for byte. The crate prints nothing.
 
+mod agreement;
 mod availability;
 mod backup;
 mod clock;
@@ -26,6 +27,7 @@ mod counters;
 mod fault;
 mod groups;
 mod history;
+mod history_check;
 mod html;
 mod leases;
 mod ledger;
@@ -33,11 +35,9 @@ mod locks;
 mod machine;
 mod members;
 mod network;
-mod oracle;
 mod plan;
 mod planted;
 mod random;
-mod recorded;
 mod report;
 mod revisions;
 mod routes;

@@ -11,8 +11,8 @@ use mvcc::Event;
 use watch_hub::{Create, Response, ResponseKind, StreamId};
 
 use crate::config::Config;
+use crate::history_check::event;
 use crate::random::{between, percent, pick, spread, stream};
-use crate::recorded::event;
 use crate::workload::{BANK, KEYS_MAX, key_bytes, prefix_end};
 
 /// Watches of one client at a time.

@@ -18,8 +18,8 @@ mod operator;
 mod partitions;
 mod procedure_host;
 mod procedures;
+mod requests;
 mod rules;
-mod traffic;
 mod watch_partitions;
 pub(crate) mod watches;
 mod workers;
@@ -29,6 +29,7 @@ use std::collections::BTreeMap;
 use base::{Fault, GroupId, Index, NodeId, Prng};
 use bytes::Bytes;
 
+use crate::agreement::Oracle;
 use crate::clock::Clock;
 use crate::config::{Config, Profile};
 use crate::counters::{Counter, Counters};
@@ -38,7 +39,6 @@ use crate::history::{Asked, Told};
 use crate::leases::Leases;
 use crate::machine::{Machine, Standing};
 use crate::network::Network;
-use crate::oracle::Oracle;
 use crate::plan::Plan;
 use crate::random::{between, stream};
 use crate::report::{Failure, FailureKind, Report, Verdict};
@@ -382,7 +382,7 @@ impl<'a> World<'a> {
         let with_leases = self.leases.deletions().iter().map(|(_, deletion)| deletion.keys.len() as u64).sum();
         self.counters.add(Counter::KeysEnded, with_leases);
         self.counters.add(Counter::Decided, self.oracles.iter().map(|(_, oracle)| oracle.decided().0).sum());
-        let (recorded, judged) = crate::recorded::judge(
+        let (recorded, judged) = crate::history_check::judge(
             self.config,
             &self.clients.history,
             &self.watches.records,

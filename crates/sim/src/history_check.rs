@@ -368,5 +368,5 @@ fn txn_response(txn: &TxnResult) -> Response {
 }
 
 #[cfg(test)]
-#[path = "recorded_tests.rs"]
+#[path = "history_check_tests.rs"]
 mod tests;
