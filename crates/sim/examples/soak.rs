@@ -30,7 +30,7 @@ const COVERING_RUNS: u64 = 400;
 const LINES_MAX: usize = 120;
 
 /// The command-line options.
-struct Wanted {
+struct Options {
     first: u64,
     seeds: Option<u64>,
     minutes: Option<u64>,
@@ -46,33 +46,33 @@ struct Wanted {
 }
 
 fn main() -> ExitCode {
-    let wanted = match Wanted::read(&std::env::args().skip(1).collect::<Vec<_>>()) {
-        Ok(wanted) => wanted,
-        Err(words) => {
-            eprintln!("{words}");
+    let options = match Options::read(&std::env::args().skip(1).collect::<Vec<_>>()) {
+        Ok(options) => options,
+        Err(message) => {
+            eprintln!("{message}");
             return ExitCode::FAILURE;
         }
     };
     // Assertions of broken code are expected here, and reported like any other failure.
     std::panic::set_hook(Box::new(|_| {}));
-    let sound = wanted.seeds == Some(0) || sound_seeds(&wanted);
-    let unseen = planted(&wanted);
-    if sound && unseen == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let sound = options.seeds == Some(0) || run_seeds(&options);
+    let missed = planted(&options);
+    if sound && missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-impl Wanted {
-    fn read(words: &[String]) -> Result<Self, String> {
-        let value = |name: &str| words.iter().position(|word| word == name).and_then(|at| words.get(at + 1));
+impl Options {
+    fn read(args: &[String]) -> Result<Self, String> {
+        let value = |name: &str| args.iter().position(|arg| arg == name).and_then(|at| args.get(at + 1));
         let number = |name: &str| match value(name) {
             None => Ok(None),
-            Some(word) => word.parse::<u64>().map(Some).map_err(|cause| format!("{name} {word}: {cause}")),
+            Some(arg) => arg.parse::<u64>().map(Some).map_err(|cause| format!("{name} {arg}: {cause}")),
         };
         let protocol = value("--protocol").map(|name| name.parse().map_err(|cause| format!("{cause}"))).transpose()?;
         let profile = value("--profile").map(|name| Profile::from_name(name).ok_or(format!("unknown profile {name}")));
         let partitions = value("--partitions").map(|count| count.parse().map_err(|cause| format!("{cause}")));
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let (seeds, minutes) = (number("--seeds")?, number("--minutes")?);
-        let one = value("--planted").and_then(|word| Defect::from_id(word));
+        let one = value("--planted").and_then(|arg| Defect::from_id(arg));
         let one = |hunt: &&Hunt| Some(hunt.defect) == one;
         Ok(Self {
             first: number("--first")?.unwrap_or(0),
@@ -87,10 +87,10 @@ impl Wanted {
                 None => Vec::new(),
                 Some("all") => sim::HUNTS.to_vec(),
                 Some(_) if sim::HUNTS.iter().any(|hunt| one(&hunt)) => sim::HUNTS.iter().filter(one).copied().collect(),
-                Some(word) => rotation(word),
+                Some(arg) => rotation(arg),
             },
-            once: value("--planted").is_some_and(|word| word != "all" && Defect::from_id(word).is_none()),
-            trace: words.iter().any(|word| word == "--trace"),
+            once: value("--planted").is_some_and(|arg| arg != "all" && Defect::from_id(arg).is_none()),
+            trace: args.iter().any(|arg| arg == "--trace"),
         })
     }
 
@@ -109,37 +109,37 @@ impl Wanted {
     }
 }
 
-/// Ten consecutive hunts. The hash of `word`, such as a commit ID, selects the first.
-fn rotation(word: &str) -> Vec<Hunt> {
-    let start = word.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
+/// Ten consecutive hunts. The hash of `arg`, such as a commit ID, selects the first.
+fn rotation(arg: &str) -> Vec<Hunt> {
+    let start = arg.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
     let hunts: Vec<Hunt> = (0..10).map(|step| sim::HUNTS[start.wrapping_add(step) % sim::HUNTS.len()]).collect();
     let names: Vec<&str> = hunts.iter().map(|hunt| hunt.defect.id()).collect();
-    println!("planted defects selected by {word:?}: {}", names.join(" "));
+    println!("planted defects selected by {arg:?}: {}", names.join(" "));
     hunts
 }
 
 /// A progress line: overwritten on a terminal, otherwise printed periodically.
 struct Progress {
     started: Instant,
-    told: Instant,
+    printed_at: Instant,
 }
 
 impl Progress {
     fn new() -> Self {
-        Self { started: Instant::now(), told: Instant::now() }
+        Self { started: Instant::now(), printed_at: Instant::now() }
     }
 
-    fn tell(&mut self, words: impl FnOnce(f64) -> String) {
+    fn print(&mut self, line: impl FnOnce(f64) -> String) {
         let pause = if std::io::stderr().is_terminal() { 1 } else { 15 };
-        if self.told.elapsed() < Duration::from_secs(pause) {
+        if self.printed_at.elapsed() < Duration::from_secs(pause) {
             return;
         }
-        self.told = Instant::now();
-        let words = words(self.started.elapsed().as_secs_f64());
+        self.printed_at = Instant::now();
+        let line = line(self.started.elapsed().as_secs_f64());
         if std::io::stderr().is_terminal() {
-            eprint!("\r{words}   ")
+            eprint!("\r{line}   ")
         } else {
-            eprintln!("{words}")
+            eprintln!("{line}")
         }
         // A progress line that cannot be shown is no reason to stop.
         let _ = std::io::stderr().flush();
@@ -147,45 +147,45 @@ impl Progress {
 }
 
 /// Runs the seeds without a defect. Returns whether all checks passed.
-fn sound_seeds(wanted: &Wanted) -> bool {
+fn run_seeds(options: &Options) -> bool {
     let mut progress = Progress::new();
-    let until = wanted.minutes.map(|minutes| progress.started + Duration::from_secs(minutes * 60));
-    let seeds = wanted.first..wanted.seeds.map_or(u64::MAX, |seeds| wanted.first + seeds);
+    let until = options.minutes.map(|minutes| progress.started + Duration::from_secs(minutes * 60));
+    let seeds = options.first..options.seeds.map_or(u64::MAX, |seeds| options.first + seeds);
     let configs =
-        seeds.map(|seed| wanted.config(seed)).take_while(|_| until.is_none_or(|until| Instant::now() < until));
-    let tally = sim::soak(configs, wanted.workers, |tally| {
-        progress.tell(|seconds| {
+        seeds.map(|seed| options.config(seed)).take_while(|_| until.is_none_or(|until| Instant::now() < until));
+    let tally = sim::soak(configs, options.workers, |tally| {
+        progress.print(|seconds| {
             let simulated = tally.simulated_us as f64 / 1e6;
             let (runs, failed) = (tally.runs, tally.failed.len());
             format!("{seconds:.0} s: {runs} seeds, {failed} failed, {:.0}x real time", simulated / seconds)
         });
         true
     });
-    summary(&tally, &progress, wanted);
+    summary(&tally, &progress, options);
     for (config, failure) in &tally.failed {
         println!("FAILED seed {} of {}, {}: {failure}", config.seed, config.profile, config.protocol);
     }
-    if wanted.trace {
-        trace(&wanted.config(wanted.first), usize::MAX);
+    if options.trace {
+        trace(&options.config(options.first), usize::MAX);
     } else if let Some((config, _)) = tally.failed.first() {
         show(config);
     }
-    tally.failed.is_empty() && reaches_thresholds(&tally, wanted)
+    tally.failed.is_empty() && reaches_thresholds(&tally, options)
 }
 
 /// Whether both sides of each threshold were reached, if the runs were many and varied enough to expect that.
-fn reaches_thresholds(tally: &Tally, wanted: &Wanted) -> bool {
+fn reaches_thresholds(tally: &Tally, options: &Options) -> bool {
     let mut missed = tally.coverage.missed();
     // Simulated clients stay within the limits that refuse a request.
     missed.retain(|threshold| ![Threshold::PastPairs, Threshold::FoundBytes].contains(threshold));
     println!("thresholds with a side that no run reached: {missed:?}");
-    let is_varied = wanted.profile.is_none() && wanted.partitions.is_none() && wanted.duration.as_secs() >= 60;
+    let is_varied = options.profile.is_none() && options.partitions.is_none() && options.duration.as_secs() >= 60;
     missed.is_empty() || !is_varied || tally.runs < COVERING_RUNS
 }
 
-fn summary(tally: &Tally, progress: &Progress, wanted: &Wanted) {
+fn summary(tally: &Tally, progress: &Progress, options: &Options) {
     for counter in Counter::ALL {
-        println!("{:>12} {}", tally.counters.get(*counter), counter.words());
+        println!("{:>12} {}", tally.counters.get(*counter), counter.name());
     }
     for (kind, (planned, had)) in &tally.effects {
         println!("{planned:>12} {}, {had} effects", kind.name());
@@ -195,7 +195,7 @@ fn summary(tally: &Tally, progress: &Progress, wanted: &Wanted) {
         "{} seeds, {} failed, {simulated:.0} s simulated in {wall:.1} s on {} cores: {:.0}x real time",
         tally.runs,
         tally.failed.len(),
-        wanted.workers,
+        options.workers,
         simulated / wall
     );
 }
@@ -216,18 +216,18 @@ fn trace(config: &Config, lines_max: usize) {
 }
 
 /// Plants the defects. Returns the number of hunts that failed.
-fn planted(wanted: &Wanted) -> usize {
-    if wanted.planted.is_empty() {
+fn planted(options: &Options) -> usize {
+    if options.planted.is_empty() {
         return 0;
     }
     let mut progress = Progress::new();
-    let mut unseen = 0;
+    let mut missed = 0;
     println!("| defect | protocol | aim | found | by |\n|---|---|---|---|---|");
-    for hunt in &wanted.planted {
-        let configs = (wanted.first..wanted.first + hunt.seeds).map(|seed| hunt.config(seed));
-        let tally = sim::soak(configs, wanted.workers, |tally| {
-            progress.tell(|seconds| format!("{seconds:.0} s: {:?}, {} seeds", hunt.defect, tally.runs));
-            !wanted.once || tally.failed.is_empty()
+    for hunt in &options.planted {
+        let configs = (options.first..options.first + hunt.seeds).map(|seed| hunt.config(seed));
+        let tally = sim::soak(configs, options.workers, |tally| {
+            progress.print(|seconds| format!("{seconds:.0} s: {:?}, {} seeds", hunt.defect, tally.runs));
+            !options.once || tally.failed.is_empty()
         });
         let mut by: BTreeMap<FailureKind, u64> = BTreeMap::new();
         for (_, failure) in &tally.failed {
@@ -240,16 +240,16 @@ fn planted(wanted: &Wanted) -> usize {
         println!("| {} {defect:?} | {protocol} | {aim} | {found} of {runs} | {} |", defect.id(), by.join(", "));
         if found == 0 {
             println!("NOT FOUND: {}", defect.id());
-            unseen += 1;
+            missed += 1;
         }
-        if wanted.trace {
-            trace(&hunt.config(wanted.first), usize::MAX);
+        if options.trace {
+            trace(&hunt.config(options.first), usize::MAX);
         }
-        let sound = Config { defect: None, ..hunt.config(wanted.first) };
+        let sound = Config { defect: None, ..hunt.config(options.first) };
         if let Verdict::Failed(failure) = sim::run(&sound).verdict {
             println!("NOT SOUND without {}: {failure}", defect.id());
-            unseen += 1;
+            missed += 1;
         }
     }
-    unseen
+    missed
 }

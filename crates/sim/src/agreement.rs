@@ -18,7 +18,7 @@ use crate::members::Memberships;
 
 /// The global state of one group.
 #[derive(Default)]
-pub(crate) struct Oracle {
+pub(crate) struct AgreementChecker {
     /// Decided entries from index 1 on, each with the ballot in which it was first known to be decided.
     decided: Vec<(EntryKey, Ballot)>,
     leaders: BTreeMap<Ballot, NodeId>,
@@ -28,7 +28,7 @@ pub(crate) struct Oracle {
     last_leader: Option<NodeId>,
 }
 
-impl Oracle {
+impl AgreementChecker {
     /// The highest index that any node knows to be committed.
     pub(crate) fn decided(&self) -> Index {
         Index(self.decided.len() as u64)
@@ -128,50 +128,50 @@ mod tests {
         EntryKey::of(&Entry { index: Index(1), stamp: ballot, origin: ballot, kind: EntryKind::Command, payload })
     }
 
-    fn of_three() -> Oracle {
-        let mut oracle = Oracle::default();
-        oracle.memberships.meet(&crate::machine::membership(3));
-        oracle
+    fn of_three() -> AgreementChecker {
+        let mut checker = AgreementChecker::default();
+        checker.memberships.meet(&crate::machine::membership(3));
+        checker
     }
 
     #[test]
     fn a_changed_slot_a_hole_and_a_missing_quorum_are_found() {
-        let mut oracle = of_three();
+        let mut checker = of_three();
         let one = (NodeId(1), Ballot::new(1, NodeId(1)));
         let two = (NodeId(2), one.1);
         let first = |number: u64| move |replica: ReplicaId| replica.0 <= number;
-        assert!(oracle.decide(one, Index(1), &key("a"), first(1)).is_err(), "one disk is not a quorum");
-        assert_eq!(oracle.decide(one, Index(1), &key("a"), first(2)), Ok(true));
-        assert_eq!(oracle.decide(two, Index(1), &key("a"), first(0)), Ok(false));
-        assert!(oracle.decide(two, Index(1), &key("b"), first(3)).is_err());
-        assert!(oracle.decide(one, Index(3), &key("c"), first(3)).is_err());
+        assert!(checker.decide(one, Index(1), &key("a"), first(1)).is_err(), "one disk is not a quorum");
+        assert_eq!(checker.decide(one, Index(1), &key("a"), first(2)), Ok(true));
+        assert_eq!(checker.decide(two, Index(1), &key("a"), first(0)), Ok(false));
+        assert!(checker.decide(two, Index(1), &key("b"), first(3)).is_err());
+        assert!(checker.decide(one, Index(3), &key("c"), first(3)).is_err());
     }
 
     #[test]
     fn two_leaders_and_a_leader_without_a_decided_slot_are_found() {
-        let mut oracle = of_three();
+        let mut checker = of_three();
         let ballot = Ballot::new(5, NodeId(1));
         let empty = ShadowLog::default();
-        assert_eq!(oracle.leads(NodeId(1), ballot, &empty), Ok(true));
-        assert!(oracle.leads(NodeId(2), ballot, &empty).is_err());
-        assert_eq!(oracle.decide((NodeId(1), ballot), Index(1), &key("a"), |_| true), Ok(true));
-        assert!(oracle.leads(NodeId(1), Ballot::new(6, NodeId(1)), &empty).is_err());
+        assert_eq!(checker.leads(NodeId(1), ballot, &empty), Ok(true));
+        assert!(checker.leads(NodeId(2), ballot, &empty).is_err());
+        assert_eq!(checker.decide((NodeId(1), ballot), Index(1), &key("a"), |_| true), Ok(true));
+        assert!(checker.leads(NodeId(1), Ballot::new(6, NodeId(1)), &empty).is_err());
         // The entry's stamp is of ballot 1, and it was decided in ballot 5.
         let late = Ballot::new(4, NodeId(3));
-        assert!(oracle.leads(NodeId(3), late, &empty).is_ok(), "elected in an old ballot, which decides nothing");
+        assert!(checker.leads(NodeId(3), late, &empty).is_ok(), "elected in an old ballot, which decides nothing");
     }
 
     #[test]
     fn different_states_at_one_index_are_found() {
-        let mut oracle = Oracle::default();
+        let mut checker = AgreementChecker::default();
         let state = |hash| StateHash {
             hash,
             revision: base::Revision(5),
             current: base::Revision(5),
             compacted: base::Revision(-1),
         };
-        assert_eq!(oracle.applied(NodeId(1), Index(9), state(1)), Ok(false));
-        assert_eq!(oracle.applied(NodeId(2), Index(9), state(1)), Ok(true));
-        assert!(oracle.applied(NodeId(3), Index(9), state(2)).is_err());
+        assert_eq!(checker.applied(NodeId(1), Index(9), state(1)), Ok(false));
+        assert_eq!(checker.applied(NodeId(2), Index(9), state(1)), Ok(true));
+        assert!(checker.applied(NodeId(3), Index(9), state(2)).is_err());
     }
 }

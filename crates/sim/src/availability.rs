@@ -116,7 +116,7 @@ impl Scenario {
     /// The run without a fault fails, or has no leader.
     pub fn new(config: Config) -> Result<Self, Failure> {
         let duration = Duration::from_micros(END_US);
-        let config = Config { duration, follows: true, spread: true, ..config.with_profile(Profile::Calm) };
+        let config = Config { duration, follows: true, distributes_keys: true, ..config.with_profile(Profile::Calm) };
         let shape = Shape {
             heartbeat: Self::ELECTION_TIMEOUT / 10,
             election_timeout: Self::ELECTION_TIMEOUT,
@@ -124,7 +124,7 @@ impl Scenario {
             sync_us: (500, 2_000),
             apply_us: (20, 200),
             apply_backlog_max: 20_000,
-            answers_lost: 0,
+            replies_lost: 0,
             ..plan(&config).shape
         };
         let plan = Plan { shape, faults: Vec::new(), operations: operations(config.nodes) };
@@ -156,7 +156,7 @@ impl Scenario {
     pub fn failover(&self, outage: Outage) -> Result<Duration, Failure> {
         let mut scenario = self.clone();
         // A request that was forwarded to the old leader gets no response; its client must not wait for the timeout.
-        scenario.plan.operations.iter_mut().for_each(|operation| operation.patience_us = INTERVAL_US);
+        scenario.plan.operations.iter_mut().for_each(|operation| operation.timeout_us = INTERVAL_US);
         // Transactions hold locks when the fault begins. Later ones would pile up, and then queue for the few keys.
         let is_transaction = |operation: &PlannedOperation| matches!(operation.intent, Intent::PutBoth { .. });
         scenario.plan.operations.retain(|operation| operation.at < FAULT_US || !is_transaction(operation));
@@ -208,7 +208,7 @@ fn operations(nodes: u64) -> Vec<PlannedOperation> {
                 1 => Intent::Range { from: 0, until: KEYS, serializable: false },
                 _ => Intent::PutBoth { first: key, second: (key + 1) % KEYS },
             };
-            PlannedOperation { at, client, node: home(client), patience_us: LASTS_US, intent }
+            PlannedOperation { at, client, node: home(client), timeout_us: LASTS_US, intent }
         })
     });
     requests.collect()

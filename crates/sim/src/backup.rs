@@ -51,7 +51,7 @@ pub(crate) fn check(backup: Backup, map: &PartitionMap, expected: &dyn View) -> 
             let counts = (keys.count, found.count);
             return Err(wrong(&format!("{count} partitions differ from {revision}: {counts:?} keys, {differs:?}")));
         }
-        restored.check_places_and_leases(&found)?;
+        restored.check_placement_and_leases(&found)?;
         let written = restored.start_and_write(start)?;
         if written <= revision.max(origin.horizon) {
             return Err(wrong(&format!("a cluster of {count} partitions reuses revision {written}")));
@@ -118,7 +118,7 @@ impl Restored {
     }
 
     /// Checks that every key is in the partition that the restored rules name, and is attached to an existing lease.
-    fn check_places_and_leases(&self, keys: &RangeResult) -> Result<(), Fault> {
+    fn check_placement_and_leases(&self, keys: &RangeResult) -> Result<(), Fault> {
         let cluster = self.view(GroupId::META);
         let routing = Routing::new(&self.layout.partitioning(Revision(1)).map, &AddedRules::load(&*cluster)?)?;
         for pair in &keys.kvs {

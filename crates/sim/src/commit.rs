@@ -11,7 +11,7 @@ use txn::CommitProtocol;
 use crate::compare::median;
 use crate::config::{Config, Profile};
 use crate::fault::Fault;
-use crate::history::{Asked, Told};
+use crate::history::{ClientReply, ClientRequest};
 use crate::plan::{PlannedFault, plan};
 use crate::report::{Report, Verdict};
 use crate::routes::Routes;
@@ -160,11 +160,11 @@ impl CommitRow {
                 failures.push((*seed, failure.to_string()));
             }
             let begin = START_US + FAULT_US;
-            for (called, returned, told) in answered(&config, &report) {
-                match (told, returned) {
-                    (Told::Outcome(_), Some(returned)) if returned < begin => answers.push(returned - called),
-                    (Told::Outcome(_), _) => done += u64::from((begin..begin + LASTS_US).contains(&called)),
-                    (Told::Unknown, _) => unknown += u64::from((begin..begin + LASTS_US).contains(&called)),
+            for (called, returned, reply) in answered(&config, &report) {
+                match (reply, returned) {
+                    (ClientReply::Outcome(_), Some(returned)) if returned < begin => answers.push(returned - called),
+                    (ClientReply::Outcome(_), _) => done += u64::from((begin..begin + LASTS_US).contains(&called)),
+                    (ClientReply::Unknown, _) => unknown += u64::from((begin..begin + LASTS_US).contains(&called)),
                     _ => {}
                 }
             }
@@ -188,19 +188,20 @@ impl CommitRow {
 
 fn config(fault: CommitFault, protocol: CommitProtocol, seed: u64) -> Config {
     let usual = Config::new(seed).with_profile(Profile::Calm).with_partitions(PARTITIONS);
-    let config = Config { nodes: 3, duration: DURATION, spread: true, commit: Some(protocol), ..usual };
+    let config = Config { nodes: 3, duration: DURATION, distributes_keys: true, commit: Some(protocol), ..usual };
     let mut plan = plan(&config);
-    plan.shape.answers_lost = 0;
+    plan.shape.replies_lost = 0;
     plan.faults.push(PlannedFault { at: FAULT_US, fault: fault.fault() });
     Config { plan: Some(plan), ..config }
 }
 
 /// The cross-partition writes, each with its invocation time, return time and reply.
-fn answered<'a>(config: &Config, report: &'a Report) -> impl Iterator<Item = (u64, Option<u64>, &'a Told)> {
+fn answered<'a>(config: &Config, report: &'a Report) -> impl Iterator<Item = (u64, Option<u64>, &'a ClientReply)> {
     let routes = Routes::new(config);
-    let is_together = move |asked: &Asked| matches!(asked, Asked::Write(_)) && routes.group_of(asked).is_none();
-    let operations = report.history.iter().filter(move |operation| is_together(&operation.asked));
-    operations.map(|operation| (operation.called_at, operation.returned_at, &operation.told))
+    let is_cross_partition =
+        move |request: &ClientRequest| matches!(request, ClientRequest::Write(_)) && routes.group_of(request).is_none();
+    let operations = report.history.iter().filter(move |operation| is_cross_partition(&operation.request));
+    operations.map(|operation| (operation.called_at, operation.returned_at, &operation.reply))
 }
 
 #[cfg(test)]
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_locks_of_a_coordinator_that_is_dead_or_stands_still_go_by_recovery() {
+    fn recovery_releases_the_locks_of_a_crashed_or_paused_coordinator() {
         for protocol in CommitProtocol::ALL {
             for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen]
             {

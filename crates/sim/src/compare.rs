@@ -10,7 +10,7 @@ use kernel::Protocol;
 
 use crate::config::{Config, Profile};
 use crate::fault::{Fault, Link, Weather};
-use crate::history::{Asked, Operation, Told};
+use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::plan::{PlannedFault, plan};
 use crate::report::{Report, Verdict};
 use crate::run::run;
@@ -35,7 +35,7 @@ const DURATION: Duration = Duration::from_secs(24);
 
 /// Defines the scripts with their names and descriptions.
 macro_rules! scripts {
-    ($($(#[$doc:meta])* $name:ident = $words:literal, $nodes:literal, $story:literal);+ $(;)?) => {
+    ($($(#[$doc:meta])* $name:ident = $text:literal, $nodes:literal, $story:literal);+ $(;)?) => {
         /// The fault scenario under which consensus protocols are compared.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Script {
@@ -50,7 +50,7 @@ macro_rules! scripts {
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
-                    $(Self::$name => $words),+
+                    $(Self::$name => $text),+
                 }
             }
 
@@ -112,7 +112,7 @@ impl Script {
     }
 
     /// The faults to inject at `at`, given the leader at that time.
-    fn strokes(self, at: u64, leader: NodeId) -> Vec<PlannedFault> {
+    fn faults_at(self, at: u64, leader: NodeId) -> Vec<PlannedFault> {
         let hub = self.hub(leader);
         let links = || self.node_ids().flat_map(|a| others(self.node_ids(), a).map(move |b| (a, b)));
         let cut = |links: Vec<Link>, for_us| vec![Fault::Cut { links, for_us }];
@@ -155,7 +155,7 @@ fn both(a: NodeId, b: NodeId) -> [Link; 2] {
 
 /// The measurements of one run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Showing {
+pub struct Measurements {
     /// The leader when the fault started.
     pub leader: NodeId,
     /// Microseconds from the fault until another node became leader. `None` if none did during the fault.
@@ -191,7 +191,7 @@ pub struct Play {
     /// The report of the run, including the verdict of its checks.
     pub report: Report,
     /// The measurements, if the run had a leader when the fault started.
-    pub showing: Option<Showing>,
+    pub measurements: Option<Measurements>,
 }
 
 /// Plays a script.
@@ -212,18 +212,18 @@ pub fn play(script: Script, protocol: Protocol, seed: u64) -> Play {
     // Each run shows which leader the next fault hits. The run with that fault is identical until then.
     for at in [BEFORE, SHORTLY, FAULT_US] {
         let Some(leader) = leader_at(&report, START_US + at) else {
-            return Play { config, report, showing: None };
+            return Play { config, report, measurements: None };
         };
-        let strokes = script.strokes(at, leader);
-        if !strokes.is_empty() {
-            planned.faults.extend(strokes);
+        let faults = script.faults_at(at, leader);
+        if !faults.is_empty() {
+            planned.faults.extend(faults);
             config.plan = Some(planned.clone());
             report = run(&config);
         }
     }
     let leader = leader_at(&report, START_US + FAULT_US);
-    let showing = leader.map(|leader| showing(&report, leader, script.preferred()));
-    Play { config, report, showing }
+    let measurements = leader.map(|leader| measurements(&report, leader, script.preferred()));
+    Play { config, report, measurements }
 }
 
 pub(crate) fn leader_at(report: &Report, at: u64) -> Option<NodeId> {
@@ -231,7 +231,7 @@ pub(crate) fn leader_at(report: &Report, at: u64) -> Option<NodeId> {
     leads.filter(|span| span.from <= at && at <= span.until).max_by_key(|span| span.from).map(|span| span.node)
 }
 
-fn showing(report: &Report, leader: NodeId, preferred: Option<NodeId>) -> Showing {
+fn measurements(report: &Report, leader: NodeId, preferred: Option<NodeId>) -> Measurements {
     let (from, until) = (START_US + FAULT_US, START_US + FAULT_US + LASTS_US);
     let during = |at: u64| from <= at && at < until;
     let mut takeovers: Vec<_> =
@@ -239,20 +239,20 @@ fn showing(report: &Report, leader: NodeId, preferred: Option<NodeId>) -> Showin
     takeovers.sort_by_key(|span| span.from);
     let first = takeovers.iter().find(|span| span.node != leader);
     let writes = || report.history.iter().filter(|operation| is_write(operation) && during(operation.called_at));
-    let count = |told: fn(&Told) -> bool| writes().filter(|operation| told(&operation.told)).count() as u64;
-    let acknowledged = writes().filter(|operation| matches!(operation.told, Told::Outcome(_)));
+    let count = |reply: fn(&ClientReply) -> bool| writes().filter(|operation| reply(&operation.reply)).count() as u64;
+    let acknowledged = writes().filter(|operation| matches!(operation.reply, ClientReply::Outcome(_)));
     let first_write = acknowledged.filter_map(|operation| operation.returned_at).filter(|at| during(*at)).min();
     let failover = report.timeline.traffic(from, first_write.unwrap_or(until));
-    Showing {
+    Measurements {
         leader,
         new_leader_us: first.map(|span| span.from - from),
         new_leader: first.map(|span| span.node),
         leader_changes: takeovers.len() as u64,
         preferred_us: preferred.and_then(|node| takeovers.iter().find(|span| span.node == node)).map(|s| s.from - from),
         first_write_us: first_write.map(|at| at - from),
-        refused: count(|told| matches!(told, Told::NotDone)),
-        unknown: count(|told| matches!(told, Told::Unknown)),
-        done: count(|told| matches!(told, Told::Outcome(_))),
+        refused: count(|reply| matches!(reply, ClientReply::NotApplied)),
+        unknown: count(|reply| matches!(reply, ClientReply::Unknown)),
+        done: count(|reply| matches!(reply, ClientReply::Outcome(_))),
         messages: failover.messages,
         bytes: failover.bytes,
         sent_again: report.timeline.traffic(from, until).sent_again,
@@ -260,7 +260,7 @@ fn showing(report: &Report, leader: NodeId, preferred: Option<NodeId>) -> Showin
 }
 
 fn is_write(operation: &Operation) -> bool {
-    matches!(operation.asked, Asked::Write(_))
+    matches!(operation.request, ClientRequest::Write(_))
 }
 
 /// The results for one script and one protocol, aggregated over several seeds.
@@ -276,11 +276,11 @@ pub struct Row {
     pub took_over: u64,
     /// Runs in which a write was acknowledged while the fault lasted.
     pub available: u64,
-    /// Median of [`Showing::new_leader_us`] over the runs that have one.
+    /// Median of [`Measurements::new_leader_us`] over the runs that have one.
     pub new_leader_us: Option<u64>,
-    /// Median of [`Showing::preferred_us`] over the runs that have one.
+    /// Median of [`Measurements::preferred_us`] over the runs that have one.
     pub preferred_us: Option<u64>,
-    /// Median of [`Showing::first_write_us`] over the runs that have one.
+    /// Median of [`Measurements::first_write_us`] over the runs that have one.
     pub first_write_us: Option<u64>,
     /// Mean over the runs.
     pub leader_changes: f64,
@@ -301,7 +301,7 @@ pub struct Row {
 impl Row {
     /// Plays `script` under `protocol` with each seed, and hands each play to `see`.
     pub fn play(script: Script, protocol: Protocol, seeds: &[u64], mut see: impl FnMut(&Play)) -> Self {
-        let mut showings = Vec::new();
+        let mut samples = Vec::new();
         let mut failures = Vec::new();
         for seed in seeds {
             let play = play(script, protocol, *seed);
@@ -309,25 +309,25 @@ impl Row {
                 failures.push((*seed, failure.to_string()));
             }
             see(&play);
-            showings.extend(play.showing);
+            samples.extend(play.measurements);
         }
         let mean =
-            |of: fn(&Showing) -> u64| showings.iter().map(of).sum::<u64>() as f64 / (showings.len().max(1) as f64);
+            |of: fn(&Measurements) -> u64| samples.iter().map(of).sum::<u64>() as f64 / (samples.len().max(1) as f64);
         Self {
             script,
             protocol,
-            runs: showings.len() as u64,
-            took_over: showings.iter().filter(|showing| showing.new_leader_us.is_some()).count() as u64,
-            available: showings.iter().filter(|showing| showing.first_write_us.is_some()).count() as u64,
-            new_leader_us: median(showings.iter().filter_map(|showing| showing.new_leader_us).collect()),
-            preferred_us: median(showings.iter().filter_map(|showing| showing.preferred_us).collect()),
-            first_write_us: median(showings.iter().filter_map(|showing| showing.first_write_us).collect()),
-            leader_changes: mean(|showing| showing.leader_changes),
-            refused: mean(|showing| showing.refused),
-            unknown: mean(|showing| showing.unknown),
-            messages: mean(|showing| showing.messages),
-            bytes: mean(|showing| showing.bytes),
-            sent_again: mean(|showing| showing.sent_again),
+            runs: samples.len() as u64,
+            took_over: samples.iter().filter(|measurements| measurements.new_leader_us.is_some()).count() as u64,
+            available: samples.iter().filter(|measurements| measurements.first_write_us.is_some()).count() as u64,
+            new_leader_us: median(samples.iter().filter_map(|measurements| measurements.new_leader_us).collect()),
+            preferred_us: median(samples.iter().filter_map(|measurements| measurements.preferred_us).collect()),
+            first_write_us: median(samples.iter().filter_map(|measurements| measurements.first_write_us).collect()),
+            leader_changes: mean(|measurements| measurements.leader_changes),
+            refused: mean(|measurements| measurements.refused),
+            unknown: mean(|measurements| measurements.unknown),
+            messages: mean(|measurements| measurements.messages),
+            bytes: mean(|measurements| measurements.bytes),
+            sent_again: mean(|measurements| measurements.sent_again),
             failures,
         }
     }
@@ -343,15 +343,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_meets_the_leader_of_the_rehearsal() {
+    fn a_fault_hits_the_leader_of_the_fault_free_run() {
         let play = play(Script::LeaderCrash, Protocol::Raft, 1);
         assert_eq!(play.report.verdict, Verdict::Passed);
-        let showing = play.showing.expect("a leader");
-        assert_ne!(showing.new_leader, Some(showing.leader));
-        let (elected, wrote) = (showing.new_leader_us.expect("elected"), showing.first_write_us.expect("wrote"));
+        let measurements = play.measurements.expect("a leader");
+        assert_ne!(measurements.new_leader, Some(measurements.leader));
+        let (elected, wrote) =
+            (measurements.new_leader_us.expect("elected"), measurements.first_write_us.expect("wrote"));
         assert!(elected > 100_000, "an election needs a timeout: {elected} us");
         assert!(wrote < LASTS_US, "the other two nodes must continue: {wrote} us");
-        assert!(showing.messages > 0 && showing.bytes > 0);
+        assert!(measurements.messages > 0 && measurements.bytes > 0);
     }
 
     #[test]
@@ -359,9 +360,17 @@ mod tests {
         for protocol in Protocol::ALL {
             let play = play(Script::ConstrainedElection, *protocol, 1);
             assert_eq!(play.report.verdict, Verdict::Passed, "{protocol}");
-            let showing = play.showing.expect("a leader");
-            assert_eq!(showing.new_leader_us.is_some(), *protocol != Protocol::Raft, "{protocol}: {showing:?}");
-            assert_eq!(showing.first_write_us.is_some(), *protocol != Protocol::Raft, "{protocol}: {showing:?}");
+            let measurements = play.measurements.expect("a leader");
+            assert_eq!(
+                measurements.new_leader_us.is_some(),
+                *protocol != Protocol::Raft,
+                "{protocol}: {measurements:?}"
+            );
+            assert_eq!(
+                measurements.first_write_us.is_some(),
+                *protocol != Protocol::Raft,
+                "{protocol}: {measurements:?}"
+            );
         }
     }
 

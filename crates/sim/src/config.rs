@@ -159,7 +159,7 @@ pub struct Config {
     /// Partitions of the clients' keys.
     pub partitions: PartitionCount,
     /// Whether all keys are distributed over the partitions individually, or only those of the long-fork workload.
-    pub spread: bool,
+    pub distributes_keys: bool,
     /// Whether most of the load is transactions over several keys. It has no effect with one partition.
     pub mostly_transactions: bool,
     /// Whether most serializable reads use a consistency level: session or bounded staleness.
@@ -199,7 +199,7 @@ impl Config {
             seed,
             nodes: if seed % 4 == 3 { 5 } else { 3 },
             partitions: PartitionCount::ONE,
-            spread: stream(seed, 10).below(2) == 0,
+            distributes_keys: stream(seed, 10).below(2) == 0,
             mostly_transactions: false,
             read_levels: false,
             follows: stream(seed, 14).below(4) > 0,
@@ -236,11 +236,16 @@ impl Config {
     /// rate, because each transaction is more work.
     #[must_use]
     pub fn with_mostly_transactions(self) -> Self {
-        Self { mostly_transactions: true, spread: true, operations_per_second: self.operations_per_second / 2, ..self }
+        Self {
+            mostly_transactions: true,
+            distributes_keys: true,
+            operations_per_second: self.operations_per_second / 2,
+            ..self
+        }
     }
 
     /// Whether there are several partitions, and therefore a revision oracle.
-    pub(crate) fn has_clock(&self) -> bool {
+    pub(crate) fn is_partitioned(&self) -> bool {
         self.partitions != PartitionCount::ONE
     }
 
@@ -252,9 +257,9 @@ impl Config {
 
     /// The partition map that the cluster is created with.
     pub(crate) fn map(&self) -> PartitionMap {
-        let prefix = if self.spread { "" } else { FORKS };
+        let prefix = if self.distributes_keys { "" } else { FORKS };
         let spread = format!("{prefix}=keys").parse().expect("a rule");
-        let rules = if self.has_clock() { vec![spread] } else { Vec::new() };
+        let rules = if self.is_partitioned() { vec![spread] } else { Vec::new() };
         PartitionMap::new(self.partitions, rules).expect("one rule")
     }
 }

@@ -16,26 +16,26 @@ use crate::members::is_quorum;
 
 /// The appends that a leader has sent in one ballot, and the responses.
 #[derive(Default)]
-struct Reign {
+struct Leadership {
     ballot: Ballot,
     /// When each number was first sent, in the order of numbers.
     sent: Vec<(u64, Instant)>,
     /// The highest number that each follower has acknowledged.
-    answered: BTreeMap<ReplicaId, u64>,
+    acknowledged: BTreeMap<ReplicaId, u64>,
 }
 
 /// The latest leadership of each replica, and the appends that followers have received.
 #[derive(Default)]
 pub(crate) struct Confirmations {
-    reigns: BTreeMap<ReplicaId, Reign>,
+    leaderships: BTreeMap<ReplicaId, Leadership>,
     /// By follower and ballot: the greatest number that arrived.
-    heard: BTreeMap<(ReplicaId, Ballot), u64>,
+    received: BTreeMap<(ReplicaId, Ballot), u64>,
 }
 
-impl Reign {
+impl Leadership {
     /// The latest moment at which this follower is known to have followed.
     fn followed_at(&self, follower: ReplicaId) -> Option<Instant> {
-        let number = self.answered.get(&follower)?;
+        let number = self.acknowledged.get(&follower)?;
         let at = self.sent.binary_search_by_key(number, |(number, _)| *number).ok()?;
         Some(self.sent[at].1)
     }
@@ -46,23 +46,23 @@ impl Confirmations {
     pub(crate) fn leaves(&mut self, now: Instant, message: &Message) -> Result<(), String> {
         match message.body {
             Body::Append { confirm_seq, .. } => {
-                let reign = self.reigns.entry(message.from).or_default();
-                if message.ballot > reign.ballot {
-                    *reign = Reign { ballot: message.ballot, ..Reign::default() };
+                let leadership = self.leaderships.entry(message.from).or_default();
+                if message.ballot > leadership.ballot {
+                    *leadership = Leadership { ballot: message.ballot, ..Leadership::default() };
                 }
-                if message.ballot == reign.ballot
-                    && let Err(at) = reign.sent.binary_search_by_key(&confirm_seq, |(number, _)| *number)
+                if message.ballot == leadership.ballot
+                    && let Err(at) = leadership.sent.binary_search_by_key(&confirm_seq, |(number, _)| *number)
                 {
-                    reign.sent.insert(at, (confirm_seq, now));
+                    leadership.sent.insert(at, (confirm_seq, now));
                 }
                 Ok(())
             }
             Body::AppendReply { confirm_seq, .. } => {
-                let heard = self.heard.get(&(message.from, message.ballot)).copied().unwrap_or_default();
-                match confirm_seq <= heard {
+                let received = self.received.get(&(message.from, message.ballot)).copied().unwrap_or_default();
+                match confirm_seq <= received {
                     true => Ok(()),
                     false => Err(format!(
-                        "acknowledges append {confirm_seq} of {}, but received only {heard}",
+                        "acknowledges append {confirm_seq} of {}, but received only {received}",
                         message.ballot
                     )),
                 }
@@ -75,15 +75,16 @@ impl Confirmations {
     pub(crate) fn arrives(&mut self, message: &Message) {
         match message.body {
             Body::Append { confirm_seq, .. } => {
-                let heard = self.heard.entry((message.to, message.ballot)).or_default();
-                *heard = confirm_seq.max(*heard);
+                let received = self.received.entry((message.to, message.ballot)).or_default();
+                *received = confirm_seq.max(*received);
             }
             // A follower that has promised a higher ballot confirms nothing.
             Body::AppendReply { confirm_seq, promised, .. } if promised <= message.ballot => {
-                let reign = self.reigns.get_mut(&message.to).filter(|reign| reign.ballot == message.ballot);
-                if let Some(reign) = reign {
-                    let answered = reign.answered.entry(message.from).or_default();
-                    *answered = confirm_seq.max(*answered);
+                let leadership =
+                    self.leaderships.get_mut(&message.to).filter(|leadership| leadership.ballot == message.ballot);
+                if let Some(leadership) = leadership {
+                    let acknowledged = leadership.acknowledged.entry(message.from).or_default();
+                    *acknowledged = confirm_seq.max(*acknowledged);
                 }
             }
             _ => {}
@@ -97,8 +98,9 @@ impl Confirmations {
         moment: Instant,
         membership: &Membership,
     ) -> bool {
-        let reign = self.reigns.get(&leader).filter(|reign| reign.ballot == ballot);
-        let followed = |replica| reign.and_then(|reign| reign.followed_at(replica)).is_some_and(|at| at >= moment);
+        let leadership = self.leaderships.get(&leader).filter(|leadership| leadership.ballot == ballot);
+        let followed =
+            |replica| leadership.and_then(|leadership| leadership.followed_at(replica)).is_some_and(|at| at >= moment);
         is_quorum(membership, |replica| replica == leader || followed(replica))
     }
 }
@@ -124,7 +126,7 @@ mod tests {
         message(1, to, body)
     }
 
-    fn answer(from: u64, confirm_seq: u64, promised: Ballot) -> Message {
+    fn response(from: u64, confirm_seq: u64, promised: Ballot) -> Message {
         let (matched, hint) = (Index(0), Position::default());
         message(from, 1, Body::AppendReply { ok: true, matched, hint, promised, confirm_seq, priority: 0 })
     }
@@ -133,8 +135,8 @@ mod tests {
     fn round(seen: &mut Confirmations, follower: u64, number: u64, sent: u64, promised: Ballot) {
         seen.leaves(Instant(sent), &append(follower, number)).expect("a leader may send");
         seen.arrives(&append(follower, number));
-        seen.leaves(Instant(0), &answer(follower, number, promised)).expect("the follower received the append");
-        seen.arrives(&answer(follower, number, promised));
+        seen.leaves(Instant(0), &response(follower, number, promised)).expect("the follower received the append");
+        seen.arrives(&response(follower, number, promised));
     }
 
     #[test]
@@ -149,13 +151,13 @@ mod tests {
         round(&mut seen, 2, 3, 30, BALLOT);
         assert!(led_at(&seen, 20) && !led_at(&seen, 21));
         // A late, older response does not undo a confirmation.
-        seen.arrives(&answer(2, 1, BALLOT));
+        seen.arrives(&response(2, 1, BALLOT));
         assert!(led_at(&seen, 20));
         assert!(!seen.led_at((LEADER, Ballot::new(3, NodeId(1))), Instant(10), &five), "another leadership");
     }
 
     #[test]
-    fn who_has_promised_a_higher_ballot_confirms_nothing() {
+    fn a_follower_with_a_higher_promise_confirms_nothing() {
         let (mut seen, three) = (Confirmations::default(), crate::machine::membership(3));
         round(&mut seen, 2, 1, 10, Ballot::new(5, NodeId(2)));
         assert!(!seen.led_at((LEADER, BALLOT), Instant(10), &three));
@@ -165,8 +167,8 @@ mod tests {
     fn an_answer_to_what_did_not_arrive_is_found() {
         let mut seen = Confirmations::default();
         seen.leaves(Instant(10), &append(2, 7)).expect("a leader may send");
-        assert!(seen.leaves(Instant(0), &answer(2, 7, BALLOT)).is_err());
+        assert!(seen.leaves(Instant(0), &response(2, 7, BALLOT)).is_err());
         seen.arrives(&append(2, 7));
-        assert!(seen.leaves(Instant(0), &answer(2, 7, BALLOT)).is_ok());
+        assert!(seen.leaves(Instant(0), &response(2, 7, BALLOT)).is_ok());
     }
 }

@@ -2,7 +2,7 @@
 
 /// Defines the counters with their names.
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident = $words:literal),+ $(,)?) => {
+    ($($(#[$doc:meta])* $name:ident = $text:literal),+ $(,)?) => {
         /// An event that should occur in some runs.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Counter {
@@ -15,9 +15,9 @@ macro_rules! counters {
 
             /// The name in reports. It is also a key in the output of `sinew sim -w json`, so it must not change.
             #[must_use]
-            pub const fn words(self) -> &'static str {
+            pub const fn name(self) -> &'static str {
                 match self {
-                    $(Self::$name => $words),+
+                    $(Self::$name => $text),+
                 }
             }
         }
@@ -54,7 +54,7 @@ counters! {
     /// Batches made durable.
     Syncs = "log syncs",
     /// Members that reached a higher cluster version.
-    LevelsReached = "cluster levels reached",
+    VersionsReached = "cluster levels reached",
     /// Batches of commands applied.
     Applies = "apply batches",
     /// Commands decided.
@@ -78,11 +78,11 @@ counters! {
     /// Starts that were refused because of damage.
     Refusals = "damaged starts refused",
     /// Starts that the simulator prevented, because the damage is undetectable and therefore outside the fault model.
-    KeptOut = "undetectable damage kept out",
+    UndetectableDamage = "undetectable damage kept out",
     /// Nodes that stopped on a fault while running.
     Stopped = "nodes stopped by a fault",
     /// Nodes that were refused because they had lost their data.
-    Forgetful = "forgetful nodes turned away",
+    WipedNodesRefused = "forgetful nodes turned away",
     /// Nodes that were refused because they had an old copy of their data.
     OldCopies = "old copies turned away",
     /// Recoveries of a cluster from the copy of one disk.
@@ -100,7 +100,7 @@ counters! {
     /// Client operations completed after the healing.
     DoneAfter = "operations done after faults",
     /// Operations that were certainly not applied.
-    NotDone = "operations not done",
+    NotApplied = "operations not done",
     /// Operations of unknown outcome.
     Unknown = "operations of unknown outcome",
     /// Writes acknowledged.
@@ -108,17 +108,17 @@ counters! {
     /// Linearizable reads served.
     Reads = "linearizable reads",
     /// Reads of several partitions at one revision.
-    ReadsAcross = "reads over partitions",
+    CrossPartitionReads = "reads over partitions",
     /// Snapshots that were saved, restored, started and compared.
     Backups = "backups restored",
     /// Snapshots that were saved while a cross-partition transaction was open.
     BackupsInTransactions = "backups with an open transaction",
     /// Reads of a single partition in a partitioned cluster.
-    ReadsOfOne = "reads of one partition",
+    SinglePartitionReads = "reads of one partition",
     /// Cross-partition transactions committed.
-    WritesTogether = "transactions over partitions",
+    CrossPartitionWrites = "transactions over partitions",
     /// Revisions from the revision oracle that were checked when a partition's leader used them.
-    RevisionsJudged = "revisions of the clock judged",
+    RevisionsChecked = "revisions of the clock judged",
     /// Serializable reads served.
     LocalReads = "serializable reads",
     /// Session reads served without a read barrier.
@@ -144,7 +144,7 @@ counters! {
     /// Lease expirations proposed by a leader that a quorum had confirmed after the deadline.
     EndsConfirmed = "ends of leases confirmed",
     /// Leases copied to a partition for a write.
-    LeasesSpread = "leases made known to partitions",
+    LeasesCopied = "leases made known to partitions",
     /// Partition rules that took effect.
     RulesAdded = "partition rules added",
     /// Partition rules that were refused or dropped.
@@ -162,7 +162,7 @@ counters! {
     /// Writes applied under a fencing token.
     GuardedWrites = "guarded writes done",
     /// Writes refused because their fencing token was invalid.
-    GuardsHeld = "guarded writes refused",
+    GuardedWritesRefused = "guarded writes refused",
     /// Events that watches delivered.
     WatchEvents = "events watched",
     /// Progress notifications sent to watches.
@@ -182,9 +182,9 @@ counters! {
     /// Members removed.
     MembersRemoved = "members removed",
     /// Removed nodes that learned of their removal and stopped.
-    StoodDown = "removed nodes that stood down",
+    RemovedNodesStopped = "removed nodes that stood down",
     /// Times that a node asked its peers about an unknown member that had connected.
-    Strangers = "new members asked about",
+    UnknownPeers = "new members asked about",
     /// Client operations served by members that joined later.
     DoneByJoined = "operations done by new members",
     /// Seconds of healthy periods in which progress was monitored.

@@ -243,7 +243,7 @@ pub enum Fault {
 
 /// Defines the kinds with their names.
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $words:literal),+ $(,)?) => {
+    ($($(#[$doc:meta])* $name:ident = $text:literal),+ $(,)?) => {
         /// A fault without its parameters.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum FaultKind {
@@ -258,7 +258,7 @@ macro_rules! kinds {
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
-                    $(Self::$name => $words),+
+                    $(Self::$name => $text),+
                 }
             }
         }
@@ -416,8 +416,8 @@ struct Links<'a>(&'a [Link]);
 
 impl fmt::Display for Links<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (from, to)) in self.0.iter().enumerate() {
-            let blank = if place == 0 { "" } else { " " };
+        for (index, (from, to)) in self.0.iter().enumerate() {
+            let blank = if index == 0 { "" } else { " " };
             write!(f, "{blank}{from}>{to}")?;
         }
         Ok(())
@@ -468,9 +468,9 @@ impl fmt::Display for Fault {
             Self::Deafen { for_us } => write!(f, "{name} for {}", Ms(*for_us)),
             Self::Silence { group, for_us } => write!(f, "{name} {group} for {}", Ms(*for_us)),
             Self::CrashInCommit { node, is_pause, is_decided, down_us } => {
-                let told = if *is_decided { "decided" } else { "prepared" };
+                let phase = if *is_decided { "decided" } else { "prepared" };
                 let how = if *is_pause { "paused" } else { "down" };
-                write!(f, "{name} {node} that is {told} {how} {}", Ms(*down_us))
+                write!(f, "{name} {node} that is {phase} {how} {}", Ms(*down_us))
             }
             Self::Transfer { to } => match to {
                 Some(to) => write!(f, "{name} to {to}"),

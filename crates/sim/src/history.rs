@@ -8,7 +8,7 @@ use node::consistency::Consistency;
 
 /// A request as it was sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Asked {
+pub enum ClientRequest {
     /// A command that goes through the log.
     Write(Command),
     /// A read, linearizable or serializable as the request specifies.
@@ -46,7 +46,7 @@ pub struct Held {
 
 /// The result of a request, as far as the client knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Told {
+pub enum ClientReply {
     /// The outcome of a command, rejections included.
     Outcome(Outcome),
     /// The response to a read.
@@ -58,7 +58,7 @@ pub enum Told {
     /// A read that was rejected.
     Rejected(Reject),
     /// The request was certainly not applied.
-    NotDone,
+    NotApplied,
     /// The request may or may not have been applied.
     Unknown,
 }
@@ -77,15 +77,22 @@ pub struct Operation {
     /// The world time of the reply. `None` if the client received none.
     pub returned_at: Option<u64>,
     /// The request.
-    pub asked: Asked,
+    pub request: ClientRequest,
     /// The reply.
-    pub told: Told,
+    pub reply: ClientReply,
 }
 
 impl Operation {
     /// Whether the client received a response from the store.
     #[must_use]
     pub const fn is_done(&self) -> bool {
-        matches!(self.told, Told::Outcome(_) | Told::Range(_) | Told::Lease(_) | Told::Lock(_) | Told::Rejected(_))
+        matches!(
+            self.reply,
+            ClientReply::Outcome(_)
+                | ClientReply::Range(_)
+                | ClientReply::Lease(_)
+                | ClientReply::Lock(_)
+                | ClientReply::Rejected(_)
+        )
     }
 }

@@ -12,7 +12,7 @@ use node::consistency::Consistency;
 
 use crate::config::Config;
 use crate::groups::ByGroup;
-use crate::history::{Asked, Operation, Told};
+use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::leases::{Deletion, Leases};
 use crate::routes::Routes;
 use crate::settled::{LeaseEnd, Moment, Settled, resolve};
@@ -24,7 +24,7 @@ use crate::workload::{ACCOUNTS, BANK, FENCES, FORKS, LISTS_PREFIX, PAIRS, TOTAL}
 ///
 /// Unknown outcomes are resolved from the log first. Otherwise the search would have to try every time for each such
 /// write.
-pub(crate) fn judge(
+pub(crate) fn check_history(
     config: &Config,
     history: &[Operation],
     watches: &[WatchRecord],
@@ -42,12 +42,12 @@ pub(crate) fn judge(
             let deletions = leases.deletions();
             recorded.operations.extend(deletions.iter().zip(recorded.operations.len() as u64..).map(deleted));
             // Leases expire earlier on a fast clock.
-            let judged = check_all(&recorded, config.profile.clock_error_percent());
-            (recorded, judged)
+            let result = check_all(&recorded, config.profile.clock_error_percent());
+            (recorded, result)
         }
         Err(reason) => {
-            let told: Vec<_> = history.iter().map(|operation| (operation.clone(), None)).collect();
-            (recorded(config, &told, watches), Err(reason))
+            let reply: Vec<_> = history.iter().map(|operation| (operation.clone(), None)).collect();
+            (recorded(config, &reply, watches), Err(reason))
         }
     }
 }
@@ -81,7 +81,7 @@ fn recorded(config: &Config, history: &[(Operation, Option<Moment>)], watches: &
     let header = Header {
         nodes: (1..=nodes).map(|node| NodeId(node).to_string()).collect(),
         start_revision: 1,
-        numbering: if config.has_clock() { Numbering::Sparse } else { Numbering::Dense },
+        numbering: if config.is_partitioned() { Numbering::Sparse } else { Numbering::Dense },
         workloads,
     };
     let routes = Routes::new(config);
@@ -97,11 +97,11 @@ fn one(routes: &Routes, operation: &Operation, moment: Option<Moment>, id: u64) 
         id,
         client: operation.client,
         node: operation.node.0 - 1,
-        connection: routes.connection(operation.connection, &operation.asked),
+        connection: routes.connection(operation.connection, &operation.request),
         invoked: moment.map_or(called, |(from, _)| from),
         returned: moment.map(|(_, until)| until).or(returned),
-        request: request(&operation.asked),
-        outcome: outcome(&operation.told),
+        request: request(&operation.request),
+        outcome: outcome(&operation.reply),
     }
 }
 
@@ -186,20 +186,26 @@ fn bytes(bytes: &Bytes) -> record::Bytes {
     record::Bytes::from(&bytes[..])
 }
 
-fn request(asked: &Asked) -> Request {
-    match asked {
-        Asked::Read(read) => Request::Range(range(read)),
-        Asked::ReadAt(level, read) => Request::Range(record::Range { level: self::level(*level), ..range(read) }),
-        Asked::Write(Command::Put(one)) => Request::Put(put(one)),
-        Asked::Write(Command::DeleteRange(one)) => Request::DeleteRange(delete(one)),
-        Asked::Write(Command::Txn(one)) | Asked::ReadTxn(one) => Request::Txn(txn(one)),
-        Asked::Write(Command::Compact(one)) => Request::Compact(record::Compact { revision: one.revision.0 }),
-        Asked::Write(Command::LeaseGrant(one)) => Request::Lease(record::Lease::Grant { id: one.id.0, ttl: one.ttl_s }),
-        Asked::Write(Command::LeaseRevoke(one)) => Request::Lease(record::Lease::Revoke { id: one.id.0 }),
-        Asked::KeepAlive(id) => Request::Lease(record::Lease::KeepAlive { id: id.0 }),
-        Asked::Lock { name, lease } => Request::Lock(record::Lock::Acquire { name: bytes(name), lease: lease.0 }),
-        Asked::Unlock { key } => Request::Lock(record::Lock::Release { key: bytes(key) }),
-        Asked::Write(other) => unreachable!("no client sends {other:?}"),
+fn request(request: &ClientRequest) -> Request {
+    match request {
+        ClientRequest::Read(read) => Request::Range(range(read)),
+        ClientRequest::ReadAt(level, read) => {
+            Request::Range(record::Range { level: self::level(*level), ..range(read) })
+        }
+        ClientRequest::Write(Command::Put(one)) => Request::Put(put(one)),
+        ClientRequest::Write(Command::DeleteRange(one)) => Request::DeleteRange(delete(one)),
+        ClientRequest::Write(Command::Txn(one)) | ClientRequest::ReadTxn(one) => Request::Txn(txn(one)),
+        ClientRequest::Write(Command::Compact(one)) => Request::Compact(record::Compact { revision: one.revision.0 }),
+        ClientRequest::Write(Command::LeaseGrant(one)) => {
+            Request::Lease(record::Lease::Grant { id: one.id.0, ttl: one.ttl_s })
+        }
+        ClientRequest::Write(Command::LeaseRevoke(one)) => Request::Lease(record::Lease::Revoke { id: one.id.0 }),
+        ClientRequest::KeepAlive(id) => Request::Lease(record::Lease::KeepAlive { id: id.0 }),
+        ClientRequest::Lock { name, lease } => {
+            Request::Lock(record::Lock::Acquire { name: bytes(name), lease: lease.0 })
+        }
+        ClientRequest::Unlock { key } => Request::Lock(record::Lock::Release { key: bytes(key) }),
+        ClientRequest::Write(other) => unreachable!("no client sends {other:?}"),
     }
 }
 
@@ -293,22 +299,25 @@ fn compare(compare: &mvcc::Compare) -> record::Compare {
     }
 }
 
-fn outcome(told: &Told) -> Outcome {
-    match told {
-        Told::Outcome(mvcc::Outcome { result: OutcomeResult::Rejected(reject), .. }) | Told::Rejected(reject) => {
-            refused(reject)
-        }
-        Told::Outcome(mvcc::Outcome { revision, result }) => match response(result) {
+fn outcome(reply: &ClientReply) -> Outcome {
+    match reply {
+        ClientReply::Outcome(mvcc::Outcome { result: OutcomeResult::Rejected(reject), .. })
+        | ClientReply::Rejected(reject) => refused(reject),
+        ClientReply::Outcome(mvcc::Outcome { revision, result }) => match response(result) {
             Some(response) => Outcome::Done { revision: revision.0, response },
             None => Outcome::Unknown,
         },
-        Told::Range(answer) => done(answer.revision, range_response(&answer.result)),
+        ClientReply::Range(answer) => done(answer.revision, range_response(&answer.result)),
         // The revision in the response header is unrelated to the lease.
-        Told::Lease(times) => done(Revision(0), Response::Lease { id: 0, ttl: times.map_or(0, |times| times.ttl_s) }),
-        Told::Lock(Some(held)) => done(held.revision, Response::Lock { key: bytes(&held.key), token: held.token.0 }),
-        Told::Lock(None) => Outcome::Failed { reason: "the lease is over".to_owned() },
-        Told::NotDone => Outcome::Failed { reason: "not done".to_owned() },
-        Told::Unknown => Outcome::Unknown,
+        ClientReply::Lease(times) => {
+            done(Revision(0), Response::Lease { id: 0, ttl: times.map_or(0, |times| times.ttl_s) })
+        }
+        ClientReply::Lock(Some(held)) => {
+            done(held.revision, Response::Lock { key: bytes(&held.key), token: held.token.0 })
+        }
+        ClientReply::Lock(None) => Outcome::Failed { reason: "the lease is over".to_owned() },
+        ClientReply::NotApplied => Outcome::Failed { reason: "not done".to_owned() },
+        ClientReply::Unknown => Outcome::Unknown,
     }
 }
 

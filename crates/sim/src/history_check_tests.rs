@@ -5,24 +5,24 @@ use mvcc::{KeyValue, PutResult, RangeResponse};
 use super::*;
 
 /// Checks a history without cross-partition transactions.
-fn judge(
+fn check_history(
     config: &Config,
     history: &[Operation],
     watches: &[WatchRecord],
     settled: &ByGroup<Settled>,
 ) -> (History, Result<(), String>) {
-    super::judge(config, history, watches, settled, &Transactions::default(), &Leases::default())
+    super::check_history(config, history, watches, settled, &Transactions::default(), &Leases::default())
 }
 
-fn operation(called_at: u64, asked: Asked, told: Told) -> Operation {
+fn operation(called_at: u64, request: ClientRequest, reply: ClientReply) -> Operation {
     let (client, node, connection, returned_at) = (1, NodeId(1), 0, Some(called_at + 3));
-    Operation { client, node, connection, called_at, returned_at, asked, told }
+    Operation { client, node, connection, called_at, returned_at, request, reply }
 }
 
 fn put(called_at: u64, revision: i64) -> Operation {
     let outcome = mvcc::Outcome { revision: Revision(revision), result: OutcomeResult::Put(PutResult::default()) };
     let put = mvcc::Put { key: "k".into(), value: revision.to_string().into(), ..mvcc::Put::default() };
-    operation(called_at, Asked::Write(Command::Put(put)), Told::Outcome(outcome))
+    operation(called_at, ClientRequest::Write(Command::Put(put)), ClientReply::Outcome(outcome))
 }
 
 fn get(called_at: u64, revision: i64, serializable: bool) -> Operation {
@@ -36,14 +36,18 @@ fn get(called_at: u64, revision: i64, serializable: bool) -> Operation {
     };
     let result = RangeResult { kvs: vec![kv], more: false, count: 1 };
     let request = mvcc::RangeRequest { key: "k".into(), serializable, ..mvcc::RangeRequest::default() };
-    operation(called_at, Asked::Read(request), Told::Range(RangeResponse { revision: Revision(revision), result }))
+    operation(
+        called_at,
+        ClientRequest::Read(request),
+        ClientReply::Range(RangeResponse { revision: Revision(revision), result }),
+    )
 }
 
 /// A log with the acknowledged writes of `history`, followed by those of `also`.
 fn settled(history: &[Operation], also: &[Operation]) -> ByGroup<Settled> {
     let mut settled = Settled::default();
     for operation in history.iter().chain(also) {
-        if let (Asked::Write(command), Told::Outcome(outcome)) = (&operation.asked, &operation.told) {
+        if let (ClientRequest::Write(command), ClientReply::Outcome(outcome)) = (&operation.request, &operation.reply) {
             settled.add(operation.called_at, command.encode(), outcome.clone()).expect("nothing was read");
         }
     }
@@ -51,7 +55,7 @@ fn settled(history: &[Operation], also: &[Operation]) -> ByGroup<Settled> {
 }
 
 fn verdict(history: &[Operation]) -> Result<(), String> {
-    judge(&Config::new(1), history, &[], &settled(history, &[])).1
+    check_history(&Config::new(1), history, &[], &settled(history, &[])).1
 }
 
 #[test]
@@ -65,25 +69,25 @@ fn a_stale_read_is_found_unless_it_may_be_stale() {
 
 #[test]
 fn a_revision_given_twice_is_found() {
-    let other = Asked::Write(Command::Put(mvcc::Put { key: "other".into(), ..mvcc::Put::default() }));
-    assert!(verdict(&[put(1, 2), Operation { asked: other, ..put(2, 2) }]).is_err());
+    let other = ClientRequest::Write(Command::Put(mvcc::Put { key: "other".into(), ..mvcc::Put::default() }));
+    assert!(verdict(&[put(1, 2), Operation { request: other, ..put(2, 2) }]).is_err());
 }
 
 #[test]
 fn what_is_done_twice_or_for_nobody_is_found() {
     let history = [put(1, 2), get(6, 2, false)];
-    assert_eq!(judge(&Config::new(1), &history, &[], &settled(&history, &[])).1, Ok(()));
-    assert!(judge(&Config::new(1), &history, &[], &settled(&history, &[put(7, 3)])).1.is_err());
-    assert!(judge(&Config::new(1), &history, &[], &settled(&history, &[put(7, 2)])).1.is_err());
+    assert_eq!(check_history(&Config::new(1), &history, &[], &settled(&history, &[])).1, Ok(()));
+    assert!(check_history(&Config::new(1), &history, &[], &settled(&history, &[put(7, 3)])).1.is_err());
+    assert!(check_history(&Config::new(1), &history, &[], &settled(&history, &[put(7, 2)])).1.is_err());
 }
 
 #[test]
-fn the_log_says_what_the_client_does_not_know() {
-    let unknown = Operation { told: Told::Unknown, returned_at: None, ..put(1, 2) };
+fn the_log_resolves_unknown_outcomes() {
+    let unknown = Operation { reply: ClientReply::Unknown, returned_at: None, ..put(1, 2) };
     let history = [unknown.clone(), get(6, 2, false)];
-    assert_eq!(judge(&Config::new(1), &history, &[], &settled(&[], &[put(4, 2)])).1, Ok(()));
+    assert_eq!(check_history(&Config::new(1), &history, &[], &settled(&[], &[put(4, 2)])).1, Ok(()));
     // The read shows it, but the log does not have it.
-    assert!(judge(&Config::new(1), &history, &[], &settled(&[], &[])).1.is_err());
+    assert!(check_history(&Config::new(1), &history, &[], &settled(&[], &[])).1.is_err());
     let resolved = resolve(&settled(&[], &[]), &Transactions::default(), &[unknown]).expect("nothing was done");
-    assert_eq!(resolved[0].0.told, Told::NotDone);
+    assert_eq!(resolved[0].0.reply, ClientReply::NotApplied);
 }

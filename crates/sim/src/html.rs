@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use crate::history::{Asked, Operation, Told};
+use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::locks::LOCK_SERVICE_CLIENTS;
 use crate::report::{Report, Verdict};
 use crate::timeline::SpanKind;
@@ -78,9 +78,9 @@ impl Page {
             ("none", "not applied"),
             ("unknown", "unknown"),
         ];
-        for (class, words) in key {
+        for (class, label) in key {
             let name = if class == "lead" { "lead" } else { class };
-            let _ = write!(self.text, "<span><i style=\"background:var(--{name})\"></i>{words}</span>");
+            let _ = write!(self.text, "<span><i style=\"background:var(--{name})\"></i>{label}</span>");
         }
         self.text.push_str("</p>");
     }
@@ -90,33 +90,33 @@ impl Page {
         LEFT as f64 + into * (WIDTH - LEFT - 10) as f64
     }
 
-    fn bar(&mut self, class: &str, (from, until): (u64, u64), (y, height): (u64, u64), words: &str) {
+    fn bar(&mut self, class: &str, (from, until): (u64, u64), (y, height): (u64, u64), label: &str) {
         let (left, right) = (self.x(from), self.x(until));
         let width = (right - left).max(1.0);
-        let words = escape(words);
+        let label = escape(label);
         let _ = write!(
             self.text,
             "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{y}\" width=\"{width:.1}\" height=\"{height}\">\
-             <title>{words}</title></rect>"
+             <title>{label}</title></rect>"
         );
     }
 
-    fn label(&mut self, y: u64, words: &str) {
+    fn label(&mut self, y: u64, label: &str) {
         let below = y + ROW;
         let _ = write!(
             self.text,
             "<text x=\"2\" y=\"{}\">{}</text><line class=\"row\" x1=\"0\" x2=\"{WIDTH}\" y1=\"{below}\" y2=\"{below}\"/>",
             y + 15,
-            escape(words)
+            escape(label)
         );
     }
 
-    fn upright(&mut self, class: &str, at: u64, height: u64, words: &str) {
+    fn upright(&mut self, class: &str, at: u64, height: u64, label: &str) {
         let x = self.x(at);
-        let words = escape(words);
+        let label = escape(label);
         let _ = write!(
             self.text,
-            "<line class=\"{class}\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"0\" y2=\"{height}\"><title>{words}</title></line>"
+            "<line class=\"{class}\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"0\" y2=\"{height}\"><title>{label}</title></line>"
         );
     }
 
@@ -127,15 +127,15 @@ impl Page {
         let mut links: Vec<_> = timeline.cuts.iter().map(|cut| cut.link).collect();
         links.sort_unstable();
         links.dedup();
-        let asked = || report.history.iter().filter(|operation| operation.client < LOCK_SERVICE_CLIENTS);
-        let clients = asked().map(|operation| operation.client + 1).max().unwrap_or(0);
+        let operations = || report.history.iter().filter(|operation| operation.client < LOCK_SERVICE_CLIENTS);
+        let clients = operations().map(|operation| operation.client + 1).max().unwrap_or(0);
         let height = ROW * (nodes + links.len() as u64 + clients) + 20;
         let _ = write!(
             self.text,
             "<div class=\"scroll\"><svg width=\"{WIDTH}\" height=\"{height}\" role=\"img\" aria-label=\"timeline\">"
         );
-        for (at, words) in &timeline.faults {
-            self.upright("fault", *at, height, words);
+        for (at, label) in &timeline.faults {
+            self.upright("fault", *at, height, label);
         }
         for node in 1..=nodes {
             self.label((node - 1) * ROW, &format!("n{node}"));
@@ -148,7 +148,7 @@ impl Page {
                 SpanKind::Paused => ("pause", (y + 3, 4)),
                 SpanKind::Stalled => ("stall", (y + 15, 4)),
             };
-            self.bar(class, (span.from, span.until), place, &format!("{} {}", span.node, span.words));
+            self.bar(class, (span.from, span.until), place, &format!("{} {}", span.node, span.label));
         }
         for (at, node) in &timeline.snapshots {
             self.bar("done", (*at, *at), ((node.0 - 1) * ROW + 1, 20), &format!("{node} installs a snapshot"));
@@ -164,7 +164,7 @@ impl Page {
         for client in 0..clients {
             self.label(first + client * ROW, &format!("client {client}"));
         }
-        for operation in asked().take(OPERATIONS_MAX) {
+        for operation in operations().take(OPERATIONS_MAX) {
             self.operation(operation, first + operation.client * ROW);
         }
         if let Some(at) = timeline.healed_at {
@@ -177,26 +177,30 @@ impl Page {
     }
 
     fn operation(&mut self, operation: &Operation, y: u64) {
-        let class = match operation.told {
-            Told::Outcome(_) | Told::Range(_) | Told::Lease(_) | Told::Lock(_) | Told::Rejected(_) => "done",
-            Told::NotDone => "none",
-            Told::Unknown => "unknown",
+        let class = match operation.reply {
+            ClientReply::Outcome(_)
+            | ClientReply::Range(_)
+            | ClientReply::Lease(_)
+            | ClientReply::Lock(_)
+            | ClientReply::Rejected(_) => "done",
+            ClientReply::NotApplied => "none",
+            ClientReply::Unknown => "unknown",
         };
         let until = operation.returned_at.unwrap_or(operation.called_at + 200_000);
-        let height = if matches!(operation.asked, Asked::Write(_)) { 14 } else { 8 };
-        let mut words = format!("{} {:?}: {:?}", operation.node, operation.asked, operation.told);
-        if words.len() > 400 {
-            let cut = (0..=400).rev().find(|at| words.is_char_boundary(*at)).unwrap_or(0);
-            words.truncate(cut);
+        let height = if matches!(operation.request, ClientRequest::Write(_)) { 14 } else { 8 };
+        let mut label = format!("{} {:?}: {:?}", operation.node, operation.request, operation.reply);
+        if label.len() > 400 {
+            let cut = (0..=400).rev().find(|at| label.is_char_boundary(*at)).unwrap_or(0);
+            label.truncate(cut);
         }
-        self.bar(class, (operation.called_at, until), (y + 4, height), &words);
+        self.bar(class, (operation.called_at, until), (y + 4, height), &label);
     }
 
     fn tables(&mut self, report: &Report) {
         self.text.push_str("<h2>Faults</h2><table>");
-        for (at, words) in &report.timeline.faults {
+        for (at, label) in &report.timeline.faults {
             let at = at.saturating_sub(START_US) as f64 / 1e6;
-            let _ = write!(self.text, "<tr><td>{at:.6}</td><td>{}</td></tr>", escape(words));
+            let _ = write!(self.text, "<tr><td>{at:.6}</td><td>{}</td></tr>", escape(label));
         }
         self.text.push_str("</table><h2>Counters</h2><table>");
         for counter in crate::Counter::ALL {
@@ -204,7 +208,7 @@ impl Page {
                 self.text,
                 "<tr><td>{}</td><td>{}</td></tr>",
                 report.counters.get(*counter),
-                escape(counter.words())
+                escape(counter.name())
             );
         }
         self.text.push_str("</table>");

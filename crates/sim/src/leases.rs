@@ -12,7 +12,7 @@ use mvcc::cross_partition::Part;
 use mvcc::{Change, Command, EventKind, OutcomeResult};
 use txn::Entry;
 
-use crate::history::{Asked, Operation, Told};
+use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::settled::{LeaseEnd, Moment};
 
 /// Keys that were deleted with their leases at one revision.
@@ -29,7 +29,7 @@ pub(crate) struct Deletion {
 pub(crate) struct Leases {
     /// The revisions of the cluster's internal entries about leases. A transaction that ends leases commits at one of
     /// the revisions at which it prepared.
-    told: BTreeSet<Revision>,
+    internal_revisions: BTreeSet<Revision>,
     /// All deletions of leased keys, whether by clients or by the store.
     deletions: BTreeMap<Revision, Deletion>,
     /// The last revision at which a key was put on a lease, or taken off it.
@@ -40,8 +40,8 @@ pub(crate) struct Leases {
 
 impl Leases {
     /// Records an internal entry about leases. Keys deleted at this revision are deleted with their leases.
-    pub(crate) fn told_at(&mut self, revision: Revision) {
-        self.told.insert(revision);
+    pub(crate) fn record_internal(&mut self, revision: Revision) {
+        self.internal_revisions.insert(revision);
     }
 
     /// Records changes that a node has applied.
@@ -68,7 +68,7 @@ impl Leases {
 
     /// The keys that were deleted with their leases, in one or several partitions.
     pub(crate) fn deletions(&self) -> Vec<(Revision, &Deletion)> {
-        self.told.iter().filter_map(|revision| Some((*revision, self.deletions.get(revision)?))).collect()
+        self.internal_revisions.iter().filter_map(|revision| Some((*revision, self.deletions.get(revision)?))).collect()
     }
 
     /// Moves each expiration to the revision at which the lease's last key was deleted. The revision at which group 0
@@ -82,8 +82,8 @@ impl Leases {
     /// Moves each revocation by a client to the revision at which the lease's last key was deleted.
     pub(crate) fn date_revocations(&self, history: &mut [(Operation, Option<Moment>)]) {
         for (operation, moment) in history {
-            let Asked::Write(Command::LeaseRevoke(revoke)) = &operation.asked else { continue };
-            let Told::Outcome(outcome) = &mut operation.told else { continue };
+            let ClientRequest::Write(Command::LeaseRevoke(revoke)) = &operation.request else { continue };
+            let ClientReply::Outcome(outcome) = &mut operation.reply else { continue };
             if outcome.result != OutcomeResult::LeaseRevoke {
                 continue;
             }
@@ -97,7 +97,7 @@ impl Leases {
 }
 
 /// Whether this is an internal entry about leases, which no client has requested.
-pub(crate) fn is_own(payload: &Bytes) -> bool {
+pub(crate) fn is_internal(payload: &Bytes) -> bool {
     let Ok(Command::Stamped(stamped)) = Command::decode(payload.clone()) else { return false };
     match stamped.command {
         Command::LeaseStep(_) => true,

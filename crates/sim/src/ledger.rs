@@ -253,7 +253,7 @@ impl Ledger {
         match &message.body {
             Body::Elect { .. } => promised(message.ballot),
             Body::ElectReply { granted: true, .. } => promised(message.ballot),
-            Body::ElectReply { granted: false, promised: told, .. } => promised(*told),
+            Body::ElectReply { granted: false, promised: reported, .. } => promised(*reported),
             Body::AppendReply { ok: true, matched, .. } => {
                 promised(message.ballot)?;
                 if *matched > durable.last().max(checkpoint) {

@@ -8,7 +8,7 @@
 //!                                                                       │
 //!    schedule: one queue of everything ◄──► machine: disk, engine, process (node, log, apply, io)
 //!    network: unreliable links, cuts, clogs       clients: one request each at a time, history
-//!    ledger: what is synced ── every promise      oracle: what all replicas agree on
+//!    ledger: what is synced ── every promise      agreement: what all replicas share
 //! ```
 //!
 //! [`shrink`] reduces a failing run to a smaller one, and [`report_html`] shows a run as a page.
@@ -55,11 +55,11 @@ mod world;
 
 pub use availability::{Outage, Scenario};
 pub use commit::{CommitFault, CommitRow};
-pub use compare::{Play, Row, Script, Showing, play};
+pub use compare::{Measurements, Play, Row, Script, play};
 pub use config::{Config, JobWork, Profile};
 pub use counters::{Counter, Counters};
 pub use fault::{Fault, FaultKind, Link, Weather};
-pub use history::{Asked, Held, Operation, Told};
+pub use history::{ClientReply, ClientRequest, Held, Operation};
 pub use html::report_html;
 pub use plan::{Plan, PlannedFault, Shape, plan};
 pub use planted::{Aim, HUNTS, Hunt};

@@ -14,18 +14,18 @@ pub(crate) const LOCK_SERVICE_CLIENTS: u64 = 200;
 
 /// A request from the lock service to the store, with the ticket of the client request that it serves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Errand {
+pub(crate) enum LockCall {
     Join(u64),
-    Look(u64),
+    Poll(u64),
     Unlock(u64),
     /// No client waits for the response.
     Leave,
 }
 
 /// The state of a contender.
-pub(crate) enum Standing {
+pub(crate) enum ContenderState {
     Joining,
-    Looking {
+    Polling {
         waited: bool,
     },
     /// Waits for the deletion of the key with this create revision.
@@ -41,7 +41,7 @@ pub(crate) struct Contender {
     pub(crate) lease: LeaseId,
     /// Its position in the queue, once it has joined.
     pub(crate) place: Option<Place>,
-    pub(crate) standing: Standing,
+    pub(crate) state: ContenderState,
 }
 
 /// The lock requests in progress on one node, by ticket.
@@ -57,6 +57,6 @@ pub(crate) struct LockService {
 impl LockService {
     /// Whether any contender waits for a key to be deleted.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.contenders.values().any(|contender| matches!(contender.standing, Standing::Waiting { .. }))
+        self.contenders.values().any(|contender| matches!(contender.state, ContenderState::Waiting { .. }))
     }
 }

@@ -32,7 +32,7 @@ const IDENTITY: &str = "IDENTITY";
 
 /// Whether a machine's process runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum MachineStatus {
     Running,
     /// Will start again.
     Down,
@@ -48,7 +48,7 @@ pub(crate) enum Standing {
 
 /// The faults injected into a machine, which determine the errors that it may legitimately report.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Wounds {
+pub(crate) struct InjectedFaults {
     /// Disk operations may fail.
     pub(crate) errors: bool,
     /// Stored bytes may be corrupt, which must be detected.
@@ -190,13 +190,13 @@ pub(crate) struct Machine {
     pub(crate) process: Option<Box<Process>>,
     /// Incremented by each start and crash, so that events for an earlier process are discarded.
     pub(crate) life: u64,
-    pub(crate) standing: Standing,
+    pub(crate) status: MachineStatus,
     pub(crate) paused_until: u64,
     pub(crate) stalled_until: u64,
     pub(crate) ledger: Ledger,
     /// The ledger and checkpoints from before the disk was wiped. Other nodes may still receive those promises.
     pub(crate) wiped: Option<(Ledger, Checkpoints)>,
-    pub(crate) wounds: Wounds,
+    pub(crate) injected: InjectedFaults,
     /// An earlier copy of the disk, kept to be put back.
     pub(crate) copy: Option<DiskCopy>,
     /// If the machine runs from an old copy, the life in which that copy was made.
@@ -215,7 +215,7 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(id: NodeId, seed: u64, clock: Clock, founders: u64) -> Self {
         let founder = id.0 <= founders;
-        let told: BTreeSet<NodeId> = (1..=founders).map(NodeId).filter(|_| founder).collect();
+        let initial: BTreeSet<NodeId> = (1..=founders).map(NodeId).filter(|_| founder).collect();
         Self {
             id,
             clock,
@@ -224,16 +224,16 @@ impl Machine {
             checkpoints: Checkpoints::new(),
             process: None,
             life: 0,
-            standing: if founder { Standing::Down } else { Standing::Spare },
+            status: if founder { MachineStatus::Down } else { MachineStatus::Spare },
             paused_until: 0,
             stalled_until: 0,
             ledger: Ledger::default(),
             wiped: None,
-            wounds: Wounds::default(),
+            injected: InjectedFaults::default(),
             copy: None,
             copied_in: None,
             founder,
-            directory: Directory::new(told),
+            directory: Directory::new(initial),
             crash_in_turn: None,
             crash_in_apply: None,
             crash_on_disk: None,
@@ -287,7 +287,7 @@ impl Machine {
         let checkpoints = std::mem::replace(&mut self.checkpoints, checkpoints);
         self.wiped = Some((std::mem::replace(&mut self.ledger, ledger), checkpoints));
         self.copied_in = Some(life);
-        self.wounds = Wounds { wiped: true, removed: self.wounds.removed, ..Wounds::default() };
+        self.injected = InjectedFaults { wiped: true, removed: self.injected.removed, ..InjectedFaults::default() };
     }
 
     /// Whether its process can work right now.
@@ -361,7 +361,7 @@ impl Machine {
             io_busy: false,
             outgoing: BTreeMap::new(),
             incoming: BTreeMap::new(),
-            watches: LocalHub::new(config.seed, config.has_clock()),
+            watches: LocalHub::new(config.seed, config.is_partitioned()),
             locks: LockService::default(),
             started_at: now,
             turns: 0,
@@ -400,10 +400,10 @@ impl Machine {
         };
         let now = self.clock.read(now);
         let mut node = Node::new(node, starts, first_lsn, now)?;
-        if config.has_clock() {
+        if config.is_partitioned() {
             node = node.with_clock_of_windows(State::FRESH.revision, shape.window);
         }
-        if config.has_clock() && config.follows {
+        if config.is_partitioned() && config.follows {
             node = node.with_partitions_following();
         }
         for group in config.groups() {

@@ -11,7 +11,7 @@ use mvcc::{MemberRecord, View};
 /// The members that a machine knows: those in its store or, while there are none, those it was started with.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Directory {
-    told: BTreeSet<NodeId>,
+    initial: BTreeSet<NodeId>,
     pub(crate) members: BTreeSet<NodeId>,
     pub(crate) removed: BTreeSet<NodeId>,
     /// The members that it still knows after a crash.
@@ -20,15 +20,15 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// The directory of a process that is started with these members.
-    pub(crate) fn new(told: BTreeSet<NodeId>) -> Self {
-        Self { members: told.clone(), lasting: told.clone(), told, removed: BTreeSet::new() }
+    pub(crate) fn new(initial: BTreeSet<NodeId>) -> Self {
+        Self { members: initial.clone(), lasting: initial.clone(), initial, removed: BTreeSet::new() }
     }
 
     /// Reads the rows again.
     pub(crate) fn load(&mut self, view: &dyn View) -> Result<(), Fault> {
         let records = mvcc::members(view)?;
         if records.is_empty() {
-            self.members.clone_from(&self.told);
+            self.members.clone_from(&self.initial);
             return Ok(());
         }
         let (gone, here): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.removed);
@@ -39,7 +39,7 @@ impl Directory {
 
     /// Records that the stored members are durable.
     pub(crate) fn flushed(&mut self, view: &dyn View) -> Result<(), Fault> {
-        let mut flushed = Self::new(self.told.clone());
+        let mut flushed = Self::new(self.initial.clone());
         flushed.load(view)?;
         self.lasting = flushed.members;
         Ok(())

@@ -36,7 +36,7 @@ pub(crate) struct LinkState {
 }
 
 /// The result of sending a message.
-pub(crate) enum Fate {
+pub(crate) enum Delivery {
     /// It does not arrive.
     Lost,
     /// It waits for the end of a clog.
@@ -111,7 +111,7 @@ impl Network {
     }
 
     /// Decides on a message that is sent now. `repeatable`: whether it may arrive twice and be replayed.
-    pub(crate) fn send(&mut self, prng: &mut Prng, now: u64, link: Link, frame: &Bytes, repeatable: bool) -> Fate {
+    pub(crate) fn send(&mut self, prng: &mut Prng, now: u64, link: Link, frame: &Bytes, repeatable: bool) -> Delivery {
         let weather = self.weather(link);
         let state = self.link_mut(link);
         if repeatable {
@@ -121,11 +121,11 @@ impl Network {
             state.old.push_back(frame.clone());
         }
         if state.cuts > 0 || prng.below(1000) < weather.drop {
-            return Fate::Lost;
+            return Delivery::Lost;
         }
         if state.clogs > 0 {
             state.held.push(frame.clone());
-            return Fate::Held;
+            return Delivery::Held;
         }
         let delay = |prng: &mut Prng| weather.delay_us + prng.below(weather.jitter_us + 1);
         let arrival = now + delay(prng);
@@ -133,7 +133,7 @@ impl Network {
         let arrival = if overtakes { arrival } else { arrival.max(state.ordered) };
         state.ordered = state.ordered.max(arrival);
         let again = (repeatable && prng.below(1000) < weather.duplicate).then(|| arrival + delay(prng));
-        Fate::Arrives(arrival, again, overtakes)
+        Delivery::Arrives(arrival, again, overtakes)
     }
 
     /// What a clog held, with the times at which it arrives.

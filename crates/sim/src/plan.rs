@@ -12,7 +12,7 @@ use node::revision_oracle::WINDOW;
 
 use crate::config::{Config, Profile};
 use crate::fault::{Fault, FaultKind, Link, Weather};
-use crate::random::{between, percent, pick, spread, stream};
+use crate::random::{between, log_uniform, percent, pick, stream};
 use crate::workload::{self, PlannedOperation};
 
 /// A fault and when it happens.
@@ -53,7 +53,7 @@ pub struct Shape {
     /// The number of events that one batch of the sweep examines.
     pub sweep_events: usize,
     /// Lost responses to clients, per thousand.
-    pub answers_lost: u64,
+    pub replies_lost: u64,
     /// The cluster version of the older release that every second initial member runs until it restarts, if any.
     pub upgrades_from: Option<ClusterVersion>,
     /// The number of revisions that the revision oracle reserves with each log entry.
@@ -100,29 +100,32 @@ fn draw_thresholds(prng: &mut Prng) -> Thresholds {
 fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     let prng = &mut stream(config.seed, 7);
     // The first release does not support partitions.
-    let releases: &[ClusterVersion] =
-        if config.has_clock() { &[ClusterVersion::SECOND] } else { &[ClusterVersion::FIRST, ClusterVersion::SECOND] };
+    let releases: &[ClusterVersion] = if config.is_partitioned() {
+        &[ClusterVersion::SECOND]
+    } else {
+        &[ClusterVersion::FIRST, ClusterVersion::SECOND]
+    };
     percent(prng, 25).then(|| *pick(prng, releases))
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {
     let (heartbeat, election_timeout) = *pick(prng, &[(50, 500), (100, 1000), (100, 500)]);
-    let delay_us = spread(prng, 50, 5_000);
-    let fast = spread(prng, 100, 3_000);
+    let delay_us = log_uniform(prng, 50, 5_000);
+    let fast = log_uniform(prng, 100, 3_000);
     Shape {
         heartbeat: Duration::from_millis(heartbeat),
         election_timeout: Duration::from_millis(election_timeout),
         fair: Weather { delay_us, jitter_us: delay_us, drop: 0, duplicate: 0, reorder: 0 },
         sync_us: (fast, fast * between(prng, 1, 6)),
-        apply_us: (20, spread(prng, 50, 4_000)),
-        checkpoint_us: (50_000, spread(prng, 200_000, 4_000_000)),
+        apply_us: (20, log_uniform(prng, 50, 4_000)),
+        checkpoint_us: (50_000, log_uniform(prng, 200_000, 4_000_000)),
         segment_bytes: *pick(prng, &[16 * 1024, 32 * 1024, 64 * 1024, 128 * 1024]),
         log_retained_bytes: *pick(prng, &[0, 2 * 1024, 16 * 1024, 64 * 1024]),
         uneven_retention: percent(prng, 50),
         chunk_bytes: *pick(prng, &[512, 2048, 8192]),
         apply_backlog_max: *pick(prng, &[50, 1000, 20_000]),
         sweep_events: *pick(prng, &[1, 10, 1000]),
-        answers_lost: *pick(prng, &[0, 0, 5, 30]),
+        replies_lost: *pick(prng, &[0, 0, 5, 30]),
         upgrades_from: None,
         window: WINDOW,
         thresholds: Thresholds::production(),
@@ -193,7 +196,7 @@ impl<'a> Draw<'a> {
                 FaultKind::LostWrite | FaultKind::MisdirectedWrite | FaultKind::Rot => (self.end / 4, self.end),
                 FaultKind::Join | FaultKind::Leave | FaultKind::Replace => (self.end / 8, self.end / 2),
                 _ => {
-                    let mean = spread(&mut self.prng, 1_500_000, 12_000_000);
+                    let mean = log_uniform(&mut self.prng, 1_500_000, 12_000_000);
                     (mean / 4, mean * 2)
                 }
             };
@@ -224,7 +227,7 @@ impl<'a> Draw<'a> {
         // partition has no cross-partition commits.
         let is_possible = |kind: &FaultKind| match kind {
             FaultKind::OldCopy => false,
-            FaultKind::CrashInCommit => self.config.has_clock(),
+            FaultKind::CrashInCommit => self.config.is_partitioned(),
             _ => true,
         };
         let all: Vec<_> = all.iter().copied().filter(is_possible).collect();
@@ -250,7 +253,7 @@ impl<'a> Draw<'a> {
     }
 
     fn down(&mut self) -> u64 {
-        spread(&mut self.prng, 20_000, 10_000_000)
+        log_uniform(&mut self.prng, 20_000, 10_000_000)
     }
 
     fn add(&mut self, kind: FaultKind, at: u64, faults: &mut Vec<PlannedFault>) {
@@ -267,41 +270,41 @@ impl<'a> Draw<'a> {
             FaultKind::Storm => {
                 let mut when = at;
                 for _ in 0..between(prng, 3, 8) {
-                    let down_us = spread(prng, 1_000, 500_000);
+                    let down_us = log_uniform(prng, 1_000, 500_000);
                     let fault = Fault::Crash { node, power: percent(prng, 50), down_us };
                     faults.push(PlannedFault { at: when, fault });
-                    when += down_us + spread(prng, 1_000, 700_000);
+                    when += down_us + log_uniform(prng, 1_000, 700_000);
                 }
             }
-            FaultKind::Pause => push(Fault::Pause { node, for_us: spread(prng, 10_000, 60_000_000) }),
+            FaultKind::Pause => push(Fault::Pause { node, for_us: log_uniform(prng, 10_000, 60_000_000) }),
             FaultKind::ClockRate => {
                 let most = self.config.profile.clock_error_percent() * 10_000;
                 let ppm = between(prng, 0, 2 * most) as i64 - most as i64;
-                push(Fault::ClockRate { node, ppm, for_us: spread(prng, 1_000_000, 60_000_000) });
+                push(Fault::ClockRate { node, ppm, for_us: log_uniform(prng, 1_000_000, 60_000_000) });
             }
             FaultKind::ClockJump => {
-                let by_us = spread(prng, 1_000, 3_600_000_000) as i64;
+                let by_us = log_uniform(prng, 1_000, 3_600_000_000) as i64;
                 push(Fault::ClockJump { node, by_us: if percent(prng, 50) { by_us } else { -by_us } });
             }
             FaultKind::Cut => {
-                let (links, for_us) = (self.links(), spread(&mut self.prng, 50_000, 20_000_000));
+                let (links, for_us) = (self.links(), log_uniform(&mut self.prng, 50_000, 20_000_000));
                 push(Fault::Cut { links, for_us });
             }
             FaultKind::Clog => {
-                let (links, for_us) = (self.links(), spread(&mut self.prng, 50_000, 10_000_000));
+                let (links, for_us) = (self.links(), log_uniform(&mut self.prng, 50_000, 10_000_000));
                 push(Fault::Clog { links, for_us });
             }
             FaultKind::Weather => {
                 let links = if percent(&mut self.prng, 50) { self.all_links() } else { self.links() };
                 let prng = &mut self.prng;
                 let weather = Weather {
-                    delay_us: spread(prng, 100, 200_000),
-                    jitter_us: spread(prng, 100, 500_000),
+                    delay_us: log_uniform(prng, 100, 200_000),
+                    jitter_us: log_uniform(prng, 100, 500_000),
                     drop: *pick(prng, &[0, 10, 100, 300]),
                     duplicate: *pick(prng, &[0, 10, 100, 500]),
                     reorder: *pick(prng, &[0, 50, 300]),
                 };
-                push(Fault::Weather { links, weather, for_us: spread(prng, 500_000, 20_000_000) });
+                push(Fault::Weather { links, weather, for_us: log_uniform(prng, 500_000, 20_000_000) });
             }
             FaultKind::Replay => {
                 let links = self.all_links();
@@ -312,13 +315,16 @@ impl<'a> Draw<'a> {
             FaultKind::WriteError => push(Fault::WriteError { node, nth: prng.below(20) }),
             FaultKind::Full => {
                 let spare_bytes = prng.below(8) * 4096;
-                push(Fault::Full { node, spare_bytes, for_us: spread(prng, 500_000, 20_000_000) });
+                push(Fault::Full { node, spare_bytes, for_us: log_uniform(prng, 500_000, 20_000_000) });
             }
-            FaultKind::Stall => push(Fault::Stall { node, for_us: spread(prng, 50_000, 30_000_000) }),
-            FaultKind::Deafen => push(Fault::Deafen { for_us: spread(prng, 50_000, 2_000_000) }),
+            FaultKind::Stall => push(Fault::Stall { node, for_us: log_uniform(prng, 50_000, 30_000_000) }),
+            FaultKind::Deafen => push(Fault::Deafen { for_us: log_uniform(prng, 50_000, 2_000_000) }),
             FaultKind::Silence => {
                 let groups = self.config.groups().count() as u64;
-                push(Fault::Silence { group: GroupId(prng.below(groups)), for_us: spread(prng, 50_000, 5_000_000) });
+                push(Fault::Silence {
+                    group: GroupId(prng.below(groups)),
+                    for_us: log_uniform(prng, 50_000, 5_000_000),
+                });
             }
             FaultKind::CrashInCommit => {
                 let (is_pause, is_decided) = (percent(prng, 30), percent(prng, 50));
@@ -364,13 +370,13 @@ impl<'a> Draw<'a> {
         let all = self.all_links();
         let mut order = self.nodes.clone();
         shuffle(&mut self.prng, &mut order);
-        let place = |node: &NodeId| order.iter().position(|other| other == node).unwrap_or(0);
+        let index = |node: &NodeId| order.iter().position(|other| other == node).unwrap_or(0);
         let len = order.len();
         let lone = order[0];
         let split = between(&mut self.prng, 1, len as u64 - 1) as usize;
-        let side = |node: &NodeId| place(node) < split;
+        let side = |node: &NodeId| index(node) < split;
         let kept = |link: &Link, ring: bool| {
-            let (a, b) = (place(&link.0), place(&link.1));
+            let (a, b) = (index(&link.0), index(&link.1));
             a.abs_diff(b) == 1 || (ring && a.abs_diff(b) == len - 1)
         };
         let touches = |link: &Link| link.0 == lone || link.1 == lone;
@@ -404,8 +410,8 @@ fn lasting(prng: &mut Prng, kind: FaultKind, node: NodeId, down_us: u64) -> Faul
 }
 
 fn shuffle<T>(prng: &mut Prng, items: &mut [T]) {
-    for place in (1..items.len()).rev() {
-        items.swap(place, prng.below(place as u64 + 1) as usize);
+    for index in (1..items.len()).rev() {
+        items.swap(index, prng.below(index as u64 + 1) as usize);
     }
 }
 

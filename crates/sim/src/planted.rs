@@ -19,17 +19,17 @@ pub enum Aim {
     /// The random faults of a profile.
     Profile(Profile),
     /// Old parts of one node's log are corrupted, and then the node restarts.
-    RottenStart,
+    CorruptLog,
     /// All disks stall at once. No node can replace the leader, which must detect the stall itself.
     StalledDisks,
     /// The disks fill up in turn, each time after a different number of pages.
     FullDisks,
     /// A node restarts with an empty disk after all peers have connected to it.
-    EmptyReturn,
+    WipedDisk,
     /// A node restarts with an old copy of its disk after all peers have seen its later data.
     OldCopy,
     /// Every message takes about as long as an election timeout, and many are lost.
-    LongWays,
+    SlowNetwork,
     /// A lease ends while one of its partitions is silent, and all nodes restart before that one is back.
     StrandedLease,
     /// The partitions become silent one at a time, while the others continue.
@@ -74,20 +74,21 @@ impl Hunt {
             Defect::SavedAfterRevision,
             Defect::RuleNotAnnounced,
         ];
-        let (partitions, spread) = match defect.id().as_bytes()[0] {
+        let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
             b'X' => (4, true),
             _ if over_partitions.contains(&defect) => (4, true),
             _ => (1, false),
         };
-        let config = Config { duration, protocol, nodes, defect: Some(defect), follows: false, spread, ..usual };
+        let config =
+            Config { duration, protocol, nodes, defect: Some(defect), follows: false, distributes_keys, ..usual };
         let config = Config { read_levels: defect.id().starts_with('L'), ..config.with_partitions(partitions) };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
                 // The machines and the load are those of a calm run.
                 let config = config.with_profile(Profile::Calm);
-                let plan = aim.sharpen(&config, plan(&config));
+                let plan = aim.apply_to(&config, plan(&config));
                 Config { plan: Some(plan), ..config }
             }
         }
@@ -100,19 +101,19 @@ impl Aim {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Profile(profile) => profile.name(),
-            Self::RottenStart => "corrupt log",
+            Self::CorruptLog => "corrupt log",
             Self::StalledDisks => "stalled disks",
             Self::FullDisks => "full disks",
-            Self::EmptyReturn => "wiped disk",
+            Self::WipedDisk => "wiped disk",
             Self::OldCopy => "old copy",
-            Self::LongWays => "slow network",
+            Self::SlowNetwork => "slow network",
             Self::StrandedLease => "stranded lease",
             Self::SilentPartition => "silent partition",
         }
     }
 
     /// Replaces the faults of `plan` with those of this aim.
-    fn sharpen(self, config: &Config, mut plan: Plan) -> Plan {
+    fn apply_to(self, config: &Config, mut plan: Plan) -> Plan {
         let node = NodeId(1 + config.seed % config.nodes);
         let nodes = || (1..=config.nodes).map(NodeId);
         let end = config.duration.as_micros() as u64;
@@ -120,7 +121,7 @@ impl Aim {
         let mut push = |at: u64, fault: Fault| faults.push(PlannedFault { at: WARM_UP_US + at, fault });
         match self {
             Self::Profile(_) => return plan,
-            Self::RottenStart => {
+            Self::CorruptLog => {
                 // The whole log is retained, so recovery reads the corrupt part. It is in the last segment, because
                 // damage to an earlier one is also detected as a missing segment.
                 plan.shape.log_retained_bytes = u64::MAX;
@@ -141,7 +142,7 @@ impl Aim {
                     push(at, Fault::Full { node, spare_bytes, for_us: 1_500_000 });
                 }
             }
-            Self::EmptyReturn => push(3_000_000, Fault::Wipe { node, down_us: 200_000 }),
+            Self::WipedDisk => push(3_000_000, Fault::Wipe { node, down_us: 200_000 }),
             Self::OldCopy => push(3_000_000, Fault::OldCopy { node, after_us: 3_000_000 }),
             Self::StrandedLease => {
                 plan.operations = lease_with_keys(config.clients, node);
@@ -153,7 +154,7 @@ impl Aim {
                     push(number * 4_000_000, Fault::Silence { group: GroupId(1 + number), for_us: 3_000_000 });
                 }
             }
-            Self::LongWays => {
+            Self::SlowNetwork => {
                 let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
                 let links = links.filter(|(from, to)| from != to).collect();
                 let (delay_us, jitter_us) = (50_000, 1_000_000);
@@ -169,14 +170,14 @@ impl Aim {
 fn lease_with_keys(client: u64, node: NodeId) -> Vec<PlannedOperation> {
     let intents = [Intent::Grant { ttl_s: 3 }].into_iter().chain((0..4).map(|key| Intent::Attach { key }));
     let times = (WARM_UP_US + 2_000_000..).step_by(200_000);
-    intents.zip(times).map(|(intent, at)| PlannedOperation { at, client, node, patience_us: 200_000, intent }).collect()
+    intents.zip(times).map(|(intent, at)| PlannedOperation { at, client, node, timeout_us: 200_000, intent }).collect()
 }
 
 const fn hunt(defect: Defect, protocol: Protocol, profile: Profile, seeds: u64) -> Hunt {
     Hunt { defect, protocol, aim: Aim::Profile(profile), seeds }
 }
 
-const fn sharp(defect: Defect, protocol: Protocol, aim: Aim, seeds: u64) -> Hunt {
+const fn targeted(defect: Defect, protocol: Protocol, aim: Aim, seeds: u64) -> Hunt {
     Hunt { defect, protocol, aim, seeds }
 }
 
@@ -197,25 +198,25 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::MarkApart, By::Raft, On::Crash, 40),
         hunt(D::ApplyTwice, By::Raft, On::Crash, 40),
         hunt(D::LateConfirmation, By::Raft, On::Network, 40),
-        sharp(D::TicksWaitForDisk, By::Raft, Aim::StalledDisks, 20),
+        targeted(D::TicksWaitForDisk, By::Raft, Aim::StalledDisks, 20),
         hunt(D::WallClock, By::Raft, On::Clock, 10),
         hunt(D::BallotReused, By::MultiPaxos, On::Crash, 20),
         hunt(D::NoOpFill, By::MultiPaxos, On::Network, 60),
         hunt(D::EpochApart, By::Zab, On::Crash, 120),
         hunt(D::EarlySyncAck, By::Zab, On::Crash, 20),
-        sharp(D::DamageTruncated, By::Raft, Aim::RottenStart, 20),
+        targeted(D::DamageTruncated, By::Raft, Aim::CorruptLog, 20),
         hunt(D::DirectoryUnsynced, By::Raft, On::Crash, 20),
         hunt(D::SyncRetried, By::Raft, On::Disk, 40),
-        sharp(D::HalfBatch, By::Raft, Aim::FullDisks, 40),
-        sharp(D::AmnesiacVotes, By::Raft, Aim::EmptyReturn, 20),
+        targeted(D::HalfBatch, By::Raft, Aim::FullDisks, 40),
+        targeted(D::AmnesiacVotes, By::Raft, Aim::WipedDisk, 20),
         hunt(D::LogEndForgotten, By::Raft, On::Calm, 20),
-        sharp(D::OldCopyTrusted, By::Raft, Aim::OldCopy, 20),
-        sharp(D::PreVotesCount, By::Raft, Aim::LongWays, 200),
+        targeted(D::OldCopyTrusted, By::Raft, Aim::OldCopy, 20),
+        targeted(D::PreVotesCount, By::Raft, Aim::SlowNetwork, 200),
         hunt(D::StaleExpiry, By::Raft, On::Network, 40),
         hunt(D::LockWithoutRecheck, By::Raft, On::Calm, 40),
         hunt(D::LeaseTimeKept, By::Raft, On::Network, 40),
         hunt(D::UnconfirmedExpiry, By::Raft, On::Calm, 40),
-        sharp(D::OldConfirmation, By::Raft, Aim::LongWays, 40),
+        targeted(D::OldConfirmation, By::Raft, Aim::SlowNetwork, 40),
         hunt(D::WatchFloorLost, By::Raft, On::Network, 40),
         hunt(D::WatchHistoryTwice, By::Raft, On::Calm, 60),
         hunt(D::WatchEarlyProgress, By::Raft, On::Calm, 40),
@@ -226,7 +227,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::WatchProgressUnsettled, By::Raft, On::Network, 40),
         hunt(D::AgeIgnored, By::Raft, On::Network, 40),
         hunt(D::SessionIgnored, By::Raft, On::Network, 40),
-        sharp(D::OneConfirmsAll, By::Raft, Aim::SilentPartition, 200),
+        targeted(D::OneConfirmsAll, By::Raft, Aim::SilentPartition, 200),
         hunt(D::SavedAfterRevision, By::Raft, On::Network, 40),
         hunt(D::SilentMembersAgree, By::Raft, On::Crash, 40),
         hunt(D::ClockBeforeEpochStart, By::Raft, On::Members, 40),
@@ -243,6 +244,6 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::CopyWithoutNote, By::Raft, On::Network, 40),
         hunt(D::EndForgotten, By::Raft, On::Network, 200),
         hunt(D::RuleNotAnnounced, By::Raft, On::Network, 40),
-        sharp(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
+        targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -18,7 +18,7 @@ pub(crate) fn pick<'a, T>(prng: &mut Prng, choices: &'a [T]) -> &'a T {
 }
 
 /// A number whose logarithm is roughly uniform, so that short durations are as likely as long ones.
-pub(crate) fn spread(prng: &mut Prng, low: u64, high: u64) -> u64 {
+pub(crate) fn log_uniform(prng: &mut Prng, low: u64, high: u64) -> u64 {
     let (mut low, mut high) = (low.max(1), high.max(1));
     while high / low >= 2 {
         let middle = low.saturating_mul((high / low).isqrt()).max(low + 1);
@@ -49,14 +49,14 @@ mod tests {
         let mut prng = stream(1, 2);
         for _ in 0..10_000 {
             assert!((3..=7).contains(&between(&mut prng, 3, 7)));
-            assert!((10..=60_000_000).contains(&spread(&mut prng, 10, 60_000_000)));
+            assert!((10..=60_000_000).contains(&log_uniform(&mut prng, 10, 60_000_000)));
         }
     }
 
     #[test]
-    fn a_spread_is_short_as_often_as_long() {
+    fn log_uniform_draws_are_short_as_often_as_long() {
         let mut prng = stream(1, 3);
-        let short = (0..1000).filter(|_| spread(&mut prng, 10_000, 60_000_000) < 775_000).count();
+        let short = (0..1000).filter(|_| log_uniform(&mut prng, 10_000, 60_000_000) < 775_000).count();
         assert!((300..700).contains(&short), "{short} of 1000 are below the geometric mean");
     }
 }

@@ -13,7 +13,7 @@ use crate::trace::hash_bytes;
 
 /// A command's position in a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct LogPosition {
     pub(crate) group: GroupId,
     pub(crate) index: Index,
     /// The ballot of the leader that appended it.
@@ -23,56 +23,60 @@ pub(crate) struct Place {
 /// The revisions that were assigned to commands and reported to clients.
 #[derive(Default)]
 pub(crate) struct Revisions {
-    given: BTreeMap<Revision, Place>,
+    assigned: BTreeMap<Revision, LogPosition>,
     /// The highest revision reported so far.
-    told: Revision,
+    reported: Revision,
     /// By command hash: the highest reported revision when the first such command arrived.
-    asked: BTreeMap<u64, Revision>,
+    commands: BTreeMap<u64, Revision>,
     /// By ticket: the highest reported revision when each read arrived.
     reads: BTreeMap<u64, Revision>,
 }
 
 impl Revisions {
     /// Records that a node has reported a revision.
-    pub(crate) fn tell(&mut self, revision: Revision) {
-        self.told = self.told.max(revision);
+    pub(crate) fn report(&mut self, revision: Revision) {
+        self.reported = self.reported.max(revision);
     }
 
     /// Records the arrival of a command at a node.
-    pub(crate) fn ask(&mut self, command: &Bytes) {
-        self.asked.entry(hash_bytes(command)).or_insert(self.told);
+    pub(crate) fn on_command(&mut self, command: &Bytes) {
+        self.commands.entry(hash_bytes(command)).or_insert(self.reported);
     }
 
     /// Records the arrival of a read at a node.
-    pub(crate) fn ask_to_read(&mut self, ticket: u64) {
-        self.reads.insert(ticket, self.told);
+    pub(crate) fn on_read(&mut self, ticket: u64) {
+        self.reads.insert(ticket, self.reported);
     }
 
     /// Checks that the read may be served at this revision.
     pub(crate) fn read(&self, ticket: u64, revision: Revision) -> Result<(), String> {
         match self.reads.get(&ticket) {
-            Some(told) if revision >= *told => Ok(()),
-            Some(told) => Err(format!("read #{ticket} is served at {revision}, but {told} was reported earlier")),
+            Some(reported) if revision >= *reported => Ok(()),
+            Some(reported) => {
+                Err(format!("read #{ticket} is served at {revision}, but {reported} was reported earlier"))
+            }
             None => Err(format!("read #{ticket} is served at {revision}, but was never requested")),
         }
     }
 
     /// Checks the revision of an internal command that a leader appends.
-    pub(crate) fn give_to_own(&mut self, revision: Revision, place: Place) -> Result<(), String> {
-        let first = *self.given.entry(revision).or_insert(place);
-        if first != place {
-            return Err(format!("revision {revision} is assigned to both {place:?} and {first:?}"));
+    pub(crate) fn assign_internal(&mut self, revision: Revision, position: LogPosition) -> Result<(), String> {
+        let first = *self.assigned.entry(revision).or_insert(position);
+        if first != position {
+            return Err(format!("revision {revision} is assigned to both {position:?} and {first:?}"));
         }
         Ok(())
     }
 
     /// Checks the revision of a client's command that a leader appends.
-    pub(crate) fn give(&mut self, revision: Revision, place: Place, command: &Bytes) -> Result<(), String> {
-        self.give_to_own(revision, place)?;
-        match self.asked.get(&hash_bytes(command)) {
-            Some(told) if revision > *told => Ok(()),
-            Some(told) => Err(format!("{place:?} gets revision {revision}, but {told} was reported before it arrived")),
-            None => Err(format!("{place:?} gets revision {revision}, but was never requested")),
+    pub(crate) fn assign(&mut self, revision: Revision, position: LogPosition, command: &Bytes) -> Result<(), String> {
+        self.assign_internal(revision, position)?;
+        match self.commands.get(&hash_bytes(command)) {
+            Some(reported) if revision > *reported => Ok(()),
+            Some(reported) => {
+                Err(format!("{position:?} gets revision {revision}, but {reported} was reported before it arrived"))
+            }
+            None => Err(format!("{position:?} gets revision {revision}, but was never requested")),
         }
     }
 }
@@ -86,26 +90,29 @@ mod tests {
     #[test]
     fn a_revision_that_is_given_twice_or_too_low_is_found() {
         let mut revisions = Revisions::default();
-        let place =
-            |group, index| Place { group: GroupId(group), index: Index(index), origin: Ballot::new(1, NodeId(1)) };
+        let position = |group, index| LogPosition {
+            group: GroupId(group),
+            index: Index(index),
+            origin: Ballot::new(1, NodeId(1)),
+        };
         let (one, two) = (Bytes::from_static(b"one"), Bytes::from_static(b"two"));
-        assert!(revisions.give(Revision(2), place(1, 1), &one).is_err(), "never requested");
-        revisions.ask(&one);
-        revisions.tell(Revision(7));
-        revisions.ask(&two);
-        assert_eq!(revisions.give(Revision(3), place(1, 2), &one), Ok(()), "it came before 7 was known");
-        assert_eq!(revisions.give(Revision(3), place(1, 2), &one), Ok(()), "the same again");
-        assert!(revisions.give(Revision(3), place(2, 2), &one).is_err(), "another command");
-        assert!(revisions.give(Revision(7), place(1, 3), &two).is_err(), "not above what was known");
-        assert_eq!(revisions.give(Revision(8), place(1, 3), &two), Ok(()));
+        assert!(revisions.assign(Revision(2), position(1, 1), &one).is_err(), "never requested");
+        revisions.on_command(&one);
+        revisions.report(Revision(7));
+        revisions.on_command(&two);
+        assert_eq!(revisions.assign(Revision(3), position(1, 2), &one), Ok(()), "it came before 7 was known");
+        assert_eq!(revisions.assign(Revision(3), position(1, 2), &one), Ok(()), "the same again");
+        assert!(revisions.assign(Revision(3), position(2, 2), &one).is_err(), "another command");
+        assert!(revisions.assign(Revision(7), position(1, 3), &two).is_err(), "not above what was known");
+        assert_eq!(revisions.assign(Revision(8), position(1, 3), &two), Ok(()));
     }
 
     #[test]
     fn a_read_of_the_past_is_found() {
         let mut revisions = Revisions::default();
-        revisions.tell(Revision(7));
-        revisions.ask_to_read(1);
-        revisions.tell(Revision(9));
+        revisions.report(Revision(7));
+        revisions.on_read(1);
+        revisions.report(Revision(9));
         assert_eq!(revisions.read(1, Revision(7)), Ok(()), "9 was not known then");
         assert!(revisions.read(1, Revision(6)).is_err());
         assert!(revisions.read(2, Revision(9)).is_err(), "never requested");

@@ -8,7 +8,7 @@ use node::routing::{self, Route, Routing};
 use placement::Reach;
 
 use crate::config::Config;
-use crate::history::Asked;
+use crate::history::ClientRequest;
 use crate::workload::FORKS;
 
 /// The routing of a run, without the rules that are added during it.
@@ -29,23 +29,25 @@ impl Routes {
     }
 
     /// The group that serves this request. `None` if its keys may be in several.
-    pub(crate) fn group_of(&self, asked: &Asked) -> Option<GroupId> {
-        match asked {
-            Asked::Write(command) => match routing::of_command(&self.routing, command) {
+    pub(crate) fn group_of(&self, request: &ClientRequest) -> Option<GroupId> {
+        match request {
+            ClientRequest::Write(command) => match routing::of_command(&self.routing, command) {
                 Route::Group(group) => Some(group),
                 Route::EveryPartition { .. } => Some(GroupId::META),
                 Route::CrossPartition => None,
             },
-            Asked::Read(read) | Asked::ReadAt(_, read) => {
+            ClientRequest::Read(read) | ClientRequest::ReadAt(_, read) => {
                 only(self.routing.reach(&read.key, &read.range_end, read.revision))
             }
-            Asked::ReadTxn(txn) => only(routing::of_txn(&self.routing, txn)),
-            Asked::KeepAlive(_) | Asked::Lock { .. } | Asked::Unlock { .. } => Some(GroupId::META),
+            ClientRequest::ReadTxn(txn) => only(routing::of_txn(&self.routing, txn)),
+            ClientRequest::KeepAlive(_) | ClientRequest::Lock { .. } | ClientRequest::Unlock { .. } => {
+                Some(GroupId::META)
+            }
         }
     }
 
     /// The groups whose state a read needs.
-    pub(crate) fn groups_of(&self, read: &Asked) -> Vec<GroupId> {
+    pub(crate) fn groups_of(&self, read: &ClientRequest) -> Vec<GroupId> {
         self.group_of(read).map_or_else(|| self.partitions().collect(), |group| vec![group])
     }
 
@@ -56,14 +58,14 @@ impl Routes {
 
     /// The connection number to record in the history. A node may lag in one partition and not in another, so its
     /// responses are monotonic only among requests for the same partitions. Each such set counts as a connection.
-    pub(crate) fn connection(&self, number: u64, asked: &Asked) -> u64 {
+    pub(crate) fn connection(&self, number: u64, request: &ClientRequest) -> u64 {
         if self.groups == 1 {
             return number;
         }
-        let lane = match asked {
+        let lane = match request {
             // An added rule may send it to any partition.
-            Asked::Write(Command::Put(put)) if put.key.starts_with(FORKS.as_bytes()) => self.groups + 1,
-            _ => self.group_of(asked).map_or(self.groups, |group| group.0),
+            ClientRequest::Write(Command::Put(put)) if put.key.starts_with(FORKS.as_bytes()) => self.groups + 1,
+            _ => self.group_of(request).map_or(self.groups, |group| group.0),
         };
         number.wrapping_mul(self.groups + 2).wrapping_add(lane)
     }
@@ -84,34 +86,35 @@ mod tests {
     use mvcc::{OutcomeResult, Put, RangeRequest, Txn};
 
     use super::*;
-    use crate::history::Told;
+    use crate::history::ClientReply;
     use crate::report::Verdict;
     use crate::run::run;
     use crate::workload::LISTS_PREFIX;
 
-    fn read(key: &'static str, range_end: &'static str) -> Asked {
-        Asked::Read(RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() })
+    fn read(key: &'static str, range_end: &'static str) -> ClientRequest {
+        ClientRequest::Read(RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() })
     }
 
     #[test]
     fn in_a_load_of_transactions_seven_in_ten_are_over_several_partitions() {
         let configs = (0..200).map(|seed| Config::in_turn(seed, Duration::from_secs(15)));
-        let (mut all, mut together, mut appends) = (0, 0, 0);
+        let (mut all, mut cross_partition, mut appends) = (0, 0, 0);
         for config in configs.filter(|config| config.mostly_transactions).take(6) {
             let (routes, report) = (Routes::new(&config), run(&config));
             assert_eq!(report.verdict, Verdict::Passed, "seed {}", config.seed);
             for operation in &report.history {
-                let Asked::Write(command @ Command::Txn(txn)) = &operation.asked else { continue };
-                let Told::Outcome(outcome) = &operation.told else { continue };
-                let is_together = mvcc::cross_partition::split(command, &|span, _| routes.groups_in(span)).len() > 1;
+                let ClientRequest::Write(command @ Command::Txn(txn)) = &operation.request else { continue };
+                let ClientReply::Outcome(outcome) = &operation.reply else { continue };
+                let is_cross_partition =
+                    mvcc::cross_partition::split(command, &|span, _| routes.groups_in(span)).len() > 1;
                 let is_append = txn.compares.iter().any(|compare| compare.key.starts_with(LISTS_PREFIX.as_bytes()));
                 let succeeded = matches!(&outcome.result, OutcomeResult::Txn(result) if result.succeeded);
                 all += 1;
-                together += usize::from(is_together);
-                appends += usize::from(is_together && is_append && succeeded);
+                cross_partition += usize::from(is_cross_partition);
+                appends += usize::from(is_cross_partition && is_append && succeeded);
             }
         }
-        assert!(all > 300 && together * 10 >= all * 7, "{together} of {all}");
+        assert!(all > 300 && cross_partition * 10 >= all * 7, "{cross_partition} of {all}");
         assert!(appends > 30, "{appends} appends over several partitions");
     }
 
@@ -120,19 +123,19 @@ mod tests {
         let put = |key: &'static str| Put { key: key.into(), ..Put::default() };
         let both = |one, two| {
             let success = vec![mvcc::Op::Put(put(one)), mvcc::Op::Put(put(two))];
-            Asked::Write(Command::Txn(Txn { success, ..Txn::default() }))
+            ClientRequest::Write(Command::Txn(Txn { success, ..Txn::default() }))
         };
         let one = Routes::new(&Config::new(1));
         assert_eq!(one.group_of(&both("k01", "k02")), Some(GroupId::META));
-        let many = Routes::new(&Config { spread: false, ..Config::new(1) }.with_partitions(16));
-        let place = many.group_of(&Asked::Write(Command::Put(put("k01")))).expect("one key");
-        assert!(place > GroupId::META);
-        assert_eq!(many.group_of(&both("k01", "k01")), Some(place));
+        let many = Routes::new(&Config { distributes_keys: false, ..Config::new(1) }.with_partitions(16));
+        let group = many.group_of(&ClientRequest::Write(Command::Put(put("k01")))).expect("one key");
+        assert!(group > GroupId::META);
+        assert_eq!(many.group_of(&both("k01", "k01")), Some(group));
         assert_eq!(many.group_of(&both("k01", "k02")), None);
         assert!(many.group_of(&both("bank/1", "bank/2")).is_some(), "a directory stays together");
         assert_eq!(many.groups_of(&read("k01", "k05")).len(), 16);
         assert_eq!(many.groups_of(&read("fork/", "fork0")).len(), 16, "by their rule");
-        assert_eq!(many.groups_of(&read("k01", "")), [place]);
+        assert_eq!(many.groups_of(&read("k01", "")), [group]);
         assert_ne!(many.connection(3, &read("k01", "")), many.connection(3, &read("k01", "k05")));
     }
 }

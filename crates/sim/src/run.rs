@@ -18,9 +18,9 @@ pub fn run(config: &Config) -> Report {
     let (result, coverage) = plan.shape.thresholds.apply(run);
     drop(planted);
     result.map(|report| Report { coverage, ..report }).unwrap_or_else(|panic| {
-        let words = panic.downcast_ref::<String>().cloned();
-        let words = words.or_else(|| panic.downcast_ref::<&str>().map(|words| (*words).to_owned()));
-        let detail = words.unwrap_or_else(|| "a panic without a message".to_owned());
+        let message = panic.downcast_ref::<String>().cloned();
+        let message = message.or_else(|| panic.downcast_ref::<&str>().map(|message| (*message).to_owned()));
+        let detail = message.unwrap_or_else(|| "a panic without a message".to_owned());
         Report {
             verdict: Verdict::Failed(Failure { at: None, kind: FailureKind::Panic, detail }),
             trace_hash: 0,

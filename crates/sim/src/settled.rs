@@ -19,7 +19,7 @@ use mvcc::{Command, Outcome, OutcomeResult, Reject};
 use txn::{Entry, TxnId};
 
 use crate::groups::ByGroup;
-use crate::history::{Asked, Operation, Told};
+use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::transactions::{Committed, Transactions};
 
 /// A command that took effect.
@@ -73,7 +73,7 @@ impl Settled {
     }
 
     /// Whether no node has applied this command before.
-    pub(crate) fn is_news(&self, number: Option<usize>) -> bool {
+    pub(crate) fn is_new(&self, number: Option<usize>) -> bool {
         number == Some(self.effects.len())
     }
 
@@ -145,7 +145,7 @@ impl Settled {
     fn resolve(
         &self,
         history: &mut [(Operation, Option<Moment>)],
-        asked: &mut BTreeMap<Bytes, Vec<usize>>,
+        unmatched: &mut BTreeMap<Bytes, Vec<usize>>,
     ) -> Result<(), String> {
         let mut moment = 0;
         for Effect { at, payload, stamp, outcome } in &self.effects {
@@ -164,7 +164,7 @@ impl Settled {
                 _ if outcome.result == OutcomeResult::Transaction => continue,
                 // Every partition applies the compaction, so only the client's reply has the combined outcome.
                 Ok(Command::Compact(_)) if stamp.is_some() => {
-                    asked.remove(payload);
+                    unmatched.remove(payload);
                     continue;
                 }
                 _ => {}
@@ -175,19 +175,19 @@ impl Settled {
                 // Proposed by the leader itself.
                 continue;
             }
-            let places = asked.get_mut(payload).map(|places| take(places, history, *at, outcome));
-            let Some(place) = places.flatten() else {
+            let positions = unmatched.get_mut(payload).map(|positions| take(positions, history, *at, outcome));
+            let Some(position) = positions.flatten() else {
                 return Err(format!("a command applied at {at} matches no pending request: {outcome:?}"));
             };
-            let (operation, known) = &mut history[place];
-            if operation.told == Told::Unknown {
-                operation.told = Told::Outcome(outcome.clone());
+            let (operation, known) = &mut history[position];
+            if operation.reply == ClientReply::Unknown {
+                operation.reply = ClientReply::Outcome(outcome.clone());
                 // No read can distinguish the times between the decision and now. But a revision from the oracle may be
                 // older than the decision, and clients may already have seen higher ones.
                 let since = if stamp.is_some() { operation.called_at * 1000 } else { moment };
                 *known = Some((since, moment));
                 // No connection delivered this outcome, so no per-connection guarantee applies.
-                operation.connection = u64::MAX - place as u64;
+                operation.connection = u64::MAX - position as u64;
             }
         }
         Ok(())
@@ -205,30 +205,30 @@ pub(crate) fn resolve(
     history: &[Operation],
 ) -> Result<Vec<(Operation, Option<Moment>)>, String> {
     let mut history: Vec<_> = history.iter().map(|operation| (operation.clone(), None)).collect();
-    let mut asked: BTreeMap<Bytes, Vec<usize>> = BTreeMap::new();
-    for (place, (operation, _)) in history.iter().enumerate() {
-        if let Asked::Write(command) = &operation.asked {
-            asked.entry(command.encode()).or_default().push(place);
+    let mut unmatched: BTreeMap<Bytes, Vec<usize>> = BTreeMap::new();
+    for (position, (operation, _)) in history.iter().enumerate() {
+        if let ClientRequest::Write(command) = &operation.request {
+            unmatched.entry(command.encode()).or_default().push(position);
         }
     }
-    groups.iter().try_for_each(|(_, settled)| settled.resolve(&mut history, &mut asked))?;
+    groups.iter().try_for_each(|(_, settled)| settled.resolve(&mut history, &mut unmatched))?;
     for Committed { command, outcome, at } in transactions.committed()? {
-        let places = asked.get_mut(&command.encode()).map(|places| take(places, &history, at, &outcome));
-        let Some(place) = places.flatten() else {
+        let positions = unmatched.get_mut(&command.encode()).map(|positions| take(positions, &history, at, &outcome));
+        let Some(position) = positions.flatten() else {
             return Err(format!("a transaction committed at {at} matches no pending request: {outcome:?}"));
         };
-        let (operation, known) = &mut history[place];
-        if operation.told == Told::Unknown {
-            operation.told = Told::Outcome(outcome);
+        let (operation, known) = &mut history[position];
+        if operation.reply == ClientReply::Unknown {
+            operation.reply = ClientReply::Outcome(outcome);
             *known = Some((operation.called_at * 1000, at * 1000));
-            operation.connection = u64::MAX - place as u64;
+            operation.connection = u64::MAX - position as u64;
         }
     }
     // The run has ended, so the remaining requests were never applied.
-    for place in asked.into_values().flatten() {
-        let (operation, known) = &mut history[place];
-        if operation.told == Told::Unknown {
-            operation.told = Told::NotDone;
+    for position in unmatched.into_values().flatten() {
+        let (operation, known) = &mut history[position];
+        if operation.reply == ClientReply::Unknown {
+            operation.reply = ClientReply::NotApplied;
             *known = Some((operation.called_at * 1000, operation.called_at * 1000));
         }
     }
@@ -264,15 +264,22 @@ fn committed_by(payload: &Bytes) -> Option<(TxnId, Revision)> {
 
 /// Removes and returns the operation that produced this outcome: one that received it, or else one without a response.
 /// Equal commands are interchangeable.
-fn take(places: &mut Vec<usize>, history: &[(Operation, Option<Moment>)], at: u64, outcome: &Outcome) -> Option<usize> {
+fn take(
+    positions: &mut Vec<usize>,
+    history: &[(Operation, Option<Moment>)],
+    at: u64,
+    outcome: &Outcome,
+) -> Option<usize> {
     // With several partitions, the revision in the response to a lease command comes from a read barrier.
     let is_about_lease = matches!(outcome.result, OutcomeResult::LeaseGrant(_) | OutcomeResult::LeaseRevoke);
     let is_same =
-        |told: &Outcome| told.result == outcome.result && (is_about_lease || told.revision == outcome.revision);
-    let told = |place: &usize| matches!(&history[*place].0.told, Told::Outcome(told) if is_same(told));
-    let open = |place: &usize| history[*place].0.told == Told::Unknown && history[*place].0.called_at <= at;
-    let found = places.iter().position(told).or_else(|| places.iter().position(open))?;
-    Some(places.remove(found))
+        |reply: &Outcome| reply.result == outcome.result && (is_about_lease || reply.revision == outcome.revision);
+    let has_reply =
+        |position: &usize| matches!(&history[*position].0.reply, ClientReply::Outcome(reply) if is_same(reply));
+    let open =
+        |position: &usize| history[*position].0.reply == ClientReply::Unknown && history[*position].0.called_at <= at;
+    let found = positions.iter().position(has_reply).or_else(|| positions.iter().position(open))?;
+    Some(positions.remove(found))
 }
 
 #[cfg(test)]

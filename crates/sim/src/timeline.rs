@@ -31,7 +31,7 @@ pub struct Span {
     /// The end time.
     pub until: u64,
     /// A description for reports.
-    pub words: String,
+    pub label: String,
 }
 
 /// A period in which a link was cut.
@@ -123,8 +123,8 @@ impl Timeline {
 
     pub(crate) fn stops_leading(&mut self, node: NodeId, at: u64) {
         if let Some((from, ballot)) = self.leading.remove(&node) {
-            let words = format!("leads {ballot}");
-            self.spans.push(Span { node, kind: SpanKind::Leads, from, until: at, words });
+            let label = format!("leads {ballot}");
+            self.spans.push(Span { node, kind: SpanKind::Leads, from, until: at, label });
         }
     }
 
@@ -134,16 +134,16 @@ impl Timeline {
 
     pub(crate) fn comes_up(&mut self, node: NodeId, at: u64) {
         if let Some(from) = self.down.remove(&node) {
-            self.spans.push(Span { node, kind: SpanKind::Down, from, until: at, words: "down".into() });
+            self.spans.push(Span { node, kind: SpanKind::Down, from, until: at, label: "down".into() });
         }
     }
 
     pub(crate) fn pauses(&mut self, node: NodeId, from: u64, until: u64) {
-        self.spans.push(Span { node, kind: SpanKind::Paused, from, until, words: "paused".into() });
+        self.spans.push(Span { node, kind: SpanKind::Paused, from, until, label: "paused".into() });
     }
 
     pub(crate) fn stalls(&mut self, node: NodeId, from: u64, until: u64) {
-        self.spans.push(Span { node, kind: SpanKind::Stalled, from, until, words: "disk stalled".into() });
+        self.spans.push(Span { node, kind: SpanKind::Stalled, from, until, label: "disk stalled".into() });
     }
 
     pub(crate) fn cuts(&mut self, link: Link, from: u64, until: u64) {
@@ -168,11 +168,11 @@ impl Timeline {
     pub(crate) fn close(&mut self, at: u64) {
         let (leading, down) = (std::mem::take(&mut self.leading), std::mem::take(&mut self.down));
         for (node, (from, ballot)) in leading {
-            let words = format!("leads {ballot}");
-            self.spans.push(Span { node, kind: SpanKind::Leads, from, until: at, words });
+            let label = format!("leads {ballot}");
+            self.spans.push(Span { node, kind: SpanKind::Leads, from, until: at, label });
         }
         for (node, from) in down {
-            self.spans.push(Span { node, kind: SpanKind::Down, from, until: at, words: "down".into() });
+            self.spans.push(Span { node, kind: SpanKind::Down, from, until: at, label: "down".into() });
         }
         for cut in &mut self.cuts {
             cut.until = cut.until.min(at);

@@ -43,11 +43,11 @@ impl Trace {
     }
 
     /// Records an event. Its time and kind go into the hash, and its text into the trace.
-    pub(crate) fn note(&mut self, at: u64, kind: u64, words: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, at: u64, kind: u64, describe: impl FnOnce() -> String) {
         self.mix(at);
         self.mix(kind);
         if let Some(lines) = &mut self.lines {
-            lines.push(Line { at, text: words() });
+            lines.push(Line { at, text: describe() });
         }
     }
 

@@ -16,7 +16,7 @@ use crate::timeline::Locked;
 
 /// One transaction.
 #[derive(Default)]
-struct Seen {
+struct TxnState {
     /// Each partition's operations and their evaluation.
     parts: BTreeMap<GroupId, (Bytes, Bytes)>,
     /// How it ended, and when that was first applied.
@@ -25,7 +25,7 @@ struct Seen {
     locked: BTreeMap<GroupId, (u64, Option<u64>)>,
 }
 
-impl Seen {
+impl TxnState {
     /// Whether this is an internal transaction that ends leases.
     fn ends_leases(&self) -> bool {
         self.parts.values().any(|(operations, _)| is_end(operations))
@@ -38,9 +38,9 @@ type Parts = BTreeMap<GroupId, Bytes>;
 /// All cross-partition transactions of a run.
 #[derive(Default)]
 pub(crate) struct Transactions {
-    seen: BTreeMap<TxnId, Seen>,
+    states: BTreeMap<TxnId, TxnState>,
     /// The commands of clients.
-    asked: BTreeMap<Parts, Command>,
+    commands: BTreeMap<Parts, Command>,
 }
 
 /// A transaction that was committed.
@@ -53,27 +53,27 @@ pub(crate) struct Committed {
 
 impl Transactions {
     /// Records a client's command and its division into parts.
-    pub(crate) fn ask(&mut self, parts: Parts, command: &Command) {
-        self.asked.insert(parts, command.clone());
+    pub(crate) fn on_command(&mut self, parts: Parts, command: &Command) {
+        self.commands.insert(parts, command.clone());
     }
 
     /// A replica of a partition has taken a step.
     pub(crate) fn step(&mut self, group: GroupId, step: &TxnStep, at: u64) -> Result<(), String> {
         let Some(txn) = step.entry.txn() else { return Ok(()) };
-        let seen = self.seen.entry(txn.id).or_default();
+        let state = self.states.entry(txn.id).or_default();
         if let (Entry::Prepare(part), Some(Answer::Prepared(vote))) = (&step.entry, &step.answer) {
             let found = (part.operations.clone(), vote.evaluation.clone());
-            seen.locked.entry(group).or_insert((at, None));
-            let first = seen.parts.entry(group).or_insert_with(|| found.clone());
+            state.locked.entry(group).or_insert((at, None));
+            let first = state.parts.entry(group).or_insert_with(|| found.clone());
             if *first != found {
                 return Err(format!("{} evaluates to {found:?} in {group}, but to {first:?} on another node", txn.id));
             }
         }
         if let (Entry::Finish(..), Some(Answer::Closed(Some(end)))) = (&step.entry, &step.answer) {
-            if let Some((_, until)) = seen.locked.get_mut(&group) {
+            if let Some((_, until)) = state.locked.get_mut(&group) {
                 until.get_or_insert(at);
             }
-            let (first, _) = seen.end.get_or_insert_with(|| (end.clone(), at));
+            let (first, _) = state.end.get_or_insert_with(|| (end.clone(), at));
             if first != end {
                 return Err(format!("{} ends with {end:?} in {group}, and with {first:?} elsewhere", txn.id));
             }
@@ -83,8 +83,8 @@ impl Transactions {
 
     /// All locks that were held.
     pub(crate) fn locks(&self) -> Vec<Locked> {
-        let of_one = |(id, seen): (&TxnId, &Seen)| {
-            let (coordinator, participants) = (id.node, seen.locked.keys().copied().collect::<Vec<_>>());
+        let of_one = |(id, state): (&TxnId, &TxnState)| {
+            let (coordinator, participants) = (id.node, state.locked.keys().copied().collect::<Vec<_>>());
             let lock = |(group, (from, until)): (&GroupId, &(u64, Option<u64>))| Locked {
                 coordinator,
                 participants: participants.clone(),
@@ -92,21 +92,21 @@ impl Transactions {
                 from: *from,
                 until: *until,
             };
-            seen.locked.iter().map(lock).collect::<Vec<_>>()
+            state.locked.iter().map(lock).collect::<Vec<_>>()
         };
-        self.seen.iter().flat_map(of_one).collect()
+        self.states.iter().flat_map(of_one).collect()
     }
 
     /// All that were committed, in the order in which that was applied.
     pub(crate) fn committed(&self) -> Result<Vec<Committed>, String> {
         let mut committed = Vec::new();
-        for (id, seen) in &self.seen {
-            let Some((End::Committed { revision, .. }, at)) = &seen.end else { continue };
-            if seen.ends_leases() {
+        for (id, state) in &self.states {
+            let Some((End::Committed { revision, .. }, at)) = &state.end else { continue };
+            if state.ends_leases() {
                 continue;
             }
             let (command, outcome) = self
-                .outcome(seen, *revision)
+                .outcome(state, *revision)
                 .map_err(|reason| format!("{id} is committed at {revision}, but {reason}"))?;
             committed.push(Committed { command, outcome, at: *at });
         }
@@ -114,10 +114,11 @@ impl Transactions {
         Ok(committed)
     }
 
-    fn outcome(&self, seen: &Seen, revision: Revision) -> Result<(Command, Outcome), String> {
-        let parts = seen.parts.iter().map(|(group, (operations, _))| (*group, operations.clone())).collect();
-        let command = self.asked.get(&parts).ok_or("no client requested it, or not all of its partitions prepared")?;
-        let evaluations = seen.parts.values().map(|(_, evaluation)| Evaluation::decode(evaluation.clone()));
+    fn outcome(&self, state: &TxnState, revision: Revision) -> Result<(Command, Outcome), String> {
+        let parts = state.parts.iter().map(|(group, (operations, _))| (*group, operations.clone())).collect();
+        let command =
+            self.commands.get(&parts).ok_or("no client requested it, or not all of its partitions prepared")?;
+        let evaluations = state.parts.values().map(|(_, evaluation)| Evaluation::decode(evaluation.clone()));
         let evaluations: Vec<_> = evaluations.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let outcome = answer(command, &evaluations, revision).map_err(|fault| fault.to_string())?;
         Ok((command.clone(), outcome))

@@ -18,7 +18,7 @@ pub struct PlannedOperation {
     /// The node that receives the request.
     pub node: NodeId,
     /// The client's timeout, in microseconds.
-    pub patience_us: u64,
+    pub timeout_us: u64,
     /// The operation.
     pub intent: Intent,
 }
@@ -215,13 +215,13 @@ pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
             if percent(&mut prng, 10) {
                 home = NodeId(between(&mut prng, 1, config.nodes));
             }
-            let intent = if config.mostly_transactions && config.has_clock() && percent(&mut prng, 75) {
+            let intent = if config.mostly_transactions && config.is_partitioned() && percent(&mut prng, 75) {
                 draw_transaction(&mut prng, keys)
             } else {
                 draw(&mut prng, keys, padding, reads, compactions)
             };
-            let patience_us = *pick(&mut prng, &[300_000, 1_500_000, 4_000_000, 9_000_000]);
-            all.push(PlannedOperation { at, client, node: home, patience_us, intent });
+            let timeout_us = *pick(&mut prng, &[300_000, 1_500_000, 4_000_000, 9_000_000]);
+            all.push(PlannedOperation { at, client, node: home, timeout_us, intent });
             at += between(&mut prng, pause / 4, pause * 7 / 4);
         }
     }
@@ -244,9 +244,9 @@ fn leases(config: &Config, end: u64) -> Vec<PlannedOperation> {
                 2..9 => Intent::Attach { key: prng.below(4) },
                 _ => Intent::KeepAlive,
             };
-            let patience_us = *pick(&mut prng, &[300_000, 1_500_000, 4_000_000]);
+            let timeout_us = *pick(&mut prng, &[300_000, 1_500_000, 4_000_000]);
             let node = NodeId(between(&mut prng, 1, config.nodes));
-            all.push(PlannedOperation { at, client, node, patience_us, intent });
+            all.push(PlannedOperation { at, client, node, timeout_us, intent });
             at += if percent(&mut prng, 8) { 7_000_000 } else { between(&mut prng, 100_000, 1_500_000) };
         }
     }
@@ -270,9 +270,9 @@ fn locks(config: &Config, end: u64) -> Vec<PlannedOperation> {
                 16..19 => Intent::Unlock { lock },
                 _ => Intent::Revoke,
             };
-            let patience_us = *pick(&mut prng, &[1_500_000, 4_000_000, 9_000_000]);
+            let timeout_us = *pick(&mut prng, &[1_500_000, 4_000_000, 9_000_000]);
             let node = NodeId(between(&mut prng, 1, config.nodes));
-            all.push(PlannedOperation { at, client, node, patience_us, intent });
+            all.push(PlannedOperation { at, client, node, timeout_us, intent });
             at += if percent(&mut prng, 8) { 7_000_000 } else { between(&mut prng, 50_000, 800_000) };
         }
     }

@@ -47,13 +47,18 @@ fn failover_takes_no_longer_with_many_partitions_than_with_one() {
 /// The log entries that one transaction over two partitions adds to a run.
 fn entries_decided(commit: CommitProtocol, apply_us: u64) -> u64 {
     let calm = Config::new(0).with_profile(Profile::Calm).with_partitions(2);
-    let config =
-        Config { commit: Some(commit), spread: true, follows: true, duration: Duration::from_secs(15), ..calm };
+    let config = Config {
+        commit: Some(commit),
+        distributes_keys: true,
+        follows: true,
+        duration: Duration::from_secs(15),
+        ..calm
+    };
     let shape =
         Shape { apply_us: (apply_us, apply_us), window: node::revision_oracle::WINDOW, ..sim::plan(&config).shape };
     let intent = Intent::DeleteRange { from: 0, until: 9 };
     let operations =
-        vec![PlannedOperation { at: 10_000_000, client: 0, node: NodeId(1), patience_us: 5_000_000, intent }];
+        vec![PlannedOperation { at: 10_000_000, client: 0, node: NodeId(1), timeout_us: 5_000_000, intent }];
     let decided = |operations| {
         let plan = Plan { shape: shape.clone(), faults: Vec::new(), operations };
         let report = sim::run(&Config { plan: Some(plan), ..config.clone() });

@@ -18,13 +18,13 @@ fn each_task_counts_once_whatever_happens_to_members_and_workers() {
         assert_eq!(report.verdict, Verdict::Passed, "seed {seed} of {profile}");
         counters.merge(&report.counters);
     }
-    let (lost, told) = (counters.get(Counter::TasksLost), counters.get(Counter::TaskReports));
-    assert!(lost > 20, "only {lost} runs were lost, of {told} that were reported");
+    let (lost, reported) = (counters.get(Counter::TasksLost), counters.get(Counter::TaskReports));
+    assert!(lost > 20, "only {lost} runs were lost, of {reported} that were reported");
 }
 
 #[test]
 fn each_task_counts_once_when_the_partition_of_a_lane_has_no_majority() {
-    let spread = |seed| Config { spread: false, ..config(seed, Profile::Swarm, false) }.with_partitions(2);
+    let spread = |seed| Config { distributes_keys: false, ..config(seed, Profile::Swarm, false) }.with_partitions(2);
     // The two lanes and the keys that tasks change are in groups 1 and 2.
     let is_silence =
         |fault: &Fault| matches!(fault, Fault::Silence { group, for_us } if group.0 > 0 && *for_us > 2_000_000);

@@ -63,7 +63,7 @@ fn a_node_that_believes_the_wall_clock_is_found() {
 }
 
 #[test]
-fn a_leader_of_the_past_that_ends_leases_is_found_when_it_asks() {
+fn a_deposed_leader_that_expires_leases_is_found() {
     found(Defect::StaleExpiry, Profile::Network, &[FailureKind::Agreement]);
 }
 
@@ -79,7 +79,7 @@ fn a_new_leader_that_ends_leases_too_early_is_found_by_the_histories() {
 }
 
 #[test]
-fn a_lock_without_a_second_look_is_found_by_the_histories() {
+fn a_lock_without_a_recheck_is_found_by_the_histories() {
     found(Defect::LockWithoutRecheck, Profile::Calm, &[FailureKind::History]);
     // The lock checker finds it in most runs. In the others, the lease checker finds that the lease had ended.
     let failures = (0..20).filter_map(|seed| {
@@ -103,7 +103,7 @@ fn a_snapshot_with_later_writes_is_found_when_it_is_restored() {
 }
 
 #[test]
-fn a_level_that_members_do_not_understand_is_found_when_they_reach_it() {
+fn an_unsupported_cluster_version_is_found_when_members_reach_it() {
     found(Defect::SilentMembersAgree, Profile::Crash, &[FailureKind::Agreement]);
 }
 

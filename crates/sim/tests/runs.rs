@@ -35,8 +35,13 @@ fn met(counters: &Counters, expected: &[Counter]) {
 }
 
 /// The counters of the lock workload.
-const LOCKING: [Counter; 5] =
-    [Counter::LocksGranted, Counter::LockWaits, Counter::LocksLost, Counter::GuardedWrites, Counter::GuardsHeld];
+const LOCKING: [Counter; 5] = [
+    Counter::LocksGranted,
+    Counter::LockWaits,
+    Counter::LocksLost,
+    Counter::GuardedWrites,
+    Counter::GuardedWritesRefused,
+];
 
 #[test]
 fn without_faults_everything_is_done() {
@@ -44,12 +49,12 @@ fn without_faults_everything_is_done() {
     assert!(effects.is_empty());
     met(&counters, &[Counter::Writes, Counter::Reads, Counter::LocalReads, Counter::Compactions, Counter::Audits]);
     met(&counters, &LOCKING);
-    assert_eq!(counters.get(Counter::NotDone), 0, "nothing is refused by a calm cluster");
+    assert_eq!(counters.get(Counter::NotApplied), 0, "nothing is refused by a calm cluster");
     assert_eq!(counters.get(Counter::Elections), 4, "a calm cluster keeps its first leader");
 }
 
 #[test]
-fn the_recorded_history_says_enough_to_be_judged_by_every_checker() {
+fn the_recorded_history_exercises_every_checker() {
     let report = passes(&Config { read_levels: true, ..config(1, Profile::Calm, 20) });
     let history = report.recorded;
     history.validate().expect("well formed");
@@ -127,8 +132,8 @@ fn members_come_and_go_and_nothing_is_lost() {
         Counter::JointMemberships,
         Counter::MembersJoined,
         Counter::MembersRemoved,
-        Counter::StoodDown,
-        Counter::Strangers,
+        Counter::RemovedNodesStopped,
+        Counter::UnknownPeers,
         Counter::DoneByJoined,
         Counter::SnapshotsInstalled,
     ];
@@ -141,7 +146,7 @@ fn members_come_and_go_and_nothing_is_lost() {
 #[test]
 fn over_the_limit_service_ends_and_no_answer_is_wrong() {
     let (counters, _) = batch(Profile::OverTheLimit, 0..6, 20);
-    met(&counters, &[Counter::Refusals, Counter::NotDone]);
+    met(&counters, &[Counter::Refusals, Counter::NotApplied]);
 }
 
 #[test]
@@ -178,9 +183,12 @@ fn several_partitions_look_like_one_store() {
             counters.merge(&passes(&config.with_partitions(2)).counters);
         }
     }
-    met(&counters, &[Counter::RevisionsJudged, Counter::ReadsAcross, Counter::ReadsOfOne, Counter::LocalReads]);
-    met(&counters, &[Counter::LeasesSpread, Counter::RulesAdded, Counter::RulesRefused, Counter::WritesRerouted]);
-    met(&counters, &[Counter::WritesTogether, Counter::Backups, Counter::BackupsInTransactions]);
+    met(
+        &counters,
+        &[Counter::RevisionsChecked, Counter::CrossPartitionReads, Counter::SinglePartitionReads, Counter::LocalReads],
+    );
+    met(&counters, &[Counter::LeasesCopied, Counter::RulesAdded, Counter::RulesRefused, Counter::WritesRerouted]);
+    met(&counters, &[Counter::CrossPartitionWrites, Counter::Backups, Counter::BackupsInTransactions]);
     met(&counters, &[Counter::Compactions, Counter::Sweeps, Counter::SnapshotsInstalled, Counter::MembersJoined]);
 }
 
@@ -224,5 +232,5 @@ fn a_member_that_missed_its_own_removal_and_knows_nobody_left_holds_up_nobody() 
     ];
     let report = passes(&Config { nodes: 3, plan: Some(Plan { faults, ..plan }), ..config });
     assert_eq!(report.counters.get(Counter::MembersRemoved), 3);
-    assert_eq!(report.counters.get(Counter::StoodDown), 2, "the member that was cut off keeps running");
+    assert_eq!(report.counters.get(Counter::RemovedNodesStopped), 2, "the member that was cut off keeps running");
 }

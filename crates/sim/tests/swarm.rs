@@ -16,7 +16,7 @@ fn every_protocol_survives_every_profile() {
     }
     let faults = [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals];
     for counter in faults.into_iter().chain([Counter::SessionReads, Counter::BoundedReads]) {
-        assert!(tally.counters.get(counter) > 0, "no run has {}", counter.words());
+        assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());
     }
     // Simulated clients stay within the limits that refuse a request. The property tests of `mvcc` exceed those.
     let refusing = [Threshold::PastPairs, Threshold::FoundBytes];
@@ -29,7 +29,7 @@ fn every_protocol_survives_every_profile() {
 
 /// One of a hundred runs has a planted defect. The runner must report that run and no other.
 #[test]
-fn a_canary_among_a_hundred_runs_is_heard() {
+fn one_failure_among_a_hundred_runs_is_reported() {
     let configs = (0..100).map(|seed| {
         let defect = (seed == 42).then_some(Defect::EarlyAppendAck);
         // This is about the runner, for which the cheapest clusters will do.

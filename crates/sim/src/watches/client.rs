@@ -12,7 +12,7 @@ use watch_hub::{Create, Response, ResponseKind, StreamId};
 
 use crate::config::Config;
 use crate::history_check::event;
-use crate::random::{between, percent, pick, spread, stream};
+use crate::random::{between, log_uniform, percent, pick, stream};
 use crate::workload::{BANK, KEYS_MAX, key_bytes, prefix_end};
 
 /// Watches of one client at a time.
@@ -41,7 +41,7 @@ pub struct WatchRecord {
 
 /// A request on a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Ask {
+pub(crate) enum WatchRequest {
     Open,
     Create(Create),
     Cancel(i64),
@@ -50,9 +50,9 @@ pub(crate) enum Ask {
 }
 
 /// What a client does next.
-pub(crate) enum Act {
+pub(crate) enum Action {
     Nothing,
-    Ask(Ask),
+    Send(WatchRequest),
     /// Reconnects to another node.
     Move,
 }
@@ -74,14 +74,14 @@ struct WatchClient {
     stream: Option<StreamId>,
     watches: Vec<Watched>,
     /// Pending create requests, in the order of their responses.
-    asked: VecDeque<usize>,
+    pending: VecDeque<usize>,
     /// Watches that were cancelled by a compaction, to be restarted at the compaction revision.
     again: Vec<Create>,
     is_slow: bool,
     /// The highest revision that it has received.
     seen: i64,
     /// The highest revision of a progress notification for all its watches.
-    told: i64,
+    progress_revision: i64,
     sent_until: u64,
 }
 
@@ -105,10 +105,10 @@ impl WatchClients {
                 prng,
                 stream: None,
                 watches: Vec::new(),
-                asked: VecDeque::new(),
+                pending: VecDeque::new(),
                 again: Vec::new(),
                 seen: 0,
-                told: 0,
+                progress_revision: 0,
                 sent_until: 0,
             }
         };
@@ -140,7 +140,7 @@ impl WatchClients {
 
     /// Time until a page of history for the client is read.
     pub(crate) fn read_us(&mut self, client: usize) -> u64 {
-        spread(&mut self.clients[client].prng, 20, 10_000)
+        log_uniform(&mut self.clients[client].prng, 20, 10_000)
     }
 
     /// When a request of the client that is sent now arrives: requests do not overtake each other.
@@ -151,7 +151,7 @@ impl WatchClients {
     }
 
     /// Opens a stream to a random node, and recreates all watches on it.
-    pub(crate) fn dial(&mut self, client: usize, now: u64, to: impl Fn(NodeId, u64) -> NodeId) -> Vec<Ask> {
+    pub(crate) fn dial(&mut self, client: usize, now: u64, to: impl Fn(NodeId, u64) -> NodeId) -> Vec<WatchRequest> {
         let id = StreamId(self.next_stream);
         self.next_stream += 1;
         let nodes = self.nodes;
@@ -159,17 +159,17 @@ impl WatchClients {
         state.stream = Some(id);
         state.node = to(NodeId(between(&mut state.prng, 1, nodes)), id.0);
         let again: Vec<Create> = std::mem::take(&mut state.watches).iter().map(Watched::again).collect();
-        let mut asks = vec![Ask::Open];
+        let mut requests = vec![WatchRequest::Open];
         for create in again {
             self.begin(client, create.clone(), now);
-            asks.push(Ask::Create(create));
+            requests.push(WatchRequest::Create(create));
         }
-        asks
+        requests
     }
 
     fn begin(&mut self, client: usize, create: Create, now: u64) {
         let state = &mut self.clients[client];
-        state.asked.push_back(self.records.len());
+        state.pending.push_back(self.records.len());
         let next = create.start.0;
         state.watches.push(Watched { record: self.records.len(), id: None, create: create.clone(), next });
         let connection = state.stream.map_or(0, |stream| stream.0);
@@ -189,48 +189,48 @@ impl WatchClients {
     pub(crate) fn cut(&mut self, client: usize, now: u64) {
         let state = &mut self.clients[client];
         state.stream = None;
-        state.asked.clear();
+        state.pending.clear();
         for watch in &state.watches {
             self.records[watch.record].returned = Some(now);
         }
     }
 
     /// Draws the client's next action.
-    pub(crate) fn act(&mut self, client: usize, now: u64) -> Act {
+    pub(crate) fn act(&mut self, client: usize, now: u64) -> Action {
         let state = &mut self.clients[client];
         if state.stream.is_none() {
-            return Act::Nothing;
+            return Action::Nothing;
         }
         if let Some(create) = state.again.pop() {
             self.begin(client, create.clone(), now);
-            return Act::Ask(Ask::Create(create));
+            return Action::Send(WatchRequest::Create(create));
         }
         match state.prng.below(100) {
             0..35 if state.watches.len() < WATCHES_MAX => {
                 let create = state.draw();
                 self.begin(client, create.clone(), now);
-                Act::Ask(Ask::Create(create))
+                Action::Send(WatchRequest::Create(create))
             }
             35..50 => state.cancel_one(|_| true),
-            50..80 => Act::Ask(Ask::Progress),
+            50..80 => Action::Send(WatchRequest::Progress),
             80..88 => {
                 state.is_slow = !state.is_slow;
-                Act::Nothing
+                Action::Nothing
             }
-            88..94 => Act::Move,
-            _ => Act::Nothing,
+            88..94 => Action::Move,
+            _ => Action::Nothing,
         }
     }
 
     /// The client's next action after the last write, until it has all events up to `last`.
-    pub(crate) fn finish(&mut self, client: usize, last: Revision) -> Act {
+    pub(crate) fn finish(&mut self, client: usize, last: Revision) -> Action {
         let state = &mut self.clients[client];
         state.is_slow = false;
         if state.stream.is_none() || state.has_everything(last) {
-            return Act::Nothing;
+            return Action::Nothing;
         }
         match state.cancel_one(|watch| watch.create.start > last) {
-            Act::Nothing => Act::Ask(Ask::Progress),
+            Action::Nothing => Action::Send(WatchRequest::Progress),
             act => act,
         }
     }
@@ -241,13 +241,13 @@ impl WatchClients {
     }
 
     /// A response arrives.
-    pub(crate) fn told(&mut self, client: usize, now: u64, response: &Response) {
+    pub(crate) fn on_response(&mut self, client: usize, now: u64, response: &Response) {
         let state = &mut self.clients[client];
         state.seen = state.seen.max(response.revision.0);
         let batch = WatchBatch { at: now * 1000, revision: response.revision.0, ..WatchBatch::default() };
         match &response.kind {
             ResponseKind::Created => {
-                let Some(record) = state.asked.pop_front() else { return };
+                let Some(record) = state.pending.pop_front() else { return };
                 self.records[record].batches.push(WatchBatch { created: true, ..batch });
                 if let Some(watch) = state.watches.iter_mut().find(|watch| watch.record == record) {
                     watch.id = Some(response.id);
@@ -255,7 +255,7 @@ impl WatchClients {
                 }
             }
             ResponseKind::Refused(refused) => {
-                let Some(record) = state.asked.pop_front() else { return };
+                let Some(record) = state.pending.pop_front() else { return };
                 self.records[record].refused = Some(format!("{refused:?}"));
                 self.end(client, record, now);
             }
@@ -286,8 +286,8 @@ impl WatchClients {
                     state.reached(record, response.revision.0);
                     self.records[record].batches.push(batch.clone());
                 }
-                if all && state.asked.is_empty() {
-                    state.told = state.told.max(response.revision.0);
+                if all && state.pending.is_empty() {
+                    state.progress_revision = state.progress_revision.max(response.revision.0);
                 }
             }
         }
@@ -319,12 +319,12 @@ impl WatchClient {
     }
 
     fn has_everything(&self, last: Revision) -> bool {
-        self.asked.is_empty() && (self.watches.is_empty() || self.told >= last.0)
+        self.pending.is_empty() && (self.watches.is_empty() || self.progress_revision >= last.0)
     }
 
-    fn cancel_one(&mut self, which: impl Fn(&Watched) -> bool) -> Act {
+    fn cancel_one(&mut self, which: impl Fn(&Watched) -> bool) -> Action {
         let ids: Vec<i64> = self.watches.iter().filter(|watch| which(watch)).filter_map(|watch| watch.id).collect();
-        if ids.is_empty() { Act::Nothing } else { Act::Ask(Ask::Cancel(*pick(&mut self.prng, &ids))) }
+        if ids.is_empty() { Action::Nothing } else { Action::Send(WatchRequest::Cancel(*pick(&mut self.prng, &ids))) }
     }
 
     /// Draws a key range and a start revision.

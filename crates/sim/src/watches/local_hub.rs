@@ -11,7 +11,7 @@ use base::{GroupId, Revision};
 use mvcc::{Change, EventBudget};
 use watch_hub::{Config, Hub, Step, StepQueue, StreamId};
 
-use super::Ask;
+use super::WatchRequest;
 use crate::random::{between, pick, stream};
 
 /// A client's stream, as the host sees it.
@@ -23,7 +23,7 @@ pub(crate) struct ClientStream {
     pub(crate) arrives_at: u64,
     /// Whether a create request waits for the current revision. Later requests queue up in `waiting`.
     pub(crate) is_asking: bool,
-    pub(crate) waiting: VecDeque<Ask>,
+    pub(crate) waiting: VecDeque<WatchRequest>,
 }
 
 impl ClientStream {

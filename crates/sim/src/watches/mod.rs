@@ -4,5 +4,5 @@ mod client;
 mod local_hub;
 
 pub use client::WatchRecord;
-pub(crate) use client::{Act, Ask, WatchClients};
+pub(crate) use client::{Action, WatchClients, WatchRequest};
 pub(crate) use local_hub::{ClientStream, LocalHub};

@@ -64,7 +64,7 @@ impl World<'_> {
                 self.counters.count(Counter::BackupsInTransactions);
             }
             let result = self.back_up(machine, Some(saved), &expected);
-            self.judge(FailureKind::Backup, result);
+            self.check(FailureKind::Backup, result);
         }
     }
 
@@ -76,7 +76,7 @@ impl World<'_> {
         if !is_ready || !self.backups.take_turn(Reason::Alone, now) {
             return;
         }
-        let result = if self.config.has_clock() {
+        let result = if self.config.is_partitioned() {
             let shared: Arc<dyn View> = self.machines[machine].engine.view().into();
             let partitions: Vec<_> = self.routes.partitions().collect();
             let salvage = || mvcc::cross_partition::salvage(&shared, &partitions).map_err(|fault| fault.to_string());
@@ -84,7 +84,7 @@ impl World<'_> {
         } else {
             self.back_up(machine, None, &*self.machines[machine].view(GroupId::META))
         };
-        self.judge(FailureKind::Backup, result);
+        self.check(FailureKind::Backup, result);
     }
 
     fn back_up(&mut self, machine: usize, partitions: Option<Joined>, expected: &dyn View) -> Result<(), String> {

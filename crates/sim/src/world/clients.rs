@@ -14,13 +14,13 @@ use mvcc::{
 use node::consistency::Consistency;
 
 use super::START_US;
-use crate::history::{Asked, Operation, Told};
-use crate::locks::Errand;
+use crate::history::{ClientReply, ClientRequest, Operation};
+use crate::locks::LockCall;
 use crate::workload::{
     ACCOUNTS, BANK, FORKS, Intent, LEASED, LISTS, LISTS_PREFIX, PAIRS, PlannedOperation, TOTAL, account_bytes,
     key_bytes, list_bytes, prefix_end,
 };
-use locking::{Holding, look_at_fence};
+use locking::{Holding, read_fence};
 
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +33,7 @@ pub(crate) enum Caller {
     /// A job's worker or reaper.
     Job,
     /// The node's lock service, with the index of the operation in the history.
-    LockService(Errand, usize),
+    LockService(LockCall, usize),
     /// The node itself, for its watches.
     Hub,
     /// The node itself, for a step of a procedure.
@@ -115,10 +115,10 @@ pub(crate) enum Next {
     /// Check again at this time.
     Wait(u64),
     /// Send this.
-    Ask {
+    Send {
         node: NodeId,
-        asked: Asked,
-        patience_us: u64,
+        request: ClientRequest,
+        timeout_us: u64,
     },
 }
 
@@ -126,8 +126,8 @@ impl Clients {
     pub(crate) fn new(plan: &[PlannedOperation], read_levels: bool) -> Self {
         let count = plan.iter().map(|operation| operation.client + 1).max().unwrap_or(0);
         let mut clients: Vec<Client> = (0..count).map(|_| Client::default()).collect();
-        for (place, operation) in plan.iter().enumerate() {
-            clients[operation.client as usize].todo.push_back(place);
+        for (index, operation) in plan.iter().enumerate() {
+            clients[operation.client as usize].todo.push_back(index);
         }
         Self { plan: plan.to_vec(), clients, read_levels, calls: BTreeMap::new(), history: Vec::new() }
     }
@@ -156,29 +156,29 @@ impl Clients {
 
     /// The next action of an idle client. `start` is the world time at which the plan starts.
     pub(crate) fn next(&mut self, client: u64, start: u64, now: u64) -> Next {
-        let place = client as usize;
-        if self.clients[place].current.is_some() {
+        let index = client as usize;
+        if self.clients[index].current.is_some() {
             return Next::Nothing;
         }
-        let Some(&number) = self.clients[place].todo.front() else { return Next::Nothing };
+        let Some(&number) = self.clients[index].todo.front() else { return Next::Nothing };
         let planned = self.plan[number].clone();
         if start + planned.at > now {
             return Next::Wait(start + planned.at);
         }
-        self.clients[place].todo.pop_front();
-        self.clients[place].then = match planned.intent {
+        self.clients[index].todo.pop_front();
+        self.clients[index].then = match planned.intent {
             Intent::Swap { .. } | Intent::Append { .. } | Intent::AppendSeveral { .. } | Intent::Transfer { .. } => {
                 Then::Write
             }
             _ => Then::Nothing,
         };
-        let asked = match self.first_step(client, &planned.intent) {
-            Asked::Read(request) if request.serializable && self.read_levels => {
-                Asked::ReadAt(self.level(number), request)
+        let request = match self.first_step(client, &planned.intent) {
+            ClientRequest::Read(request) if request.serializable && self.read_levels => {
+                ClientRequest::ReadAt(self.level(number), request)
             }
-            asked => asked,
+            request => request,
         };
-        self.begin(client, number, now, asked)
+        self.begin(client, number, now, request)
     }
 
     /// Rotates through the consistency levels. A session continues from the highest revision that any client has seen,
@@ -192,7 +192,7 @@ impl Clients {
         }
     }
 
-    fn begin(&mut self, client: u64, number: usize, now: u64, asked: Asked) -> Next {
+    fn begin(&mut self, client: u64, number: usize, now: u64, request: ClientRequest) -> Next {
         let planned = &self.plan[number];
         let operation = Operation {
             client,
@@ -200,12 +200,12 @@ impl Clients {
             connection: 0,
             called_at: now,
             returned_at: None,
-            asked: asked.clone(),
-            told: Told::Unknown,
+            request: request.clone(),
+            reply: ClientReply::Unknown,
         };
         self.clients[client as usize].current = Some((self.history.len(), number));
         self.history.push(operation);
-        Next::Ask { node: planned.node, asked, patience_us: planned.patience_us }
+        Next::Send { node: planned.node, request, timeout_us: planned.timeout_us }
     }
 
     pub(crate) fn sent(&mut self, client: u64, ticket: u64) {
@@ -220,69 +220,75 @@ impl Clients {
     }
 
     /// Records the reply to the client's request. Returns its next action.
-    pub(crate) fn told(&mut self, client: u64, now: u64, told: Told) -> Next {
-        let place = client as usize;
-        self.clients[place].waiting = None;
-        let Some((operation, number)) = self.clients[place].current.take() else { return Next::Nothing };
-        let seen = match &told {
-            Told::Outcome(outcome) => outcome.revision,
-            Told::Range(answer) => answer.revision,
-            Told::Lock(Some(held)) => held.revision,
-            Told::Lease(_) | Told::Lock(None) | Told::Rejected(_) | Told::NotDone | Told::Unknown => Revision(0),
+    pub(crate) fn on_reply(&mut self, client: u64, now: u64, reply: ClientReply) -> Next {
+        let index = client as usize;
+        self.clients[index].waiting = None;
+        let Some((operation, number)) = self.clients[index].current.take() else { return Next::Nothing };
+        let seen = match &reply {
+            ClientReply::Outcome(outcome) => outcome.revision,
+            ClientReply::Range(answer) => answer.revision,
+            ClientReply::Lock(Some(held)) => held.revision,
+            ClientReply::Lease(_)
+            | ClientReply::Lock(None)
+            | ClientReply::Rejected(_)
+            | ClientReply::NotApplied
+            | ClientReply::Unknown => Revision(0),
         };
-        self.clients[place].seen = self.clients[place].seen.max(seen);
-        if matches!(told, Told::Lease(None)) {
-            self.clients[place].lease = None;
+        self.clients[index].seen = self.clients[index].seen.max(seen);
+        if matches!(reply, ClientReply::Lease(None)) {
+            self.clients[index].lease = None;
         }
-        self.learn_of_lock(client, operation, &told);
-        let second = match (std::mem::take(&mut self.clients[place].then), &told) {
-            (Then::Write, Told::Range(answer)) => Some(self.second_step(client, number, &answer.result.kvs)),
-            (Then::Lock(lock), Told::Outcome(_)) => Some(self.lock(client, lock, 0)),
+        self.learn_of_lock(client, operation, &reply);
+        let second = match (std::mem::take(&mut self.clients[index].then), &reply) {
+            (Then::Write, ClientReply::Range(answer)) => Some(self.second_step(client, number, &answer.result.kvs)),
+            (Then::Lock(lock), ClientReply::Outcome(_)) => Some(self.lock(client, lock, 0)),
             _ => None,
         };
         let entry = &mut self.history[operation];
-        entry.returned_at = (told != Told::Unknown).then_some(now);
-        entry.told = told;
+        entry.returned_at = (reply != ClientReply::Unknown).then_some(now);
+        entry.reply = reply;
         match second {
-            Some(asked) => self.begin(client, number, now, asked),
+            Some(request) => self.begin(client, number, now, request),
             None => Next::Wait(now),
         }
     }
 
-    fn first_step(&mut self, client: u64, intent: &Intent) -> Asked {
+    fn first_step(&mut self, client: u64, intent: &Intent) -> ClientRequest {
         let seen = self.clients[client as usize].seen.0;
         match *intent {
             Intent::Put { key, padding } => {
                 let value = self.value(client, padding);
-                Asked::Write(Command::Put(put(key_bytes(key), value)))
+                ClientRequest::Write(Command::Put(put(key_bytes(key), value)))
             }
-            Intent::Delete { key } => Asked::Write(Command::DeleteRange(delete(key, None))),
-            Intent::DeleteRange { from, until } => Asked::Write(Command::DeleteRange(delete(from, Some(until)))),
-            Intent::Get { key, serializable } => Asked::Read(read(key_bytes(key), None, serializable)),
+            Intent::Delete { key } => ClientRequest::Write(Command::DeleteRange(delete(key, None))),
+            Intent::DeleteRange { from, until } => {
+                ClientRequest::Write(Command::DeleteRange(delete(from, Some(until))))
+            }
+            Intent::Get { key, serializable } => ClientRequest::Read(read(key_bytes(key), None, serializable)),
             Intent::Range { from, until, serializable } => {
-                Asked::Read(read(key_bytes(from), Some(key_bytes(until)), serializable))
+                ClientRequest::Read(read(key_bytes(from), Some(key_bytes(until)), serializable))
             }
             Intent::GetPast { key, back } => {
                 let revision = Revision((seen - back as i64).max(0));
-                Asked::Read(RangeRequest { revision, ..read(key_bytes(key), None, false) })
+                ClientRequest::Read(RangeRequest { revision, ..read(key_bytes(key), None, false) })
             }
-            Intent::Swap { key } => Asked::Read(read(key_bytes(key), None, client.is_multiple_of(2))),
-            Intent::Append { list } => Asked::Read(read(list_bytes(list), None, false)),
-            Intent::AppendSeveral { .. } => Asked::Read(read_prefix(LISTS_PREFIX, false)),
+            Intent::Swap { key } => ClientRequest::Read(read(key_bytes(key), None, client.is_multiple_of(2))),
+            Intent::Append { list } => ClientRequest::Read(read(list_bytes(list), None, false)),
+            Intent::AppendSeveral { .. } => ClientRequest::Read(read_prefix(LISTS_PREFIX, false)),
             Intent::Transfer { serializable, .. } | Intent::Accounts { serializable } => {
-                Asked::Read(read_prefix(BANK, serializable))
+                ClientRequest::Read(read_prefix(BANK, serializable))
             }
-            Intent::Forks { serializable } => Asked::Read(read_prefix(FORKS, serializable)),
+            Intent::Forks { serializable } => ClientRequest::Read(read_prefix(FORKS, serializable)),
             Intent::Fork => {
                 let value = self.value(client, 0);
                 // Each key has a directory of its own, so that a partition rule can be added for it.
-                Asked::Write(Command::Put(put(format!("{FORKS}{value}/key"), value)))
+                ClientRequest::Write(Command::Put(put(format!("{FORKS}{value}/key"), value)))
             }
             Intent::Pair { pair, second } => self.create_of_pair(client, pair, second),
             Intent::Unpair { pair } => {
                 let prefix = format!("{PAIRS}{pair}/");
                 let range_end = prefix_end(&prefix).into();
-                Asked::Write(Command::DeleteRange(DeleteRange { key: prefix.into(), range_end, prev_kv: true }))
+                ClientRequest::Write(Command::DeleteRange(DeleteRange { key: prefix.into(), range_end, prev_kv: true }))
             }
             Intent::PutBoth { first, second } => {
                 let (one, two) = (self.value(client, 0), self.value(client, 0));
@@ -293,42 +299,42 @@ impl Clients {
                 let target = CompareTarget::Version(0);
                 let compares = vec![compare(key_bytes(first), CompareResult::Greater, target)];
                 let failure = vec![Op::Range(read(key_bytes(second), None, false))];
-                Asked::Write(Command::Txn(Txn { compares, success, failure }))
+                ClientRequest::Write(Command::Txn(Txn { compares, success, failure }))
             }
             Intent::Grant { ttl_s } => self.grant(client, ttl_s),
             Intent::KeepAlive => match self.clients[client as usize].lease {
-                Some(lease) => Asked::KeepAlive(lease),
+                Some(lease) => ClientRequest::KeepAlive(lease),
                 None => self.grant(client, 3),
             },
             Intent::Attach { key } => {
                 let Some(lease) = self.clients[client as usize].lease else { return self.grant(client, 5) };
                 let (key, value) = (format!("{LEASED}{key}/{client}"), self.value(client, 0));
-                Asked::Write(Command::Put(Put { lease, ..put(key, value) }))
+                ClientRequest::Write(Command::Put(Put { lease, ..put(key, value) }))
             }
             Intent::Revoke => match self.clients[client as usize].lease.take() {
-                Some(id) => Asked::Write(Command::LeaseRevoke(LeaseRevoke { id })),
+                Some(id) => ClientRequest::Write(Command::LeaseRevoke(LeaseRevoke { id })),
                 None => self.grant(client, 2),
             },
             Intent::Lock { lock, ttl_s } => self.lock(client, lock, ttl_s),
-            Intent::Guarded { lock } => self.write_guarded(client).unwrap_or_else(|| look_at_fence(lock)),
-            Intent::Unlock { lock } => self.unlock(client).unwrap_or_else(|| look_at_fence(lock)),
+            Intent::Guarded { lock } => self.write_guarded(client).unwrap_or_else(|| read_fence(lock)),
+            Intent::Unlock { lock } => self.unlock(client).unwrap_or_else(|| read_fence(lock)),
             Intent::Compact { back } => {
-                Asked::Write(Command::Compact(Compact { revision: Revision((seen - back as i64).max(1)) }))
+                ClientRequest::Write(Command::Compact(Compact { revision: Revision((seen - back as i64).max(1)) }))
             }
         }
     }
 
     /// A lease id that was never used before.
-    fn grant(&mut self, client: u64, ttl_s: i64) -> Asked {
+    fn grant(&mut self, client: u64, ttl_s: i64) -> ClientRequest {
         let state = &mut self.clients[client as usize];
         state.writes += 1;
         let id = LeaseId(((client + 1) * 1_000_000 + state.writes) as i64);
         state.lease = Some(id);
-        Asked::Write(Command::LeaseGrant(LeaseGrant { id, ttl_s }))
+        ClientRequest::Write(Command::LeaseGrant(LeaseGrant { id, ttl_s }))
     }
 
     /// Creates one key of a pair if neither exists. Odd pairs compare the range instead of the two keys.
-    fn create_of_pair(&mut self, client: u64, pair: u64, second: bool) -> Asked {
+    fn create_of_pair(&mut self, client: u64, pair: u64, second: bool) -> ClientRequest {
         let prefix = format!("{PAIRS}{pair}/");
         let (one, other) = (format!("{prefix}a"), format!("{prefix}b"));
         let absent = |key: &String| compare(key.clone(), CompareResult::Equal, CompareTarget::Version(0));
@@ -339,11 +345,15 @@ impl Clients {
         };
         let mine = if second { other } else { one };
         let success = vec![Op::Put(put(mine, self.value(client, 0)))];
-        Asked::Write(Command::Txn(Txn { compares, success, failure: vec![Op::Range(read_prefix(PAIRS, false))] }))
+        ClientRequest::Write(Command::Txn(Txn {
+            compares,
+            success,
+            failure: vec![Op::Range(read_prefix(PAIRS, false))],
+        }))
     }
 
     /// The write of a read-modify-write: nothing happens if a key was changed since it was read.
-    fn second_step(&mut self, client: u64, number: usize, found: &[KeyValue]) -> Asked {
+    fn second_step(&mut self, client: u64, number: usize, found: &[KeyValue]) -> ClientRequest {
         let writes = match self.plan[number].intent {
             Intent::Transfer { from, to, amount, .. } => return transfer(found, (from, to), amount as i64),
             Intent::Append { list } => vec![self.appended(client, list, found)],
@@ -358,7 +368,7 @@ impl Clients {
         // The transaction returns what it read, so that the checker can order it.
         let puts = writes.into_iter().map(|(key, value)| Op::Put(put(key, value)));
         let success = failure.iter().cloned().chain(puts).collect();
-        Asked::Write(Command::Txn(Txn { compares, success, failure }))
+        ClientRequest::Write(Command::Txn(Txn { compares, success, failure }))
     }
 
     /// The key of a list, and the list as it was found with one more element.
@@ -408,7 +418,7 @@ fn unchanged(key: &str, found: &[KeyValue]) -> Compare {
 }
 
 /// Moves an amount if both accounts are as they were found; the first transfer opens them all.
-fn transfer(found: &[KeyValue], (from, to): (u64, u64), amount: i64) -> Asked {
+fn transfer(found: &[KeyValue], (from, to): (u64, u64), amount: i64) -> ClientRequest {
     let balance = |account: u64| {
         let kv = found.iter().find(|kv| kv.key == account_bytes(account).as_bytes());
         kv.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse::<i64>().ok())
@@ -425,7 +435,7 @@ fn transfer(found: &[KeyValue], (from, to): (u64, u64), amount: i64) -> Asked {
     };
     let success = balances.iter().map(|(account, balance)| Op::Put(put(account_bytes(*account), balance.to_string())));
     let failure = vec![Op::Range(read_prefix(BANK, false))];
-    Asked::Write(Command::Txn(Txn { compares, success: success.collect(), failure }))
+    ClientRequest::Write(Command::Txn(Txn { compares, success: success.collect(), failure }))
 }
 
 fn compare(key: String, result: CompareResult, target: CompareTarget) -> Compare {
@@ -433,6 +443,7 @@ fn compare(key: String, result: CompareResult, target: CompareTarget) -> Compare
 }
 
 /// Whether an outcome is a transaction that took its other branch.
-pub(crate) fn is_conflict(told: &Told) -> bool {
-    matches!(told, Told::Outcome(outcome) if matches!(&outcome.result, OutcomeResult::Txn(txn) if !txn.succeeded))
+pub(crate) fn is_conflict(reply: &ClientReply) -> bool {
+    let ClientReply::Outcome(outcome) = reply else { return false };
+    matches!(&outcome.result, OutcomeResult::Txn(txn) if !txn.succeeded)
 }

@@ -39,13 +39,13 @@ impl World<'_> {
                 let Ok(Command::LeaseExpire(end)) = Command::decode(entry.payload.clone()) else { continue };
                 for lease in end.leases {
                     let until = process.node.lease_deadline(*group, lease.id);
-                    result = result.and_then(|()| self.oracles[*group].ends_lease(leader, lease.id, until));
+                    result = result.and_then(|()| self.checkers[*group].ends_lease(leader, lease.id, until));
                     ended += 1;
                 }
             }
         }
         self.counters.add(Counter::EndsConfirmed, ended);
-        self.judge(FailureKind::Agreement, result);
+        self.check(FailureKind::Agreement, result);
     }
 }
 

@@ -8,11 +8,11 @@ use storage::disk::WriteFault;
 use storage::{Disk, MemDisk};
 
 use super::clients::{Call, Caller};
-use super::operator::Wish;
-use super::{Happening, START_US, World};
+use super::operator::Change;
+use super::{START_US, SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::{Fault, FaultKind};
-use crate::machine::{CrashInCommit, Standing, StartError, Wounds};
+use crate::machine::{CrashInCommit, InjectedFaults, MachineStatus, StartError};
 use crate::plan::WARM_UP_US;
 use crate::random::{between, percent, pick, stream};
 use crate::report::FailureKind;
@@ -35,81 +35,81 @@ impl World<'_> {
         match fault {
             Fault::Crash { node, power, down_us } => self.crash_of(*node, *power, *down_us),
             Fault::CrashInTurn { node, effects, down_us } => {
-                let place = self.place(*node);
-                self.machines[place].crash_in_turn = Some((*effects, *down_us));
+                let index = self.index_of(*node);
+                self.machines[index].crash_in_turn = Some((*effects, *down_us));
             }
             Fault::CrashInApply { node, down_us } => {
-                let place = self.place(*node);
-                self.machines[place].crash_in_apply = Some(*down_us);
+                let index = self.index_of(*node);
+                self.machines[index].crash_in_apply = Some(*down_us);
             }
             Fault::CrashInCommit { node, is_pause, is_decided, down_us } => {
-                let place = self.place(*node);
+                let index = self.index_of(*node);
                 let (pause, is_decided, down_us) = (is_pause.then_some(number), *is_decided, *down_us);
-                self.machines[place].crash_in_commit = Some(CrashInCommit { pause, is_decided, down_us });
+                self.machines[index].crash_in_commit = Some(CrashInCommit { pause, is_decided, down_us });
             }
             Fault::Silence { group, for_us } => {
                 self.silent.insert(number, *group);
-                self.schedule.after(*for_us, Happening::FaultEnds(number));
+                self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::CrashOnDisk { node, operations, down_us } => {
-                let place = self.place(*node);
-                let machine = &mut self.machines[place];
+                let index = self.index_of(*node);
+                let machine = &mut self.machines[index];
                 if machine.process.is_some() {
                     machine.crash_on_disk = Some(*down_us);
                     machine.disk.power_off_after(*operations);
                 }
             }
             Fault::CrashAll { power, down_us } => {
-                for place in 0..self.machines.len() {
-                    let later = between(&mut self.chance.crash, 0, 2_000_000);
-                    if self.machines[place].process.is_some() {
+                for index in 0..self.machines.len() {
+                    let later = between(&mut self.random.crash, 0, 2_000_000);
+                    if self.machines[index].process.is_some() {
                         self.had_effect(FaultKind::CrashAll);
-                        self.crash(place, *power, Some(down_us + later));
+                        self.crash(index, *power, Some(down_us + later));
                     }
                 }
             }
             Fault::Lose { node } => self.lose(*node),
             Fault::Wipe { node, down_us } => self.wipe(*node, *down_us),
             Fault::OldCopy { node, after_us } => {
-                let place = self.place(*node);
-                if self.machines[place].process.is_some() && self.machines[place].copy.is_none() {
+                let index = self.index_of(*node);
+                if self.machines[index].process.is_some() && self.machines[index].copy.is_none() {
                     // The machine continues in a later life than that of the copy.
-                    self.crash(place, false, Some(50_000));
-                    self.machines[place].copy_disk();
-                    self.schedule.after(*after_us, Happening::FaultEnds(number));
+                    self.crash(index, false, Some(50_000));
+                    self.machines[index].copy_disk();
+                    self.schedule.after(*after_us, SimEvent::FaultEnds(number));
                 }
             }
             Fault::Pause { node, for_us } => {
-                let place = self.place(*node);
-                if self.machines[place].process.is_some() {
+                let index = self.index_of(*node);
+                if self.machines[index].process.is_some() {
                     self.had_effect(FaultKind::Pause);
                 }
-                self.pause(number, place, *for_us);
+                self.pause(number, index, *for_us);
             }
             Fault::ClockRate { node, ppm, for_us } => {
-                let place = self.place(*node);
-                self.machines[place].clock.set_rate(at, *ppm);
+                let index = self.index_of(*node);
+                self.machines[index].clock.set_rate(at, *ppm);
                 self.had_effect(FaultKind::ClockRate);
-                self.schedule.after(*for_us, Happening::FaultEnds(number));
+                self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::ClockJump { node, by_us } => {
-                let place = self.place(*node);
-                self.machines[place].clock.move_wall(*by_us);
+                let index = self.index_of(*node);
+                self.machines[index].clock.move_wall(*by_us);
                 self.had_effect(FaultKind::ClockJump);
-                self.rearm(place);
+                self.rearm(index);
             }
             Fault::Stall { node, for_us } => {
-                let place = self.place(*node);
-                let machine = &mut self.machines[place];
+                let index = self.index_of(*node);
+                let machine = &mut self.machines[index];
                 machine.stalled_until = machine.stalled_until.max(at + for_us);
                 if machine.process.is_some() {
                     self.had_effect(FaultKind::Stall);
                     self.timeline.stalls(*node, at, at + for_us);
                 }
-                self.schedule.after(*for_us, Happening::FaultEnds(number));
+                self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
-            Fault::Transfer { to } => self.ask_for_handover(self.some_group(), *to),
-            Fault::Join { node } => self.operator.wish(Wish::Add(*node), FaultKind::Join),
+            Fault::Transfer { to } => self.request_transfer(self.some_group(), *to),
+            Fault::Join { node } => self.operator.start_change(Change::Add(*node), FaultKind::Join),
             Fault::Leave { node } => self.leave(*node),
             Fault::Replace { node, by, down_us } => self.replace(*node, *by, *down_us),
             Fault::Deafen { for_us } => self.deafen(number, *for_us),
@@ -130,23 +130,23 @@ impl World<'_> {
         let at = self.now();
         match &plan.faults[number].fault {
             Fault::ClockRate { node, .. } => {
-                let place = self.place(*node);
-                self.machines[place].clock.set_rate(at, 0);
+                let index = self.index_of(*node);
+                self.machines[index].clock.set_rate(at, 0);
                 // A wake-up that was computed with the old rate may come late.
-                self.rearm(place);
+                self.rearm(index);
             }
             Fault::Cut { .. } | Fault::Clog { .. } | Fault::Weather { .. } | Fault::Deafen { .. } => {
                 self.end_on_links(number);
             }
             Fault::Full { node, .. } => {
-                let place = self.place(*node);
-                self.machines[place].disk.set_capacity(None);
+                let index = self.index_of(*node);
+                self.machines[index].disk.set_capacity(None);
             }
             Fault::OldCopy { node, .. } => self.put_back(number, *node),
             Fault::Silence { .. } => drop(self.silent.remove(&number)),
             Fault::Pause { node, .. } | Fault::Stall { node, .. } | Fault::CrashInCommit { node, .. } => {
-                let place = self.place(*node);
-                self.resume(place);
+                let index = self.index_of(*node);
+                self.resume(index);
             }
             _ => {}
         }
@@ -155,63 +155,63 @@ impl World<'_> {
     fn begin_on_disk(&mut self, number: usize, fault: &Fault) {
         match *fault {
             Fault::SyncError { node, nth } => {
-                let place = self.place(node);
-                self.machines[place].wounds.errors = true;
-                self.machines[place].disk.fault_sync(nth);
+                let index = self.index_of(node);
+                self.machines[index].injected.errors = true;
+                self.machines[index].disk.fault_sync(nth);
             }
             Fault::WriteError { node, nth } => {
-                let place = self.place(node);
-                self.machines[place].wounds.errors = true;
-                self.machines[place].disk.fault_write(nth, WriteFault::Error);
+                let index = self.index_of(node);
+                self.machines[index].injected.errors = true;
+                self.machines[index].disk.fault_write(nth, WriteFault::Error);
             }
             Fault::LostWrite { node, nth } => {
-                let place = self.place(node);
-                self.machines[place].wounds.lies = true;
-                self.machines[place].disk.fault_write(nth, WriteFault::Lost);
+                let index = self.index_of(node);
+                self.machines[index].injected.lies = true;
+                self.machines[index].disk.fault_write(nth, WriteFault::Lost);
                 self.had_effect(FaultKind::LostWrite);
             }
             Fault::MisdirectedWrite { node, nth, block } => {
-                let place = self.place(node);
-                self.machines[place].wounds.lies = true;
+                let index = self.index_of(node);
+                self.machines[index].injected.lies = true;
                 let offset = block * BLOCK as u64;
-                self.machines[place].disk.fault_write(nth, WriteFault::Misdirected { offset });
+                self.machines[index].disk.fault_write(nth, WriteFault::Misdirected { offset });
                 self.had_effect(FaultKind::MisdirectedWrite);
             }
             Fault::Rot { node, seed } => {
-                let place = self.place(node);
-                if rot(&self.machines[place].disk, seed) {
-                    self.machines[place].wounds.damage = true;
+                let index = self.index_of(node);
+                if rot(&self.machines[index].disk, seed) {
+                    self.machines[index].injected.damage = true;
                     self.had_effect(FaultKind::Rot);
                 }
             }
             Fault::Full { node, spare_bytes, for_us } => {
-                let place = self.place(node);
-                self.machines[place].wounds.errors = true;
-                let used = self.machines[place].disk.used();
-                self.machines[place].disk.set_capacity(Some(used + spare_bytes));
-                self.schedule.after(for_us, Happening::FaultEnds(number));
+                let index = self.index_of(node);
+                self.machines[index].injected.errors = true;
+                let used = self.machines[index].disk.used();
+                self.machines[index].disk.set_capacity(Some(used + spare_bytes));
+                self.schedule.after(for_us, SimEvent::FaultEnds(number));
             }
             _ => unreachable!("{fault} is not a disk fault"),
         }
     }
 
     /// Pauses a machine until the plan's fault `number` ends.
-    pub(super) fn pause(&mut self, number: usize, place: usize, for_us: u64) {
+    pub(super) fn pause(&mut self, number: usize, index: usize, for_us: u64) {
         let at = self.now();
-        let machine = &mut self.machines[place];
+        let machine = &mut self.machines[index];
         machine.paused_until = machine.paused_until.max(at + for_us);
         if machine.process.is_some() {
             let node = machine.id;
             self.timeline.pauses(node, at, at + for_us);
         }
-        self.schedule.after(for_us, Happening::FaultEnds(number));
+        self.schedule.after(for_us, SimEvent::FaultEnds(number));
     }
 
     fn crash_of(&mut self, node: NodeId, power: bool, down_us: u64) {
-        let place = self.place(node);
-        if self.machines[place].process.is_some() {
+        let index = self.index_of(node);
+        if self.machines[index].process.is_some() {
             self.had_effect(FaultKind::Crash);
-            self.crash(place, power, Some(down_us));
+            self.crash(index, power, Some(down_us));
         }
     }
 
@@ -226,7 +226,7 @@ impl World<'_> {
         // A write in progress may have completed partially.
         let mut process = process;
         if process.log.taking > 0 && !state.disk.is_off() {
-            state.disk.power_off_after(*pick(&mut self.chance.crash, &[0, 1, 1, 1, 2]));
+            state.disk.power_off_after(*pick(&mut self.random.crash, &[0, 1, 1, 1, 2]));
             for (lsn, batch) in process.log.queue.iter().take(process.log.taking) {
                 if process.wal.append(*lsn, batch).is_err() {
                     break;
@@ -236,21 +236,21 @@ impl World<'_> {
             drop(process.wal.sync());
         }
         drop(process);
-        if percent(&mut self.chance.crash, 20) {
+        if percent(&mut self.random.crash, 20) {
             // The crash came just after a flush of the engine.
             drop(state.flush(self.config));
         }
         state.engine.crash();
         match power {
-            true if percent(&mut self.chance.crash, 20) => state.disk.crash_hard(),
-            true => state.disk.crash(self.chance.crash.next_u64()),
+            true if percent(&mut self.random.crash, 20) => state.disk.crash_hard(),
+            true => state.disk.crash(self.random.crash.next_u64()),
             false => state.disk.kill(),
         }
         if power {
             state.clock.reboot(now);
         }
         state.life += 1;
-        state.standing = Standing::Down;
+        state.status = MachineStatus::Down;
         state.paused_until = 0;
         self.waiting[machine].clear();
         state.disarm();
@@ -260,44 +260,45 @@ impl World<'_> {
         self.break_calls(machine);
         if let Some(down_us) = down_us {
             let life = self.machines[machine].life;
-            self.schedule.after(down_us, Happening::Restart { machine, life });
+            self.schedule.after(down_us, SimEvent::Restart { machine, life });
         }
     }
 
     pub(super) fn lose(&mut self, node: NodeId) {
-        let place = self.place(node);
-        if self.machines[place].standing == Standing::Lost {
+        let index = self.index_of(node);
+        if self.machines[index].status == MachineStatus::Lost {
             return;
         }
         self.had_effect(FaultKind::Lose);
-        self.crash(place, true, None);
-        let machine = &mut self.machines[place];
+        self.crash(index, true, None);
+        let machine = &mut self.machines[index];
         machine.life += 1;
-        machine.standing = Standing::Lost;
+        machine.status = MachineStatus::Lost;
     }
 
     /// Empties the disk. Nodes that recorded the old data directory must refuse the new one. If one of them never met
     /// the old one, it could not tell the difference, and the cluster could not survive the fault.
     pub(super) fn wipe(&mut self, node: NodeId, down_us: u64) {
-        let place = self.place(node);
+        let index = self.index_of(node);
         let known = |machine: &crate::machine::Machine| {
             machine.process.as_ref().is_some_and(|process| process.peers.noted().contains_key(&node))
         };
         let silent = |machine: &&crate::machine::Machine| {
-            machine.id == node || matches!(machine.standing, Standing::Spare | Standing::Removed)
+            machine.id == node || matches!(machine.status, MachineStatus::Spare | MachineStatus::Removed)
         };
         let noted = self.machines.iter().filter(|machine| !silent(machine)).all(known);
-        if !noted || self.machines[place].process.is_none() || self.machines[place].wounds.wiped {
+        if !noted || self.machines[index].process.is_none() || self.machines[index].injected.wiped {
             return;
         }
         self.had_effect(FaultKind::Wipe);
-        self.crash(place, true, Some(down_us));
-        let seed = self.chance.crash.next_u64();
-        let machine = &mut self.machines[place];
+        self.crash(index, true, Some(down_us));
+        let seed = self.random.crash.next_u64();
+        let machine = &mut self.machines[index];
         machine.disk = MemDisk::new(seed);
         machine.engine = Arc::default();
         machine.wiped = Some((std::mem::take(&mut machine.ledger), std::mem::take(&mut machine.checkpoints)));
-        machine.wounds = Wounds { wiped: true, removed: machine.wounds.removed, ..Wounds::default() };
+        machine.injected =
+            InjectedFaults { wiped: true, removed: machine.injected.removed, ..InjectedFaults::default() };
         self.met.retain(|(host, _), _| *host != node);
         self.lives_met.retain(|(host, _), _| *host != node);
     }
@@ -305,25 +306,27 @@ impl World<'_> {
     /// Replaces a disk with an earlier copy. Peers that have seen a later life of the machine must refuse it. A peer
     /// that has not could not detect the fault, so this waits until all have.
     fn put_back(&mut self, number: usize, node: NodeId) {
-        let place = self.place(node);
-        if self.healed || self.machines[place].wounds.wiped {
+        let index = self.index_of(node);
+        if self.healed || self.machines[index].injected.wiped {
             return;
         }
-        let Some(copy) = self.machines[place].copy.take() else { return };
+        let Some(copy) = self.machines[index].copy.take() else { return };
         let has_met = |host: &crate::machine::Machine| {
-            matches!(host.standing, Standing::Spare | Standing::Removed | Standing::Lost | Standing::Refused(_))
-                || host.id == node
+            matches!(
+                host.status,
+                MachineStatus::Spare | MachineStatus::Removed | MachineStatus::Lost | MachineStatus::Refused(_)
+            ) || host.id == node
                 || (host.process.as_ref().is_some_and(|process| process.starts.is_some())
                     && self.lives_met.get(&(host.id, node)).is_some_and(|life| *life > copy.life))
         };
         let is_known = self.machines.iter().all(has_met);
-        if !is_known || self.machines[place].process.is_none() {
-            self.machines[place].copy = Some(copy);
-            return self.schedule.after(300_000, Happening::FaultEnds(number));
+        if !is_known || self.machines[index].process.is_none() {
+            self.machines[index].copy = Some(copy);
+            return self.schedule.after(300_000, SimEvent::FaultEnds(number));
         }
         self.had_effect(FaultKind::OldCopy);
-        self.crash(place, true, Some(100_000));
-        self.machines[place].put_back(copy);
+        self.crash(index, true, Some(100_000));
+        self.machines[index].put_back(copy);
         self.met.retain(|(host, _), _| *host != node);
         self.lives_met.retain(|(host, _), _| *host != node);
     }
@@ -331,9 +334,9 @@ impl World<'_> {
     /// Attempts to start the machine's process.
     pub(super) fn start(&mut self, machine: usize) {
         let now = self.now();
-        let random = self.chance.host.next_u64();
+        let random = self.random.host.next_u64();
         let state = &mut self.machines[machine];
-        if state.process.is_some() || !matches!(state.standing, Standing::Down) {
+        if state.process.is_some() || !matches!(state.status, MachineStatus::Down) {
             return;
         }
         state.life += 1;
@@ -347,18 +350,18 @@ impl World<'_> {
                 self.counters.add(Counter::TornTails, u64::from(started.torn.is_some()));
                 self.counters.add(Counter::Recoveries, u64::from(!started.fresh));
                 state.process = Some(started.process);
-                state.standing = Standing::Running;
+                state.status = MachineStatus::Running;
                 self.timeline.comes_up(node, now);
                 self.dial_all(machine);
                 let (low, high) = self.plan.shape.checkpoint_us;
                 let life = self.machines[machine].life;
-                let pause = between(&mut self.chance.host, low, high);
-                self.schedule.after(pause, Happening::Checkpoint { machine, life });
+                let pause = between(&mut self.random.host, low, high);
+                self.schedule.after(pause, SimEvent::Checkpoint { machine, life });
                 self.schedule_upkeep(machine, 50_000);
-                self.schedule.after(10, Happening::Turn { machine, life });
+                self.schedule.after(10, SimEvent::Turn { machine, life });
             }
-            Err(StartError::Forgot(detail)) if state.wounds.lies => {
-                self.counters.count(Counter::KeptOut);
+            Err(StartError::Forgot(detail)) if state.injected.lies => {
+                self.counters.count(Counter::UndetectableDamage);
                 self.refuse(machine, format!("the drive lost the end of the log: {detail}"));
             }
             Err(StartError::Forgot(detail)) => {
@@ -375,17 +378,17 @@ impl World<'_> {
         self.trace.note(now, 24, || format!("{node} cannot start: {fault}"));
         if state.disk.is_off() {
             let down_us = state.crash_on_disk.take().unwrap_or(100_000);
-            state.disk.crash(self.chance.crash.next_u64());
-            self.schedule.after(down_us, Happening::Restart { machine, life });
+            state.disk.crash(self.random.crash.next_u64());
+            self.schedule.after(down_us, SimEvent::Restart { machine, life });
             return;
         }
-        if !self.is_excused(machine, fault) {
+        if !self.is_expected(machine, fault) {
             return self.fail(FailureKind::Stopped, format!("{node} cannot start: {fault}"));
         }
         match fault {
             NodeFault::Io { .. } => {
-                let pause = between(&mut self.chance.crash, 200_000, 2_000_000);
-                self.schedule.after(pause, Happening::Restart { machine, life });
+                let pause = between(&mut self.random.crash, 200_000, 2_000_000);
+                self.schedule.after(pause, SimEvent::Restart { machine, life });
             }
             NodeFault::Corrupt { .. } | NodeFault::Refused(_) => self.refuse(machine, fault.to_string()),
         }
@@ -396,7 +399,7 @@ impl World<'_> {
         self.counters.count(Counter::Refusals);
         let (at, node) = (self.now(), self.machines[machine].id);
         self.trace.note(at, 25, || format!("{node} stays down: {reason}"));
-        self.machines[machine].standing = Standing::Refused(reason);
+        self.machines[machine].status = MachineStatus::Refused(reason);
     }
 
     /// The index of a working machine that leads the group.
@@ -418,11 +421,11 @@ impl World<'_> {
         }
         self.deaf.insert(number, links);
         self.had_effect(FaultKind::Deafen);
-        self.schedule.after(for_us, Happening::FaultEnds(number));
-        self.ask_for_handover(group, None);
+        self.schedule.after(for_us, SimEvent::FaultEnds(number));
+        self.request_transfer(group, None);
     }
 
-    fn ask_for_handover(&mut self, group: GroupId, to: Option<NodeId>) {
+    fn request_transfer(&mut self, group: GroupId, to: Option<NodeId>) {
         let leader = self.leader(group);
         let Some(machine) = leader.filter(|leader| Some(self.machines[*leader].id) != to) else { return };
         self.had_effect(FaultKind::Transfer);
@@ -430,7 +433,7 @@ impl World<'_> {
         let life = self.machines[machine].life;
         self.clients.calls.insert(ticket, Call { caller: Caller::Operator, machine, life, group, read: None });
         let request = Request::TransferLeadership { group, to };
-        self.tell(machine, Event::Request(Ticket(ticket), request));
+        self.notify(machine, Event::Request(Ticket(ticket), request));
     }
 
     /// Ends all faults that are not permanent.
@@ -456,9 +459,9 @@ impl World<'_> {
             let life = state.life;
             self.rearm(machine);
             self.resume(machine);
-            if self.machines[machine].standing == Standing::Down {
-                let delay = between(&mut self.chance.crash, 1_000, 300_000);
-                self.schedule.after(delay, Happening::Restart { machine, life });
+            if self.machines[machine].status == MachineStatus::Down {
+                let delay = between(&mut self.random.crash, 1_000, 300_000);
+                self.schedule.after(delay, SimEvent::Restart { machine, life });
             }
         }
     }
@@ -484,14 +487,14 @@ fn rot(disk: &MemDisk, seed: u64) -> bool {
         };
         let path = format!("wal/{name}");
         let contents = disk.contents(&path).unwrap_or_default();
-        for (place, block) in contents.chunks(BLOCK).enumerate() {
+        for (index, block) in contents.chunks(BLOCK).enumerate() {
             let word = |at: usize| u32::from_le_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]);
             // Left over from an earlier life of the file: no part of the log.
             if block.len() < 64 || !block.starts_with(FRAME_MAGIC) || u64::from(word(49)) != number {
                 continue;
             }
             let flush = u64::from(word(24)) | u64::from(word(28)) << 32;
-            frames.push((flush, path.clone(), (place * BLOCK) as u64, u64::from(word(12))));
+            frames.push((flush, path.clone(), (index * BLOCK) as u64, u64::from(word(12))));
         }
     }
     let Some(newest) = frames.iter().map(|(flush, ..)| *flush).max() else { return false };

@@ -13,11 +13,11 @@ use storage::wal::Space;
 use txn::{Entry, Message};
 
 use super::describe::{describe_answer, describe_entry};
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
-use crate::history::Told;
-use crate::machine::{ApplyJob, CrashInCommit, IoJob, Standing, decode_mark, encode_mark};
+use crate::history::ClientReply;
+use crate::machine::{ApplyJob, CrashInCommit, IoJob, MachineStatus, decode_mark, encode_mark};
 use crate::random::{between, percent};
 use crate::report::FailureKind;
 
@@ -28,7 +28,7 @@ const LOG_IDLE_US: u64 = 50_000;
 /// Batches between two rounds of upkeep on a busy log.
 const UPKEEP_EVERY: u32 = 64;
 /// How long a removed node keeps running, so that its last responses are delivered.
-const LAST_WORDS_US: u64 = 1_000_000;
+const REMOVAL_GRACE_US: u64 = 1_000_000;
 /// The number of turns between checks of the node's invariants.
 const CHECK_EVERY: u64 = 8;
 /// The number of syncs between comparisons of a disk with its ledger.
@@ -38,22 +38,22 @@ const HASHED_EVERY: u64 = 4;
 
 impl World<'_> {
     /// Queues an event for the node, and schedules a turn.
-    pub(super) fn tell(&mut self, machine: usize, event: Event) {
+    pub(super) fn notify(&mut self, machine: usize, event: Event) {
         let life = self.machines[machine].life;
         let Some(process) = &mut self.machines[machine].process else { return };
         process.inbox.push(event);
         if !process.turn_scheduled {
             process.turn_scheduled = true;
-            let delay = between(&mut self.chance.host, 2, 60);
-            self.schedule.after(delay, Happening::Turn { machine, life });
+            let delay = between(&mut self.random.host, 2, 60);
+            self.schedule.after(delay, SimEvent::Turn { machine, life });
         }
     }
 
     /// Queues an event from the apply thread. As in the server, it causes a turn only if the node is waiting for it.
-    fn leave_word(&mut self, machine: usize, event: Event) {
+    fn notify_lazily(&mut self, machine: usize, event: Event) {
         let Some(process) = &mut self.machines[machine].process else { return };
         if process.node.waits_for_apply() {
-            return self.tell(machine, event);
+            return self.notify(machine, event);
         }
         process.inbox.push(event);
     }
@@ -81,7 +81,7 @@ impl World<'_> {
         };
         if due < process.wake_at {
             process.wake_at = due;
-            self.schedule.at(due, Happening::Wake { machine, life, at: due });
+            self.schedule.at(due, SimEvent::Wake { machine, life, at: due });
         }
     }
 
@@ -123,7 +123,7 @@ impl World<'_> {
                 if *effects == 0 {
                     let down_us = *down_us;
                     self.had_effect(FaultKind::CrashInTurn);
-                    let power = percent(&mut self.chance.crash, 60);
+                    let power = percent(&mut self.random.crash, 60);
                     return self.crash(machine, power, Some(down_us));
                 }
                 *effects -= 1;
@@ -136,7 +136,7 @@ impl World<'_> {
                     message.encode(&mut frame);
                     self.arrive_frame((self.machines[machine].id, to), None, frame.into());
                 }
-                effect => self.carry_out(machine, effect),
+                effect => self.execute(machine, effect),
             }
             if let Some(CrashInCommit { pause, down_us, .. }) = dies {
                 self.had_effect(FaultKind::CrashInCommit);
@@ -166,13 +166,13 @@ impl World<'_> {
         is_meant.then_some(crash)
     }
 
-    fn carry_out(&mut self, machine: usize, effect: Effect) {
+    fn execute(&mut self, machine: usize, effect: Effect) {
         let at = self.now();
         match effect {
             Effect::Persist(lsn, batch) => {
                 self.trace.note(at, 1 + 16 * machine as u64, || format!("n{} writes {lsn}", machine + 1));
                 self.only_confirmed_leaders_end_leases(machine, &batch);
-                self.judge_revisions(machine, &batch);
+                self.check_revisions(machine, &batch);
                 let (cut, compacted) = self.machines[machine].ledger.issue(lsn, &batch);
                 self.counters.add(Counter::Truncations, cut);
                 self.counters.add(Counter::LogCompactions, compacted);
@@ -186,12 +186,12 @@ impl World<'_> {
                     let state = &self.machines[machine];
                     let checked = state.ledger.check(message, state.checkpoint(message.group));
                     let checked = checked.map_err(|detail| format!("{} to {to} {detail}", state.id));
-                    let leaves = self.oracles[message.group].confirmations.leaves(state.clock.read(at), message);
+                    let leaves = self.checkers[message.group].confirmations.leaves(state.clock.read(at), message);
                     let leaves = leaves.map_err(|detail| format!("{} to {to} {detail}", state.id));
-                    if self.judge(FailureKind::Durability, checked) == Some(true) {
+                    if self.check(FailureKind::Durability, checked) == Some(true) {
                         self.counters.count(Counter::PromisesChecked);
                     }
-                    self.judge(FailureKind::Agreement, leaves);
+                    self.check(FailureKind::Agreement, leaves);
                 }
                 self.only_leaders_end_leases(machine, to, &message);
                 self.send(machine, to, &message);
@@ -204,17 +204,17 @@ impl World<'_> {
                 self.work_on_apply(machine);
             }
             Effect::Reply(ticket, response) => self.reply(machine, ticket, &response),
-            Effect::Load(group, request) => self.ask_io(machine, IoJob::Load(group, request)),
-            Effect::SnapshotOpen(group, id) => self.ask_io(machine, IoJob::SnapshotOpen(group, id)),
-            Effect::SnapshotRead(id) => self.ask_io(machine, IoJob::SnapshotRead(id)),
-            Effect::SnapshotClose(id) => self.ask_io(machine, IoJob::SnapshotClose(id)),
+            Effect::Load(group, request) => self.submit_io(machine, IoJob::Load(group, request)),
+            Effect::SnapshotOpen(group, id) => self.submit_io(machine, IoJob::SnapshotOpen(group, id)),
+            Effect::SnapshotRead(id) => self.submit_io(machine, IoJob::SnapshotRead(id)),
+            Effect::SnapshotClose(id) => self.submit_io(machine, IoJob::SnapshotClose(id)),
             Effect::SnapshotWrite { id, sequence, chunk, .. } => {
-                self.ask_io(machine, IoJob::SnapshotWrite { id, sequence, chunk });
+                self.submit_io(machine, IoJob::SnapshotWrite { id, sequence, chunk });
             }
             Effect::SnapshotInstall { group, id, mark } => {
-                self.ask_io(machine, IoJob::SnapshotInstall { group, id, mark });
+                self.submit_io(machine, IoJob::SnapshotInstall { group, id, mark });
             }
-            Effect::SnapshotDiscard(id) => self.ask_io(machine, IoJob::SnapshotDiscard(id)),
+            Effect::SnapshotDiscard(id) => self.submit_io(machine, IoJob::SnapshotDiscard(id)),
         }
     }
 
@@ -224,16 +224,16 @@ impl World<'_> {
         let handed = &mut process.groups[group].handed;
         let from = std::mem::replace(handed, until).next();
         let ballot = process.node.status(group).expect("the node has its group").ballot;
-        let (machines, oracle) = (&self.machines, &mut self.oracles[group]);
+        let (machines, checker) = (&self.machines, &mut self.checkers[group]);
         let (node, log) = (machines[machine].id, machines[machine].ledger.appended(group));
         let result = (from.0..=until.0).map(Index).try_for_each(|index| {
             let key = log.get(index).ok_or_else(|| format!("{node} applies {index}, which is not in its log"))?;
             let holds = |replica: ReplicaId| {
                 machines.get(replica.0 as usize - 1).is_some_and(|machine| machine.held(group, index, key))
             };
-            oracle.decide((node, ballot), index, key, holds).map(drop)
+            checker.decide((node, ballot), index, key, holds).map(drop)
         });
-        self.judge(FailureKind::Agreement, result);
+        self.check(FailureKind::Agreement, result);
     }
 
     /// Records the memberships in effect, before any effect that depends on them is checked.
@@ -245,7 +245,7 @@ impl World<'_> {
             let membership = replica.membership();
             if running.membership != Some(membership.index) && !membership.voters.is_empty() {
                 running.membership = Some(membership.index);
-                let is_new = self.oracles[group].memberships.meet(membership);
+                let is_new = self.checkers[group].memberships.meet(membership);
                 self.counters.add(Counter::JointMemberships, u64::from(is_new && membership.is_joint()));
             }
         }
@@ -254,12 +254,12 @@ impl World<'_> {
         let is_out = || process.node.cluster_status().is_some_and(|status| status.removed.is_some());
         if is_removed && !process.leaves && is_out() {
             process.leaves = true;
-            self.schedule.after(LAST_WORDS_US, Happening::StandDown { machine, life });
+            self.schedule.after(REMOVAL_GRACE_US, SimEvent::StopRemoved { machine, life });
         }
     }
 
     /// Stops a removed node at the end of its grace period.
-    pub(super) fn stand_down(&mut self, machine: usize) {
+    pub(super) fn stop_removed(&mut self, machine: usize) {
         let fault = Fault::Refused(format!("{} was removed", self.machines[machine].id));
         self.stop(machine, &fault);
     }
@@ -289,13 +289,13 @@ impl World<'_> {
             return;
         }
         *led = ballot;
-        let result = self.oracles[group].leads(node, ballot, state.ledger.appended(group));
+        let result = self.checkers[group].leads(node, ballot, state.ledger.appended(group));
         if group == GroupId::META {
             self.timeline.leads(node, ballot, now);
         }
         self.trace.note(now, 3, || format!("{node} leads {group} in {ballot}"));
         self.counters.count(Counter::Elections);
-        self.judge(FailureKind::Agreement, result);
+        self.check(FailureKind::Agreement, result);
     }
 
     /// Stops the process because of a fault.
@@ -306,7 +306,7 @@ impl World<'_> {
             self.had_effect(FaultKind::CrashOnDisk);
             return self.crash(machine, true, Some(down_us));
         }
-        if !self.is_excused(machine, fault) {
+        if !self.is_expected(machine, fault) {
             let node = self.machines[machine].id;
             return self.fail(FailureKind::Stopped, format!("{node} stops without an injected fault: {fault}"));
         }
@@ -322,14 +322,14 @@ impl World<'_> {
                     _ => FaultKind::SyncError,
                 };
                 self.had_effect(kind);
-                let power = percent(&mut self.chance.crash, 50);
-                let down_us = between(&mut self.chance.crash, 200_000, 3_000_000);
+                let power = percent(&mut self.random.crash, 50);
+                let down_us = between(&mut self.random.crash, 200_000, 3_000_000);
                 self.crash(machine, power, Some(down_us));
             }
-            Fault::Refused(_) if self.machines[machine].wounds.removed => {
+            Fault::Refused(_) if self.machines[machine].injected.removed => {
                 self.crash(machine, false, None);
-                self.counters.count(Counter::StoodDown);
-                self.machines[machine].standing = Standing::Removed;
+                self.counters.count(Counter::RemovedNodesStopped);
+                self.machines[machine].status = MachineStatus::Removed;
             }
             Fault::Corrupt { .. } | Fault::Refused(_) => {
                 self.crash(machine, false, None);
@@ -349,8 +349,8 @@ impl World<'_> {
         }
         process.log.taking = process.log.queue.len();
         process.log.writing_since = now;
-        let duration = between(&mut self.chance.host, low, high);
-        self.schedule.after(duration, Happening::LogDone { machine, life });
+        let duration = between(&mut self.random.host, low, high);
+        self.schedule.after(duration, SimEvent::LogDone { machine, life });
     }
 
     pub(super) fn log_done(&mut self, machine: usize) {
@@ -373,7 +373,7 @@ impl World<'_> {
         if self.counters.get(Counter::Syncs).is_multiple_of(AUDIT_EVERY) {
             self.audit(machine);
         }
-        self.tell(machine, Event::Persisted(synced));
+        self.notify(machine, Event::Persisted(synced));
         if busy {
             self.maintain_log(machine);
         }
@@ -385,13 +385,13 @@ impl World<'_> {
     fn audit(&mut self, machine: usize) {
         let state = &self.machines[machine];
         // A disk with lost writes or corruption is checked when the node starts from it.
-        if state.wounds.lies || state.wounds.damage || state.disk.is_off() {
+        if state.injected.lies || state.injected.damage || state.disk.is_off() {
             return;
         }
         let result = state.audit(self.config, &self.plan.shape).map_err(|detail| format!("{}: {detail}", state.id));
         self.counters.count(Counter::Audits);
         self.counters.count(Counter::LastMembers);
-        self.judge(FailureKind::Recovery, result);
+        self.check(FailureKind::Recovery, result);
     }
 
     pub(super) fn schedule_upkeep(&mut self, machine: usize, delay: u64) {
@@ -399,7 +399,7 @@ impl World<'_> {
         let Some(process) = &mut self.machines[machine].process else { return };
         if process.log.since_upkeep > 0 && !process.log.upkeep_scheduled {
             process.log.upkeep_scheduled = true;
-            self.schedule.after(delay, Happening::LogUpkeep { machine, life });
+            self.schedule.after(delay, SimEvent::LogUpkeep { machine, life });
         }
     }
 
@@ -451,8 +451,8 @@ impl World<'_> {
             ApplyJob::Install { .. } => false,
         });
         process.applying = batch.count().max(1);
-        let duration = between(&mut self.chance.host, low, high);
-        self.schedule.after(duration, Happening::ApplyDone { machine, life });
+        let duration = between(&mut self.random.host, low, high);
+        self.schedule.after(duration, SimEvent::ApplyDone { machine, life });
     }
 
     pub(super) fn apply_done(&mut self, machine: usize) {
@@ -496,16 +496,16 @@ impl World<'_> {
         let (revision, level_before) = (running.state.state().revision, running.state.level());
         let mut apply = running.state.begin(store.view())?;
         // Sometimes drops the changes, as when a watch starts while the batch is being applied.
-        let is_kept = process.watches.is_wanted() && !percent(&mut self.chance.host, 2);
+        let is_kept = process.watches.is_wanted() && !percent(&mut self.random.host, 2);
         // The changes show when each lease's keys were deleted.
         apply.keep_changes();
         let (mut leases, mut expired, mut unsettled) = (Vec::new(), BTreeSet::new(), None);
-        let mut replies: Vec<(Ticket, Told)> = Vec::new();
+        let mut replies: Vec<(Ticket, ClientReply)> = Vec::new();
         for task in commands {
-            let is_news = settled.is_news(number);
-            let outcome = apply.command(&task.payload, is_news || task.reply.is_some())?;
+            let is_new = settled.is_new(number);
+            let outcome = apply.command(&task.payload, is_new || task.reply.is_some())?;
             let changed = apply.take_lease_changes();
-            if let Some(outcome) = outcome.clone().filter(|_| is_news) {
+            if let Some(outcome) = outcome.clone().filter(|_| is_new) {
                 let (revision, is_expiry) = (outcome.revision, matches!(outcome.result, OutcomeResult::LeaseExpire(_)));
                 let added = settled.add(now, task.payload, outcome);
                 unsettled = unsettled.or(added.err());
@@ -526,7 +526,7 @@ impl World<'_> {
             }
             leases.extend(changed);
             number = number.map(|number| number + 1);
-            replies.extend(task.reply.zip(outcome).map(|(ticket, outcome)| (ticket, Told::Outcome(outcome))));
+            replies.extend(task.reply.zip(outcome).map(|(ticket, outcome)| (ticket, ClientReply::Outcome(outcome))));
         }
         let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
         let (after, level) = (apply.state().revision, apply.level());
@@ -553,17 +553,17 @@ impl World<'_> {
             state.directory.load(&*store.view())?;
             self.follow_members(machine);
         }
-        self.judge(FailureKind::Agreement, unsettled);
+        self.check(FailureKind::Agreement, unsettled);
         self.counters.count(Counter::Applies);
         if let Some(number) = number {
             self.settled[group].reached(index, number);
         }
         if let Some(down_us) = self.machines[machine].crash_in_apply.take() {
             self.had_effect(FaultKind::CrashInApply);
-            if percent(&mut self.chance.crash, 50) {
+            if percent(&mut self.random.crash, 50) {
                 self.machines[machine].flush(self.config)?;
             }
-            let power = percent(&mut self.chance.crash, 60);
+            let power = percent(&mut self.random.crash, 60);
             self.crash(machine, power, Some(down_us));
             return Ok(());
         }
@@ -573,11 +573,11 @@ impl World<'_> {
         if index.0.is_multiple_of(HASHED_EVERY) {
             self.compare_state(machine, group, index)?;
         }
-        for (ticket, told) in replies {
-            self.answer(machine, ticket, told);
+        for (ticket, reply) in replies {
+            self.respond(machine, ticket, reply);
         }
         if !leases.is_empty() {
-            self.leave_word(machine, Event::LeasesChanged { group, changes: leases });
+            self.notify_lazily(machine, Event::LeasesChanged { group, changes: leases });
         }
         for step in &steps {
             self.trace.note(now, 8 + 16 * machine as u64, || {
@@ -585,21 +585,21 @@ impl World<'_> {
                 format!("{node} has applied {group}, {}: {answer}", describe_entry(&step.entry))
             });
             let result = self.transactions.step(group, step, now);
-            self.judge(FailureKind::Agreement, result);
+            self.check(FailureKind::Agreement, result);
         }
         if !steps.is_empty() {
-            self.leave_word(machine, Event::TransactionsChanged { group, steps });
+            self.notify_lazily(machine, Event::TransactionsChanged { group, steps });
         }
         if level > level_before {
             self.reach_level(machine, group, level, understood);
         }
-        self.leave_word(machine, Event::Applied { group, index });
+        self.notify_lazily(machine, Event::Applied { group, index });
         Ok(())
     }
 
     /// Checks that a member supports the cluster version that it has reached.
     fn reach_level(&mut self, machine: usize, group: GroupId, level: ClusterVersion, understood: ClusterVersion) {
-        self.counters.count(Counter::LevelsReached);
+        self.counters.count(Counter::VersionsReached);
         if level > understood {
             let node = self.machines[machine].id;
             return self.fail(
@@ -607,7 +607,7 @@ impl World<'_> {
                 format!("{node} reaches cluster version {level}, but supports {understood}"),
             );
         }
-        self.leave_word(machine, Event::LevelReached { group, level });
+        self.notify_lazily(machine, Event::LevelReached { group, level });
     }
 
     /// Checks that all nodes have the same state at this index.
@@ -623,8 +623,8 @@ impl World<'_> {
         };
         let node = state.id;
         self.trace.mix(u64::from(hash.hash));
-        let result = self.oracles[group].applied(node, index, hash);
-        if self.judge(FailureKind::Agreement, result) == Some(true) {
+        let result = self.checkers[group].applied(node, index, hash);
+        if self.check(FailureKind::Agreement, result) == Some(true) {
             self.counters.count(Counter::HashesCompared);
         }
         Ok(())
@@ -640,11 +640,11 @@ impl World<'_> {
         }
         for (group, index) in self.machines[machine].checkpoints.clone() {
             if index > before.get(&group).copied().unwrap_or_default() {
-                self.tell(machine, Event::Checkpointed { group, index });
+                self.notify(machine, Event::Checkpointed { group, index });
             }
         }
-        let pause = between(&mut self.chance.host, low, high);
-        self.schedule.after(pause, Happening::Checkpoint { machine, life });
+        let pause = between(&mut self.random.host, low, high);
+        self.schedule.after(pause, SimEvent::Checkpoint { machine, life });
     }
 
     fn flush_and_sweep(&mut self, machine: usize) -> Result<(), Fault> {

@@ -11,7 +11,7 @@ use mvcc::{Batch, Engine, View};
 use node::{Event, SnapshotId};
 use storage::wal::Loaded;
 
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::ledger::EntryKey;
 use crate::machine::{ApplyJob, IoJob, decode_mark, store};
@@ -21,7 +21,7 @@ use crate::report::FailureKind;
 type Rows = Vec<(Bytes, Bytes)>;
 
 impl World<'_> {
-    pub(super) fn ask_io(&mut self, machine: usize, job: IoJob) {
+    pub(super) fn submit_io(&mut self, machine: usize, job: IoJob) {
         let Some(process) = &mut self.machines[machine].process else { return };
         process.io.push_back(job);
         self.work_on_io(machine);
@@ -34,21 +34,21 @@ impl World<'_> {
             return;
         }
         process.io_busy = true;
-        let duration = between(&mut self.chance.host, 30, 2000);
-        self.schedule.after(duration, Happening::IoDone { machine, life });
+        let duration = between(&mut self.random.host, 30, 2000);
+        self.schedule.after(duration, SimEvent::IoDone { machine, life });
     }
 
     pub(super) fn io_done(&mut self, machine: usize) {
         let Some(process) = &mut self.machines[machine].process else { return };
         process.io_busy = false;
         let Some(job) = process.io.pop_front() else { return };
-        match self.carry_out_io(machine, job) {
+        match self.execute_io(machine, job) {
             Ok(()) => self.work_on_io(machine),
             Err(fault) => self.stop(machine, &fault),
         }
     }
 
-    fn carry_out_io(&mut self, machine: usize, job: IoJob) -> Result<(), Fault> {
+    fn execute_io(&mut self, machine: usize, job: IoJob) -> Result<(), Fault> {
         let chunk_bytes = self.plan.shape.chunk_bytes;
         let (at, node) = (self.now(), self.machines[machine].id);
         let state = &mut self.machines[machine];
@@ -71,7 +71,7 @@ impl World<'_> {
                     self.fail(FailureKind::Recovery, detail);
                 }
                 self.counters.count(Counter::Loads);
-                self.tell(machine, Event::Loaded { group, to: request.to, entries });
+                self.notify(machine, Event::Loaded { group, to: request.to, entries });
             }
             IoJob::SnapshotOpen(group, id) => {
                 let view = store(&state.engine, group).view();
@@ -83,12 +83,12 @@ impl World<'_> {
                 process.outgoing.insert(id, rows(&*view)?.into());
                 self.trace.note(at, 8, || format!("{node} opens a snapshot at {}", mark.position.index));
                 self.counters.count(Counter::SnapshotsSent);
-                self.tell(machine, Event::SnapshotOpened { id, mark });
+                self.notify(machine, Event::SnapshotOpened { id, mark });
             }
             IoJob::SnapshotRead(id) => {
                 if let Some(rows) = process.outgoing.get_mut(&id) {
                     let (chunk, last) = next_chunk(rows, chunk_bytes);
-                    self.tell(machine, Event::SnapshotChunk { id, chunk, last });
+                    self.notify(machine, Event::SnapshotChunk { id, chunk, last });
                 }
             }
             IoJob::SnapshotClose(id) => drop(process.outgoing.remove(&id)),
@@ -107,11 +107,11 @@ impl World<'_> {
                         Event::SnapshotFailed { id }
                     }
                 };
-                self.tell(machine, event);
+                self.notify(machine, event);
             }
             IoJob::SnapshotInstall { group, id, mark } => {
                 let Some(rows) = process.incoming.remove(&id) else {
-                    self.tell(machine, Event::SnapshotFailed { id });
+                    self.notify(machine, Event::SnapshotFailed { id });
                     return Ok(());
                 };
                 process.apply.push_back(ApplyJob::Install { group, id, mark, rows });
@@ -147,7 +147,7 @@ impl World<'_> {
         let engine = Self::engine_from(new.clone())?;
         let found = mvcc::mark(&*engine.view())?.map(decode_mark).transpose()?;
         if found.as_ref().map(|mark| mark.position) != Some(mark.position) {
-            self.tell(machine, Event::SnapshotFailed { id });
+            self.notify(machine, Event::SnapshotFailed { id });
             return Ok(());
         }
         let state = &mut self.machines[machine];
@@ -170,12 +170,12 @@ impl World<'_> {
         self.compare_state(machine, group, index)?;
         self.follow_members(machine);
         let leases = mvcc::leases(&*store.view())?;
-        self.tell(machine, Event::LeasesLoaded { group, leases });
-        self.tell(machine, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*store.view())? });
-        self.tell(machine, Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? });
+        self.notify(machine, Event::LeasesLoaded { group, leases });
+        self.notify(machine, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*store.view())? });
+        self.notify(machine, Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? });
         let level = mvcc::level(&*store.view())?;
-        self.tell(machine, Event::LevelReached { group, level });
-        self.tell(machine, Event::SnapshotInstalled { id });
+        self.notify(machine, Event::LevelReached { group, level });
+        self.notify(machine, Event::SnapshotInstalled { id });
         Ok(())
     }
 }

@@ -6,11 +6,11 @@ use kernel::{Body, Message};
 use node::{Event, PeerMessage};
 
 use super::describe::describe;
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::{Fault, FaultKind, Link};
-use crate::machine::{Machine, Standing};
-use crate::network::Fate;
+use crate::machine::{Machine, MachineStatus};
+use crate::network::Delivery;
 use crate::random::{between, percent};
 use crate::report::FailureKind;
 
@@ -51,24 +51,24 @@ impl World<'_> {
             | PeerMessage::Host(_) => false,
         };
         let epoch = Some(self.network.link(link).epoch);
-        match self.network.send(&mut self.chance.network, now, link, &frame, repeatable) {
-            Fate::Lost => {
+        match self.network.send(&mut self.random.network, now, link, &frame, repeatable) {
+            Delivery::Lost => {
                 let kind = if self.network.link(link).cuts > 0 { FaultKind::Cut } else { FaultKind::Weather };
                 self.had_effect(kind);
                 self.counters.count(Counter::Dropped);
             }
-            Fate::Held => {
+            Delivery::Held => {
                 self.had_effect(FaultKind::Clog);
                 self.counters.count(Counter::Clogged);
             }
-            Fate::Arrives(at, again, overtakes) => {
+            Delivery::Arrives(at, again, overtakes) => {
                 if let Some(again) = again {
                     self.had_effect(FaultKind::Weather);
                     self.counters.count(Counter::Duplicated);
-                    self.schedule.at(again, Happening::Frame { link, epoch, frame: frame.clone() });
+                    self.schedule.at(again, SimEvent::Frame { link, epoch, frame: frame.clone() });
                 }
                 self.counters.add(Counter::Reordered, u64::from(overtakes));
-                self.schedule.at(at, Happening::Frame { link, epoch, frame });
+                self.schedule.at(at, SimEvent::Frame { link, epoch, frame });
             }
         }
     }
@@ -81,7 +81,7 @@ impl World<'_> {
             self.counters.count(Counter::Dropped);
             return;
         }
-        let place = self.place(link.1);
+        let index = self.index_of(link.1);
         let now = self.now();
         let message = match PeerMessage::decode(frame) {
             Ok(message) => message,
@@ -90,39 +90,39 @@ impl World<'_> {
                     .fail(FailureKind::Wire, format!("{} cannot decode a message from {}: {error}", link.1, link.0));
             }
         };
-        self.trace.note(now, 31 + 16 * place as u64, || format!("{} < {} {}", link.1, link.0, describe(&message)));
+        self.trace.note(now, 31 + 16 * index as u64, || format!("{} < {} {}", link.1, link.0, describe(&message)));
         self.counters.count(Counter::Delivered);
         if let PeerMessage::Group(message) = &message {
-            self.oracles[message.group].confirmations.arrives(message);
+            self.checkers[message.group].confirmations.arrives(message);
         }
-        self.tell(place, Event::Peer(link.0, message));
+        self.notify(index, Event::Peer(link.0, message));
     }
 
     /// Schedules connection attempts between a node that has just started and all other nodes.
     pub(super) fn dial_all(&mut self, machine: usize) {
         let node = self.machines[machine].id;
         for link in self.network.links_of(node) {
-            let other = self.place(if link.0 == node { link.1 } else { link.0 });
-            if self.machines[other].standing == Standing::Spare {
+            let other = self.index_of(if link.0 == node { link.1 } else { link.0 });
+            if self.machines[other].status == MachineStatus::Spare {
                 continue;
             }
             if self.network.link(link).severed {
                 // The new process responds to the old connection with a reset.
                 self.lose_connection(link);
             }
-            let delay = between(&mut self.chance.network, 1_000, 60_000);
+            let delay = between(&mut self.random.network, 1_000, 60_000);
             self.dial(link, delay);
         }
     }
 
     fn dial(&mut self, link: Link, delay: u64) {
-        let lives = (self.machines[self.place(link.0)].life, self.machines[self.place(link.1)].life);
-        self.schedule.after(delay, Happening::Connect { link, lives });
+        let lives = (self.machines[self.index_of(link.0)].life, self.machines[self.index_of(link.1)].life);
+        self.schedule.after(delay, SimEvent::Connect { link, lives });
     }
 
     /// Attempts to connect. Both nodes must be running and reachable, and neither may have lost its data.
     pub(super) fn connect(&mut self, link: Link, lives: (u64, u64)) {
-        let (from, to) = (self.place(link.0), self.place(link.1));
+        let (from, to) = (self.index_of(link.0), self.index_of(link.1));
         let alive = self.machines[from].process.is_some() && self.machines[to].process.is_some();
         // A node that starts later dials again.
         if !alive || lives != (self.machines[from].life, self.machines[to].life) || self.network.link(link).connected {
@@ -144,7 +144,7 @@ impl World<'_> {
             self.ask_about(to, link.0);
         }
         if !awake || !open || !known || !welcome {
-            let delay = between(&mut self.chance.network, 50_000, 500_000);
+            let delay = between(&mut self.random.network, 50_000, 500_000);
             return self.dial(link, delay);
         }
         if self.machines[to].directory.removed.contains(&link.0) {
@@ -157,7 +157,7 @@ impl World<'_> {
         self.network.link_mut(link).connected = true;
         self.trace.note(now, 32, || format!("{} connects to {}", link.0, link.1));
         self.counters.count(Counter::Connected);
-        self.tell(from, Event::PeerConnected(link.1));
+        self.notify(from, Event::PeerConnected(link.1));
     }
 
     /// Handles a connection from an unknown node, which may have been added while `host` was down and may even be the
@@ -177,11 +177,11 @@ impl World<'_> {
                 && (is_open(link) && is_open((id, machine.id)))
                 && machine.directory.members.contains(&stranger)
         };
-        let Some(told) = self.machines.iter().find(knows).map(|machine| machine.directory.members.clone()) else {
+        let Some(reported) = self.machines.iter().find(knows).map(|machine| machine.directory.members.clone()) else {
             return;
         };
-        self.counters.count(Counter::Strangers);
-        self.machines[host].directory.meet(told);
+        self.counters.count(Counter::UnknownPeers);
+        self.machines[host].directory.meet(reported);
     }
 
     /// `host` records the incarnation of `guest`. Returns false if the handshake fails. A guest that has lost its data
@@ -197,7 +197,7 @@ impl World<'_> {
                 self.meets((self.machines[host].id, id), incarnation) && self.compare_starts(host, guest)
             }
             Ok(_) => {
-                self.counters.count(Counter::Forgetful);
+                self.counters.count(Counter::WipedNodesRefused);
                 let fault = base::Fault::Refused(format!(
                     "{} knows {id} with a different data directory",
                     self.machines[host].id
@@ -216,16 +216,16 @@ impl World<'_> {
     /// its data stops.
     fn compare_starts(&mut self, host: usize, guest: usize) -> bool {
         let link = (self.machines[host].id, self.machines[guest].id);
-        let told = self.machines[guest].process.as_ref().and_then(|process| process.starts.as_ref());
-        let Some(told) = told.map(|starts| starts.own().clone()) else { return true };
-        let hears = self.machines[host].process.as_mut().and_then(|process| process.starts.as_mut());
-        let Some(starts) = hears else { return true };
-        match starts.meet(link.1, &told) {
+        let reported = self.machines[guest].process.as_ref().and_then(|process| process.starts.as_ref());
+        let Some(reported) = reported.map(|starts| starts.own().clone()) else { return true };
+        let host_starts = self.machines[host].process.as_mut().and_then(|process| process.starts.as_mut());
+        let Some(starts) = host_starts else { return true };
+        match starts.meet(link.1, &reported) {
             Ok(None) => {
                 let (life, copied_in) = (self.machines[guest].life, self.machines[guest].copied_in);
                 let before = self.lives_met.insert(link, life);
                 let is_outdated = copied_in.is_some_and(|copied_in| before.is_some_and(|before| before > copied_in));
-                if is_outdated && !self.machines[host].wounds.lies {
+                if is_outdated && !self.machines[host].injected.lies {
                     let detail = format!("{} accepts {}, which has an old copy of its data", link.0, link.1);
                     self.fail(FailureKind::Recovery, detail);
                 }
@@ -248,12 +248,12 @@ impl World<'_> {
     /// drive that lies about syncs may have lost the record of that meeting.
     fn meets(&mut self, link: Link, incarnation: u64) -> bool {
         let first = *self.met.entry(link).or_insert(incarnation);
-        let place = self.place(link.0);
-        if first != incarnation && !self.machines[place].wounds.lies {
+        let index = self.index_of(link.0);
+        if first != incarnation && !self.machines[index].injected.lies {
             let detail = format!("{} accepts {}, which has lost its data", link.0, link.1);
             self.fail(FailureKind::Recovery, detail);
         }
-        first == incarnation || self.machines[place].wounds.lies
+        first == incarnation || self.machines[index].injected.lies
     }
 
     /// Closes a node's connections to removed members.
@@ -284,11 +284,11 @@ impl World<'_> {
         if !self.network.disconnect(link) {
             return;
         }
-        let (now, from) = (self.now(), self.place(link.0));
+        let (now, from) = (self.now(), self.index_of(link.0));
         self.trace.note(now, 33, || format!("{} loses {}", link.0, link.1));
         self.counters.count(Counter::Disconnected);
-        self.tell(from, Event::PeerLost(link.1));
-        let delay = between(&mut self.chance.network, 50_000, 1_000_000);
+        self.notify(from, Event::PeerLost(link.1));
+        let delay = between(&mut self.random.network, 50_000, 1_000_000);
         self.dial(link, delay);
     }
 
@@ -309,10 +309,10 @@ impl World<'_> {
             let epoch = state.epoch;
             // A dead process resets its connections, a dead machine is silent.
             let delay = match power {
-                true => between(&mut self.chance.network, 100_000, 5_000_000),
-                false => between(&mut self.chance.network, 100, 20_000),
+                true => between(&mut self.random.network, 100_000, 5_000_000),
+                false => between(&mut self.random.network, 100, 20_000),
             };
-            self.schedule.after(delay, Happening::Disconnect { link, epoch });
+            self.schedule.after(delay, SimEvent::Disconnect { link, epoch });
         }
     }
 
@@ -324,31 +324,31 @@ impl World<'_> {
                     self.network.link_mut(*link).cuts += 1;
                     self.timeline.cuts(*link, now, now + for_us);
                     // Noticed after a while, if it lasts.
-                    let delay = between(&mut self.chance.network, 200_000, 6_000_000);
+                    let delay = between(&mut self.random.network, 200_000, 6_000_000);
                     let epoch = self.network.link(*link).epoch;
-                    self.schedule.after(delay, Happening::Disconnect { link: *link, epoch });
+                    self.schedule.after(delay, SimEvent::Disconnect { link: *link, epoch });
                 }
-                self.schedule.after(*for_us, Happening::FaultEnds(number));
+                self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::Clog { links, for_us } => {
                 for link in links {
                     self.network.link_mut(*link).clogs += 1;
                 }
-                self.schedule.after(*for_us, Happening::FaultEnds(number));
+                self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::Weather { links, weather, for_us } => {
                 for link in links {
                     self.network.begin_weather(*link, number as u64, *weather);
                 }
                 self.had_effect(FaultKind::Weather);
-                self.schedule.after(*for_us, Happening::FaultEnds(number));
+                self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::Replay { link, count } => {
                 for frame in self.network.old(*link, *count) {
-                    let delay = between(&mut self.chance.network, 10, 500_000);
+                    let delay = between(&mut self.random.network, 10, 500_000);
                     self.had_effect(FaultKind::Replay);
                     self.counters.count(Counter::Replayed);
-                    self.schedule.after(delay, Happening::Frame { link: *link, epoch: None, frame });
+                    self.schedule.after(delay, SimEvent::Frame { link: *link, epoch: None, frame });
                 }
             }
             _ => unreachable!("{fault} is not a link fault"),
@@ -391,8 +391,8 @@ impl World<'_> {
 
     fn release(&mut self, link: Link) {
         let (now, epoch) = (self.now(), self.network.link(link).epoch);
-        for (at, frame) in self.network.release(&mut self.chance.network, now, link) {
-            self.schedule.at(at, Happening::Frame { link, epoch: Some(epoch), frame });
+        for (at, frame) in self.network.release(&mut self.random.network, now, link) {
+            self.schedule.at(at, SimEvent::Frame { link, epoch: Some(epoch), frame });
         }
     }
 
@@ -416,9 +416,9 @@ impl World<'_> {
     /// Redials disconnected links between running nodes. A link that would otherwise stay down is a simulator bug.
     pub(super) fn redial_dead_links(&mut self) {
         for link in self.network.all() {
-            let (from, to) = (self.place(link.0), self.place(link.1));
-            let both = [from, to].iter().all(|place| self.machines[*place].standing == Standing::Running);
-            if both && !self.network.link(link).connected && percent(&mut self.chance.network, 10) {
+            let (from, to) = (self.index_of(link.0), self.index_of(link.1));
+            let both = [from, to].iter().all(|index| self.machines[*index].status == MachineStatus::Running);
+            if both && !self.network.link(link).connected && percent(&mut self.random.network, 10) {
                 self.dial(link, 1_000);
             }
         }

@@ -7,7 +7,7 @@ use node::consistency::{Consistency, Plan};
 use super::World;
 use super::clients::{Call, Caller, Reading};
 use crate::counters::Counter;
-use crate::history::{Asked, Told};
+use crate::history::{ClientReply, ClientRequest};
 
 impl World<'_> {
     /// Serves a read from the local state if possible. Otherwise the read waits for a read barrier.
@@ -17,7 +17,7 @@ impl World<'_> {
         call: Call,
         level: Consistency,
         request: RangeRequest,
-    ) -> Option<Told> {
+    ) -> Option<ClientReply> {
         let level = match level {
             // The client reduces its bound by the maximum clock drift of this run.
             Consistency::Bounded(age_max) => {
@@ -27,17 +27,17 @@ impl World<'_> {
         };
         let machine = call.machine;
         let now = self.machines[machine].clock.read(self.now());
-        let (told, refresh) = self.read_here(machine, now, level, &request).unzip();
+        let (reply, refresh) = self.read_here(machine, now, level, &request).unzip();
         let (ticket, call) = match refresh {
             None => (ticket, call),
             Some(true) => (self.ticket(), Call { caller: Caller::Refresh, ..call }),
-            Some(false) => return told,
+            Some(false) => return reply,
         };
         if matches!(level, Consistency::Bounded(_)) {
             self.confirming.insert(ticket, now);
         }
-        self.submit(machine, ticket, call, Asked::Read(request));
-        told
+        self.submit(machine, ticket, call, ClientRequest::Read(request));
+        reply
     }
 
     /// The reply, and whether a refresh is due. `None` if the state is too old or was compacted.
@@ -47,7 +47,7 @@ impl World<'_> {
         now: Instant,
         level: Consistency,
         request: &RangeRequest,
-    ) -> Option<(Told, bool)> {
+    ) -> Option<(ClientReply, bool)> {
         let read = Reading::Range(request.clone());
         let groups = self.groups_of(&read);
         let process = self.machines[machine].process.as_mut()?;
@@ -57,8 +57,8 @@ impl World<'_> {
         }
         let plan = process.freshness.plan(now, &groups, level, request.revision);
         let Plan::Local { revision, refresh } = plan else { return None };
-        let told = if self.config.has_clock() {
-            self.judge_complete(machine, &groups, revision);
+        let reply = if self.config.is_partitioned() {
+            self.check_complete(machine, &groups, revision);
             let joined = self.stores_at(machine, &groups, revision)?;
             self.read(&joined, &read)
         } else {
@@ -69,7 +69,7 @@ impl World<'_> {
             Consistency::Session(_) => Counter::SessionReads,
             Consistency::Strong | Consistency::Snapshot | Consistency::Eventual => Counter::LocalReads,
         });
-        Some((told, refresh))
+        Some((reply, refresh))
     }
 
     /// Records that the read barrier of a request has passed.

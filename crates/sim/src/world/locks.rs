@@ -10,15 +10,15 @@ use node::Ticket;
 use node::recipe::{self, Look, Place};
 
 use super::clients::{Call, Caller};
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::counters::Counter;
-use crate::history::{Asked, Held, Operation, Told};
-use crate::locks::{Contender, Errand, LOCK_SERVICE_CLIENTS, LockService, Standing};
+use crate::history::{ClientReply, ClientRequest, Held, Operation};
+use crate::locks::{Contender, ContenderState, LOCK_SERVICE_CLIENTS, LockCall, LockService};
 use crate::random::between;
 use crate::report::FailureKind;
 
 /// The minimum delay of a response.
-const ANSWER_US: u64 = 50;
+const REPLY_DELAY_US: u64 = 50;
 
 /// An event of a node's lock service.
 #[derive(Clone, Copy)]
@@ -31,7 +31,7 @@ pub(crate) enum LockStep {
 
 impl World<'_> {
     pub(super) fn lock_step(&mut self, machine: usize, life: u64, step: LockStep) {
-        if !self.is_due(machine, life, 0, || Happening::Lock { machine, life, step }) {
+        if !self.is_due(machine, life, 0, || SimEvent::Lock { machine, life, step }) {
             return;
         }
         match step {
@@ -52,10 +52,10 @@ impl World<'_> {
     /// A request for a lock arrived.
     pub(super) fn begin_lock(&mut self, machine: usize, ticket: u64, name: Bytes, lease: LeaseId) {
         let join = recipe::join(&name, lease, Bytes::new());
-        let contender = Contender { name, lease, place: None, standing: Standing::Joining };
+        let contender = Contender { name, lease, place: None, state: ContenderState::Joining };
         let Some(locks) = self.locks(machine) else { return };
         locks.contenders.insert(ticket, contender);
-        self.run_errand(machine, Errand::Join(ticket), Asked::Write(Command::Txn(join)));
+        self.start_lock_call(machine, LockCall::Join(ticket), ClientRequest::Write(Command::Txn(join)));
     }
 
     /// An unlock request arrived.
@@ -63,84 +63,91 @@ impl World<'_> {
         let delete = DeleteRange { key: key.clone(), prev_kv: true, ..DeleteRange::default() };
         let Some(locks) = self.locks(machine) else { return };
         locks.unlocking.insert(ticket, key);
-        self.run_errand(machine, Errand::Unlock(ticket), Asked::Write(Command::DeleteRange(delete)));
+        self.start_lock_call(machine, LockCall::Unlock(ticket), ClientRequest::Write(Command::DeleteRange(delete)));
     }
 
     /// Sends a request to the node's own store, and records it in the history.
-    fn run_errand(&mut self, machine: usize, errand: Errand, asked: Asked) {
+    fn start_lock_call(&mut self, machine: usize, lock_call: LockCall, request: ClientRequest) {
         let (ticket, now) = (self.ticket(), self.now());
         let state = &self.machines[machine];
         let (node, life) = (state.id, state.life);
         let operation = self.clients.history.len();
-        self.trace.note(now, 42, || format!("{node} requests #{ticket} for {errand:?}: {asked:?}"));
+        self.trace.note(now, 42, || format!("{node} requests #{ticket} for {lock_call:?}: {request:?}"));
         self.clients.history.push(Operation {
             client: LOCK_SERVICE_CLIENTS + machine as u64,
             node,
             connection: life,
             called_at: now,
             returned_at: None,
-            asked: asked.clone(),
-            told: Told::Unknown,
+            request: request.clone(),
+            reply: ClientReply::Unknown,
         });
-        let group = self.routes.group_of(&asked).unwrap_or(GroupId::META);
-        let call = Call { caller: Caller::LockService(errand, operation), machine, life, group, read: None };
-        self.submit(machine, ticket, call, asked);
+        let group = self.routes.group_of(&request).unwrap_or(GroupId::META);
+        let call = Call { caller: Caller::LockService(lock_call, operation), machine, life, group, read: None };
+        self.submit(machine, ticket, call, request);
     }
 
     /// Handles the store's reply.
-    pub(super) fn errand_done(&mut self, machine: usize, errand: Errand, operation: usize, told: Told) {
+    pub(super) fn finish_lock_call(
+        &mut self,
+        machine: usize,
+        lock_call: LockCall,
+        operation: usize,
+        reply: ClientReply,
+    ) {
         let now = self.now();
         let entry = &mut self.clients.history[operation];
         // Adds the delay that a client would have, because the commands of one batch take effect within it.
-        entry.returned_at = (told != Told::Unknown).then_some(now + ANSWER_US);
-        entry.told = told.clone();
-        match errand {
-            Errand::Join(ticket) => self.joined(machine, ticket, told),
-            Errand::Look(ticket) => self.looked(machine, ticket, told),
-            Errand::Unlock(ticket) => self.unlocked(machine, ticket, told),
-            Errand::Leave => {}
+        entry.returned_at = (reply != ClientReply::Unknown).then_some(now + REPLY_DELAY_US);
+        entry.reply = reply.clone();
+        match lock_call {
+            LockCall::Join(ticket) => self.joined(machine, ticket, reply),
+            LockCall::Poll(ticket) => self.polled(machine, ticket, reply),
+            LockCall::Unlock(ticket) => self.unlocked(machine, ticket, reply),
+            LockCall::Leave => {}
         }
     }
 
-    fn joined(&mut self, machine: usize, ticket: u64, told: Told) {
+    fn joined(&mut self, machine: usize, ticket: u64, reply: ClientReply) {
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
-        let (revision, result) = match done(&told) {
+        let (revision, result) = match done(&reply) {
             Some((revision, OutcomeResult::Txn(result))) => (revision, result),
             Some((_, OutcomeResult::Rejected(Reject::LeaseNotFound))) => {
                 self.counters.count(Counter::LocksLost);
-                return self.end_lock(machine, ticket, Told::Lock(None));
+                return self.end_lock(machine, ticket, ClientReply::Lock(None));
             }
-            _ => return self.end_lock(machine, ticket, refusal(&told)),
+            _ => return self.end_lock(machine, ticket, refusal(&reply)),
         };
         let place = Place::joined(&contender.name, contender.lease, revision, result);
         contender.place = Some(place.clone());
         match place.first_at {
             Some(revision) => self.grant_lock(machine, ticket, &place, revision),
-            None => self.look_at_queue(machine, ticket, false),
+            None => self.poll_queue(machine, ticket, false),
         }
     }
 
-    fn look_at_queue(&mut self, machine: usize, ticket: u64, waited: bool) {
+    fn poll_queue(&mut self, machine: usize, ticket: u64, waited: bool) {
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
-        contender.standing = Standing::Looking { waited };
+        contender.state = ContenderState::Polling { waited };
         let look = contender.place.as_ref().map(Place::look).expect("the contender has joined the queue");
-        self.run_errand(machine, Errand::Look(ticket), Asked::ReadTxn(look));
+        self.start_lock_call(machine, LockCall::Poll(ticket), ClientRequest::ReadTxn(look));
     }
 
-    fn looked(&mut self, machine: usize, ticket: u64, told: Told) {
+    fn polled(&mut self, machine: usize, ticket: u64, reply: ClientReply) {
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
-        let Standing::Looking { waited } = contender.standing else { return };
-        let (Some(place), Some((revision, OutcomeResult::Txn(result)))) = (contender.place.clone(), done(&told)) else {
-            return self.end_lock(machine, ticket, refusal(&told));
+        let ContenderState::Polling { waited } = contender.state else { return };
+        let (Some(place), Some((revision, OutcomeResult::Txn(result)))) = (contender.place.clone(), done(&reply))
+        else {
+            return self.end_lock(machine, ticket, refusal(&reply));
         };
         match place.looked(waited, revision, result) {
             Look::First(revision) => self.grant_lock(machine, ticket, &place, revision),
             Look::Gone => {
                 self.counters.count(Counter::LocksLost);
-                self.end_lock(machine, ticket, Told::Lock(None));
+                self.end_lock(machine, ticket, ClientReply::Lock(None));
             }
             Look::Behind(key, created) => {
-                contender.standing = Standing::Waiting { key, created };
+                contender.state = ContenderState::Waiting { key, created };
                 self.counters.count(Counter::LockWaits);
                 self.wake_locks(machine);
             }
@@ -152,13 +159,13 @@ impl World<'_> {
         locks.contenders.remove(&ticket);
         self.counters.count(Counter::LocksGranted);
         let held = Held { revision, key: place.key.clone(), token: place.created };
-        self.answer(machine, Ticket(ticket), Told::Lock(Some(held)));
+        self.respond(machine, Ticket(ticket), ClientReply::Lock(Some(held)));
     }
 
     /// Ends a request without granting the lock.
-    fn end_lock(&mut self, machine: usize, ticket: u64, told: Told) {
+    fn end_lock(&mut self, machine: usize, ticket: u64, reply: ClientReply) {
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.remove(&ticket)) else { return };
-        self.answer(machine, Ticket(ticket), told);
+        self.respond(machine, Ticket(ticket), reply);
         self.leave_queue(machine, contender.place);
     }
 
@@ -166,20 +173,20 @@ impl World<'_> {
         // A key that already existed belongs to another request with the same lease.
         if let Some(place) = place.filter(|place| place.is_new) {
             let leave = recipe::leave(&place.key, place.created);
-            self.run_errand(machine, Errand::Leave, Asked::Write(Command::Txn(leave)));
+            self.start_lock_call(machine, LockCall::Leave, ClientRequest::Write(Command::Txn(leave)));
         }
     }
 
-    fn unlocked(&mut self, machine: usize, ticket: u64, told: Told) {
+    fn unlocked(&mut self, machine: usize, ticket: u64, reply: ClientReply) {
         let Some(key) = self.locks(machine).and_then(|locks| locks.unlocking.remove(&ticket)) else { return };
-        let told = match done(&told) {
+        let reply = match done(&reply) {
             Some((revision, OutcomeResult::DeleteRange(deleted))) => {
                 let token = deleted.prev_kvs.first().map_or(Revision(0), |pair| pair.create_revision);
-                Told::Lock(Some(Held { revision, key, token }))
+                ClientReply::Lock(Some(Held { revision, key, token }))
             }
-            _ => refusal(&told),
+            _ => refusal(&reply),
         };
-        self.answer(machine, Ticket(ticket), told);
+        self.respond(machine, Ticket(ticket), reply);
     }
 
     /// Schedules a check of the waiting contenders, after the engine has changed or a contender has started to wait.
@@ -187,16 +194,16 @@ impl World<'_> {
         let life = self.machines[machine].life;
         let Some(locks) = self.locks(machine).filter(|locks| locks.is_wanted() && !locks.wakes) else { return };
         locks.wakes = true;
-        let delay = between(&mut self.chance.host, 2, 300);
-        self.schedule.after(delay, Happening::Lock { machine, life, step: LockStep::Wake });
+        let delay = between(&mut self.random.host, 2, 300);
+        self.schedule.after(delay, SimEvent::Lock { machine, life, step: LockStep::Wake });
     }
 
     fn wake_contenders(&mut self, machine: usize) {
         let Some(locks) = self.locks(machine) else { return };
         locks.wakes = false;
-        let waiting = locks.contenders.iter().filter_map(|(ticket, contender)| match &contender.standing {
-            Standing::Waiting { key, created } => Some((*ticket, key.clone(), *created)),
-            Standing::Joining | Standing::Looking { .. } => None,
+        let waiting = locks.contenders.iter().filter_map(|(ticket, contender)| match &contender.state {
+            ContenderState::Waiting { key, created } => Some((*ticket, key.clone(), *created)),
+            ContenderState::Joining | ContenderState::Polling { .. } => None,
         });
         let waiting: Vec<_> = waiting.collect();
         let is_gone = |(ticket, key, created): (u64, Bytes, Revision)| {
@@ -205,31 +212,31 @@ impl World<'_> {
         };
         let waiting: Result<Vec<_>, _> = waiting.into_iter().map(is_gone).collect();
         let found = waiting.map_err(|error| format!("a contender cannot read the engine: {error:?}"));
-        for (ticket, _) in self.judge(FailureKind::Stopped, found).into_iter().flatten().filter(|(_, gone)| *gone) {
-            self.look_at_queue(machine, ticket, true);
+        for (ticket, _) in self.check(FailureKind::Stopped, found).into_iter().flatten().filter(|(_, gone)| *gone) {
+            self.poll_queue(machine, ticket, true);
         }
     }
 
     /// Handles a client's timeout. The node usually notices the disconnect.
-    pub(super) fn give_up_lock(&mut self, ticket: u64) {
+    pub(super) fn cancel_lock(&mut self, ticket: u64) {
         let Some(Call { machine, life, .. }) = self.clients.calls.get(&ticket).cloned() else { return };
         let is_lock = self.locks(machine).is_some_and(|locks| locks.contenders.contains_key(&ticket));
-        if is_lock && self.chance.network.below(100) < 80 {
-            let delay = between(&mut self.chance.network, 50, 400);
-            self.schedule.after(delay, Happening::Lock { machine, life, step: LockStep::HangUp { ticket } });
+        if is_lock && self.random.network.below(100) < 80 {
+            let delay = between(&mut self.random.network, 50, 400);
+            self.schedule.after(delay, SimEvent::Lock { machine, life, step: LockStep::HangUp { ticket } });
         }
     }
 }
 
 /// The revision and result of a request that was applied.
-fn done(told: &Told) -> Option<(Revision, &OutcomeResult)> {
-    match told {
-        Told::Outcome(outcome) => Some((outcome.revision, &outcome.result)),
+fn done(reply: &ClientReply) -> Option<(Revision, &OutcomeResult)> {
+    match reply {
+        ClientReply::Outcome(outcome) => Some((outcome.revision, &outcome.result)),
         _ => None,
     }
 }
 
 /// The client's reply when the store did not return the expected result.
-fn refusal(told: &Told) -> Told {
-    if *told == Told::Unknown { Told::Unknown } else { Told::NotDone }
+fn refusal(reply: &ClientReply) -> ClientReply {
+    if *reply == ClientReply::Unknown { ClientReply::Unknown } else { ClientReply::NotApplied }
 }

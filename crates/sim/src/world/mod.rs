@@ -29,15 +29,15 @@ use std::collections::BTreeMap;
 use base::{Fault, GroupId, Index, NodeId, Prng};
 use bytes::Bytes;
 
-use crate::agreement::Oracle;
+use crate::agreement::AgreementChecker;
 use crate::clock::Clock;
 use crate::config::{Config, Profile};
 use crate::counters::{Counter, Counters};
 use crate::fault::{FaultKind, Link};
 use crate::groups::ByGroup;
-use crate::history::{Asked, Told};
+use crate::history::{ClientReply, ClientRequest};
 use crate::leases::Leases;
-use crate::machine::{Machine, Standing};
+use crate::machine::{Machine, MachineStatus};
 use crate::network::Network;
 use crate::plan::Plan;
 use crate::random::{between, stream};
@@ -56,17 +56,17 @@ use monitor::Monitor;
 use operator::Operator;
 use procedure_host::Completion;
 use procedures::Procedures;
-use watch_partitions::HubAsk;
+use watch_partitions::HubRequest;
 use watches::WatchStep;
 use workers::{JobStep, Work};
 
 /// The world time at the start. Zero would hide errors.
 pub(crate) const START_US: u64 = 1_000_000;
 /// The interval between the monitor's checks.
-const LOOK_US: u64 = 100_000;
+const MONITOR_INTERVAL_US: u64 = 100_000;
 
 /// A scheduled event. `machine` is an index into the machines, and `life` identifies the process that it is for.
-pub(crate) enum Happening {
+pub(crate) enum SimEvent {
     Fault(usize),
     FaultEnds(usize),
     Turn { machine: usize, life: u64 },
@@ -80,21 +80,21 @@ pub(crate) enum Happening {
     IoDone { machine: usize, life: u64 },
     Checkpoint { machine: usize, life: u64 },
     Restart { machine: usize, life: u64 },
-    StandDown { machine: usize, life: u64 },
+    StopRemoved { machine: usize, life: u64 },
     Timer { machine: usize, life: u64, ticket: u64 },
     Client(u64),
-    Arrive { ticket: u64, node: NodeId, client: u64, asked: Box<Asked> },
-    Answer { client: u64, ticket: u64, told: Box<Told> },
-    Patience { client: u64, ticket: u64 },
+    Arrive { ticket: u64, node: NodeId, client: u64, request: Box<ClientRequest> },
+    Reply { client: u64, ticket: u64, reply: Box<ClientReply> },
+    ClientTimeout { client: u64, ticket: u64 },
     Watch(WatchStep),
     Lock { machine: usize, life: u64, step: LockStep },
     Job(JobStep),
     Heal,
-    Look,
+    Monitor,
 }
 
 /// One stream of random numbers for each purpose.
-pub(crate) struct Chance {
+pub(crate) struct RandomStreams {
     pub(crate) network: Prng,
     pub(crate) host: Prng,
     pub(crate) crash: Prng,
@@ -104,13 +104,13 @@ pub(crate) struct Chance {
 pub(crate) struct World<'a> {
     pub(crate) config: &'a Config,
     pub(crate) plan: &'a Plan,
-    pub(crate) schedule: Schedule<Happening>,
+    pub(crate) schedule: Schedule<SimEvent>,
     pub(crate) machines: Vec<Machine>,
     pub(crate) network: Network,
     pub(crate) clients: Clients,
     pub(crate) watches: WatchClients,
     /// The pending requests of watch hubs and their groups, by ticket.
-    pub(crate) hub_asks: BTreeMap<u64, (HubAsk, Vec<GroupId>)>,
+    pub(crate) hub_requests: BTreeMap<u64, (HubRequest, Vec<GroupId>)>,
     procedures: Procedures,
     /// How many partition rules the run has tried to add.
     rules_started: u32,
@@ -119,13 +119,13 @@ pub(crate) struct World<'a> {
     /// A job, if there is one.
     jobs: Option<Work>,
     pub(crate) operator: Operator,
-    pub(crate) oracles: ByGroup<Oracle>,
+    pub(crate) checkers: ByGroup<AgreementChecker>,
     pub(crate) settled: ByGroup<Settled>,
     pub(crate) revisions: Revisions,
     pub(crate) transactions: Transactions,
     pub(crate) leases: Leases,
     pub(crate) routes: Routes,
-    pub(crate) chance: Chance,
+    pub(crate) random: RandomStreams,
     pub(crate) counters: Counters,
     /// Faults planned and faults that had an effect, by kind.
     pub(crate) effects: BTreeMap<FaultKind, (u64, u64)>,
@@ -136,7 +136,7 @@ pub(crate) struct World<'a> {
     pub(crate) failure: Option<Failure>,
     next_ticket: u64,
     /// By machine: the events that wait for the end of a pause or a stall.
-    pub(crate) waiting: Vec<Vec<Happening>>,
+    pub(crate) waiting: Vec<Vec<SimEvent>>,
     /// The held links of each active `Deafen` fault.
     pub(crate) deaf: BTreeMap<usize, Vec<Link>>,
     /// The group of each active `Silence` fault.
@@ -151,13 +151,16 @@ pub(crate) struct World<'a> {
 
 impl<'a> World<'a> {
     pub(crate) fn new(config: &'a Config, plan: &'a Plan) -> Self {
-        let mut chance =
-            Chance { network: stream(config.seed, 11), host: stream(config.seed, 12), crash: stream(config.seed, 13) };
+        let mut random = RandomStreams {
+            network: stream(config.seed, 11),
+            host: stream(config.seed, 12),
+            crash: stream(config.seed, 13),
+        };
         let size = plan.machines(config.nodes);
         let machines = (1..=size)
             .map(|number| {
-                let clock = Clock::new(START_US, between(&mut chance.host, 1, 100) * 1_000_000_000);
-                Machine::new(NodeId(number), chance.host.next_u64(), clock, config.nodes)
+                let clock = Clock::new(START_US, between(&mut random.host, 1, 100) * 1_000_000_000);
+                Machine::new(NodeId(number), random.host.next_u64(), clock, config.nodes)
             })
             .collect();
         Self {
@@ -168,19 +171,19 @@ impl<'a> World<'a> {
             network: Network::new(size, plan.shape.fair),
             clients: Clients::new(&plan.operations, config.read_levels),
             watches: WatchClients::new(config),
-            hub_asks: BTreeMap::new(),
+            hub_requests: BTreeMap::new(),
             procedures: Procedures::default(),
             rules_started: 0,
             confirming: BTreeMap::new(),
             jobs: config.job.map(|plan| Work::new(config.seed, plan)),
             operator: Operator::new(config.nodes, plan.victims()),
-            oracles: config.groups().map(|_| Oracle::default()).collect(),
+            checkers: config.groups().map(|_| AgreementChecker::default()).collect(),
             settled: config.groups().map(|_| Settled::default()).collect(),
             revisions: Revisions::default(),
             transactions: Transactions::default(),
             leases: Leases::default(),
             routes: Routes::new(config),
-            chance,
+            random,
             counters: Counters::default(),
             effects: BTreeMap::new(),
             trace: Trace::new(config.trace),
@@ -203,111 +206,111 @@ impl<'a> World<'a> {
     pub(crate) fn run(mut self) -> Report {
         self.prepare();
         while self.failure.is_none() && !self.done {
-            let Some(happening) = self.schedule.pop() else { break };
+            let Some(event) = self.schedule.pop() else { break };
             self.counters.count(Counter::Events);
-            self.happen(happening);
+            self.dispatch(event);
         }
         self.finish()
     }
 
     fn prepare(&mut self) {
         for (number, planned) in self.plan.faults.iter().enumerate() {
-            self.schedule.at(START_US + planned.at, Happening::Fault(number));
+            self.schedule.at(START_US + planned.at, SimEvent::Fault(number));
             self.effects.entry(planned.fault.kind()).or_default().0 += 1;
         }
         for machine in 0..self.config.nodes as usize {
-            let delay = between(&mut self.chance.host, 0, 50_000);
-            self.schedule.after(delay, Happening::Restart { machine, life: 0 });
+            let delay = between(&mut self.random.host, 0, 50_000);
+            self.schedule.after(delay, SimEvent::Restart { machine, life: 0 });
         }
         for client in 0..self.clients.count() {
-            self.schedule.after(0, Happening::Client(client));
+            self.schedule.after(0, SimEvent::Client(client));
         }
         self.prepare_watches();
         self.prepare_jobs();
-        self.schedule.at(START_US + self.config.duration.as_micros() as u64, Happening::Heal);
-        self.schedule.after(LOOK_US, Happening::Look);
+        self.schedule.at(START_US + self.config.duration.as_micros() as u64, SimEvent::Heal);
+        self.schedule.after(MONITOR_INTERVAL_US, SimEvent::Monitor);
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Fault(number) => self.begin_fault(number),
-            Happening::FaultEnds(number) => self.end_fault(number),
-            Happening::Turn { machine, life } => {
-                if self.is_due(machine, life, 0, || Happening::Turn { machine, life }) {
+    fn dispatch(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Fault(number) => self.begin_fault(number),
+            SimEvent::FaultEnds(number) => self.end_fault(number),
+            SimEvent::Turn { machine, life } => {
+                if self.is_due(machine, life, 0, || SimEvent::Turn { machine, life }) {
                     self.turn(machine);
                 }
             }
-            Happening::Wake { machine, life, at } => {
-                if self.is_due(machine, life, 0, || Happening::Wake { machine, life, at }) {
+            SimEvent::Wake { machine, life, at } => {
+                if self.is_due(machine, life, 0, || SimEvent::Wake { machine, life, at }) {
                     self.wake(machine, at);
                 }
             }
-            Happening::Frame { link, epoch, frame } => self.arrive_frame(link, epoch, frame),
-            Happening::Connect { link, lives } => self.connect(link, lives),
-            Happening::Disconnect { link, epoch } => self.disconnect(link, epoch),
-            Happening::LogDone { machine, life } => {
+            SimEvent::Frame { link, epoch, frame } => self.arrive_frame(link, epoch, frame),
+            SimEvent::Connect { link, lives } => self.connect(link, lives),
+            SimEvent::Disconnect { link, epoch } => self.disconnect(link, epoch),
+            SimEvent::LogDone { machine, life } => {
                 let stalled = self.machines[machine].stalled_until;
-                if self.is_due(machine, life, stalled, || Happening::LogDone { machine, life }) {
+                if self.is_due(machine, life, stalled, || SimEvent::LogDone { machine, life }) {
                     self.log_done(machine);
                 }
             }
-            Happening::LogUpkeep { machine, life } => {
+            SimEvent::LogUpkeep { machine, life } => {
                 let stalled = self.machines[machine].stalled_until;
-                if self.is_due(machine, life, stalled, || Happening::LogUpkeep { machine, life }) {
+                if self.is_due(machine, life, stalled, || SimEvent::LogUpkeep { machine, life }) {
                     self.log_upkeep(machine);
                 }
             }
-            Happening::ApplyDone { machine, life } => {
-                if self.is_due(machine, life, 0, || Happening::ApplyDone { machine, life }) {
+            SimEvent::ApplyDone { machine, life } => {
+                if self.is_due(machine, life, 0, || SimEvent::ApplyDone { machine, life }) {
                     self.apply_done(machine);
                 }
             }
-            Happening::IoDone { machine, life } => {
+            SimEvent::IoDone { machine, life } => {
                 let stalled = self.machines[machine].stalled_until;
-                if self.is_due(machine, life, stalled, || Happening::IoDone { machine, life }) {
+                if self.is_due(machine, life, stalled, || SimEvent::IoDone { machine, life }) {
                     self.io_done(machine);
                 }
             }
-            Happening::Checkpoint { machine, life } => {
+            SimEvent::Checkpoint { machine, life } => {
                 let stalled = self.machines[machine].stalled_until;
-                if self.is_due(machine, life, stalled, || Happening::Checkpoint { machine, life }) {
+                if self.is_due(machine, life, stalled, || SimEvent::Checkpoint { machine, life }) {
                     self.checkpoint(machine);
                 }
             }
-            Happening::Restart { machine, life } => {
+            SimEvent::Restart { machine, life } => {
                 if self.machines[machine].life == life {
                     self.start(machine);
                 }
             }
-            Happening::StandDown { machine, life } => {
-                if self.is_due(machine, life, 0, || Happening::StandDown { machine, life }) {
-                    self.stand_down(machine);
+            SimEvent::StopRemoved { machine, life } => {
+                if self.is_due(machine, life, 0, || SimEvent::StopRemoved { machine, life }) {
+                    self.stop_removed(machine);
                 }
             }
-            Happening::Timer { machine, life, ticket } => {
-                if self.is_due(machine, life, 0, || Happening::Timer { machine, life, ticket }) {
+            SimEvent::Timer { machine, life, ticket } => {
+                if self.is_due(machine, life, 0, || SimEvent::Timer { machine, life, ticket }) {
                     self.complete_step(machine, ticket, Completion::Elapsed);
                 }
             }
-            Happening::Client(client) => self.client(client),
-            Happening::Arrive { ticket, node, client, asked } => self.arrive(ticket, node, client, *asked),
-            Happening::Answer { client, ticket, told } => self.answered(client, ticket, *told),
-            Happening::Patience { client, ticket } => self.impatient(client, ticket),
-            Happening::Watch(step) => self.watch(step),
-            Happening::Lock { machine, life, step } => self.lock_step(machine, life, step),
-            Happening::Job(step) => self.job_step(step),
-            Happening::Heal => self.heal(),
-            Happening::Look => {
-                self.look();
+            SimEvent::Client(client) => self.client(client),
+            SimEvent::Arrive { ticket, node, client, request } => self.arrive(ticket, node, client, *request),
+            SimEvent::Reply { client, ticket, reply } => self.deliver_reply(client, ticket, *reply),
+            SimEvent::ClientTimeout { client, ticket } => self.time_out(client, ticket),
+            SimEvent::Watch(step) => self.watch(step),
+            SimEvent::Lock { machine, life, step } => self.lock_step(machine, life, step),
+            SimEvent::Job(step) => self.job_step(step),
+            SimEvent::Heal => self.heal(),
+            SimEvent::Monitor => {
+                self.run_monitor();
                 self.maybe_back_up_alone();
-                self.schedule.after(LOOK_US, Happening::Look);
+                self.schedule.after(MONITOR_INTERVAL_US, SimEvent::Monitor);
             }
         }
     }
 
     /// Whether an event can be processed now. An event for an earlier life is dropped. It is deferred while the process
     /// is paused or the disk is stalled until `not_before`.
-    fn is_due(&mut self, machine: usize, life: u64, not_before: u64, again: impl FnOnce() -> Happening) -> bool {
+    fn is_due(&mut self, machine: usize, life: u64, not_before: u64, again: impl FnOnce() -> SimEvent) -> bool {
         let state = &self.machines[machine];
         if state.life != life || state.process.is_none() {
             return false;
@@ -321,8 +324,8 @@ impl<'a> World<'a> {
 
     /// Reschedules the events that waited for a pause or a stall, in order.
     pub(crate) fn resume(&mut self, machine: usize) {
-        for happening in std::mem::take(&mut self.waiting[machine]) {
-            self.schedule.after(0, happening);
+        for event in std::mem::take(&mut self.waiting[machine]) {
+            self.schedule.after(0, event);
         }
     }
 
@@ -330,13 +333,13 @@ impl<'a> World<'a> {
         self.schedule.now()
     }
 
-    pub(crate) fn place(&self, node: NodeId) -> usize {
+    pub(crate) fn index_of(&self, node: NodeId) -> usize {
         node.0 as usize - 1
     }
 
     /// Any group, another one each time.
     pub(crate) fn some_group(&self) -> GroupId {
-        GroupId(self.next_ticket % self.oracles.iter().count() as u64)
+        GroupId(self.next_ticket % self.checkers.iter().count() as u64)
     }
 
     pub(crate) fn ticket(&mut self) -> u64 {
@@ -351,7 +354,7 @@ impl<'a> World<'a> {
     }
 
     /// Fails the run if `result` is an error.
-    pub(crate) fn judge<T>(&mut self, kind: FailureKind, result: Result<T, String>) -> Option<T> {
+    pub(crate) fn check<T>(&mut self, kind: FailureKind, result: Result<T, String>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
             Err(detail) => {
@@ -374,15 +377,15 @@ impl<'a> World<'a> {
     fn finish(mut self) -> Report {
         let now = self.now();
         if self.done && !self.is_over_the_limit() {
-            self.judge_job();
+            self.check_job();
             self.check_placement();
         }
         self.timeline.close(now);
         self.timeline.locks = self.transactions.locks();
         let with_leases = self.leases.deletions().iter().map(|(_, deletion)| deletion.keys.len() as u64).sum();
         self.counters.add(Counter::KeysEnded, with_leases);
-        self.counters.add(Counter::Decided, self.oracles.iter().map(|(_, oracle)| oracle.decided().0).sum());
-        let (recorded, judged) = crate::history_check::judge(
+        self.counters.add(Counter::Decided, self.checkers.iter().map(|(_, checker)| checker.decided().0).sum());
+        let (recorded, result) = crate::history_check::check_history(
             self.config,
             &self.clients.history,
             &self.watches.records,
@@ -390,7 +393,7 @@ impl<'a> World<'a> {
             &self.transactions,
             &self.leases,
         );
-        self.judge(FailureKind::History, judged);
+        self.check(FailureKind::History, result);
         let verdict = match self.failure.take().or_else(|| self.vacuous()) {
             Some(failure) => Verdict::Failed(failure),
             None => Verdict::Passed,
@@ -424,23 +427,23 @@ impl<'a> World<'a> {
         }
         let counts = [Counter::DoneBefore, Counter::DoneAfter];
         let low = counts.into_iter().find(|counter| self.counters.get(*counter) < 5)?;
-        let detail = format!("only {} {}", self.counters.get(low), low.words());
+        let detail = format!("only {} {}", self.counters.get(low), low.name());
         Some(Failure { at: None, kind: FailureKind::Vacuous, detail })
     }
 
     /// Whether an injected fault explains this fault of a process.
-    pub(crate) fn is_excused(&self, machine: usize, fault: &Fault) -> bool {
-        let wounds = self.machines[machine].wounds;
+    pub(crate) fn is_expected(&self, machine: usize, fault: &Fault) -> bool {
+        let injected = self.machines[machine].injected;
         match fault {
-            Fault::Io { .. } => wounds.errors,
-            Fault::Corrupt { .. } => wounds.damage || wounds.lies,
-            Fault::Refused(_) => wounds.wiped || wounds.removed,
+            Fault::Io { .. } => injected.errors,
+            Fault::Corrupt { .. } => injected.damage || injected.lies,
+            Fault::Refused(_) => injected.wiped || injected.removed,
         }
     }
 
     /// The machines whose process is running, even if it is paused.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Machine> {
-        self.machines.iter().filter(|machine| machine.standing == Standing::Running)
+        self.machines.iter().filter(|machine| machine.status == MachineStatus::Running)
     }
 
     /// The last index applied on a machine's store of a group, as its node knows it.

@@ -6,12 +6,12 @@ use base::{GroupId, NodeId, ReplicaId};
 
 use super::{START_US, World};
 use crate::counters::Counter;
-use crate::machine::{Machine, Standing};
+use crate::machine::{Machine, MachineStatus};
 use crate::members::is_quorum;
 use crate::report::FailureKind;
 
 /// The longest time without an acknowledged write while a quorum is healthy and connected.
-const STANDSTILL_US: u64 = 10_000_000;
+const PROGRESS_TIMEOUT_US: u64 = 10_000_000;
 /// A node counts as healthy after it has worked for this long.
 const SETTLED_US: u64 = 2_000_000;
 /// All work must finish within this time after the healing and the last request.
@@ -29,9 +29,9 @@ pub(crate) struct Monitor {
     /// The times of the last few write attempts, by node and group.
     attempts: BTreeMap<(NodeId, GroupId), Vec<u64>>,
     /// The number of checks that found a healthy quorum. There are ten per second.
-    healthy_looks: u64,
+    healthy_checks: u64,
     /// Since when each node has been healthy.
-    well_since: BTreeMap<NodeId, u64>,
+    healthy_since: BTreeMap<NodeId, u64>,
 }
 
 impl Monitor {
@@ -50,18 +50,18 @@ impl Monitor {
 
 impl World<'_> {
     /// Runs the periodic checks, ten times per second.
-    pub(super) fn look(&mut self) {
+    pub(super) fn run_monitor(&mut self) {
         self.operate();
-        self.look_for_stuck_leaders();
-        self.look_for_standstill();
+        self.check_stalled_leaders();
+        self.check_progress();
         if self.healed {
             self.redial_dead_links();
-            self.look_for_the_end();
+            self.check_convergence();
         }
     }
 
     /// A leader whose disk has stalled for several election timeouts must have stepped down.
-    fn look_for_stuck_leaders(&mut self) {
+    fn check_stalled_leaders(&mut self) {
         let now = self.now();
         let limit = 4 * self.plan.shape.election_timeout.as_micros() as u64 + 500_000;
         let stuck = |machine: &&Machine| {
@@ -79,36 +79,36 @@ impl World<'_> {
         }
     }
 
-    fn is_well(&self, machine: &Machine) -> bool {
+    fn is_healthy(&self, machine: &Machine) -> bool {
         let now = self.now();
         let Some(process) = &machine.process else { return false };
-        machine.standing == Standing::Running
+        machine.status == MachineStatus::Running
             && now - process.started_at > SETTLED_US
             && machine.paused_until + SETTLED_US < now
             && machine.stalled_until + SETTLED_US < now
     }
 
     /// While some quorum works and is connected, whatever the others do, writes must succeed.
-    fn look_for_standstill(&mut self) {
+    fn check_progress(&mut self) {
         let now = self.now();
         if !self.silent.is_empty() {
             // A connected quorum may receive nothing, so the time counts from the end of the silence.
             self.monitor.quorums.clear();
             return;
         }
-        for place in 0..self.machines.len() {
-            let (node, well) = (self.machines[place].id, self.is_well(&self.machines[place]));
-            if well {
-                self.monitor.well_since.entry(node).or_insert(now);
+        for index in 0..self.machines.len() {
+            let (node, healthy) = (self.machines[index].id, self.is_healthy(&self.machines[index]));
+            if healthy {
+                self.monitor.healthy_since.entry(node).or_insert(now);
             } else {
-                self.monitor.well_since.remove(&node);
+                self.monitor.healthy_since.remove(&node);
             }
         }
-        let well: Vec<NodeId> = self.monitor.well_since.keys().copied().collect();
+        let healthy: Vec<NodeId> = self.monitor.healthy_since.keys().copied().collect();
         let mut quorums = BTreeMap::new();
-        for set in 1u64..1 << well.len() {
+        for set in 1u64..1 << healthy.len() {
             let chosen: Vec<NodeId> =
-                well.iter().enumerate().filter(|(place, _)| set >> place & 1 == 1).map(|(_, node)| *node).collect();
+                healthy.iter().enumerate().filter(|(index, _)| set >> index & 1 == 1).map(|(_, node)| *node).collect();
             if self.is_least_quorum(&chosen) && self.are_connected(&chosen) {
                 let name = chosen.iter().fold(0, |name, node| name | 1 << node.0);
                 quorums.insert(name, self.monitor.quorums.get(&name).copied().unwrap_or(now));
@@ -116,24 +116,25 @@ impl World<'_> {
         }
         self.monitor.quorums = quorums;
         let Some((&name, &since)) = self.monitor.quorums.iter().min_by_key(|(_, since)| **since) else { return };
-        self.monitor.healthy_looks += 1;
-        if self.monitor.healthy_looks.is_multiple_of(10) {
+        self.monitor.healthy_checks += 1;
+        if self.monitor.healthy_checks.is_multiple_of(10) {
             self.counters.count(Counter::WatchedSeconds);
         }
-        self.config.groups().for_each(|group| self.look_for_standstill_of(group, name, since));
+        self.config.groups().for_each(|group| self.check_progress_of(group, name, since));
     }
 
     /// Checks one group. The quorum with the node bitmask `name` has been healthy since `since`.
-    fn look_for_standstill_of(&mut self, group: GroupId, name: u64, since: u64) {
+    fn check_progress_of(&mut self, group: GroupId, name: u64, since: u64) {
         let now = self.now();
         let from = self.monitor.wrote_at.get(&group).copied().unwrap_or_default().max(since);
-        if now - from < STANDSTILL_US {
+        if now - from < PROGRESS_TIMEOUT_US {
             return;
         }
         // Clients must have sent writes early enough to have received a response.
-        let asked = self.monitor.attempts.iter().filter(|((node, of), _)| name >> node.0 & 1 == 1 && *of == group);
-        let asked = asked.flat_map(|(_, times)| times).filter(|at| **at > from && **at + STANDSTILL_US / 2 < now);
-        if asked.count() >= 3 {
+        let attempts = self.monitor.attempts.iter().filter(|((node, of), _)| name >> node.0 & 1 == 1 && *of == group);
+        let attempts =
+            attempts.flat_map(|(_, times)| times).filter(|at| **at > from && **at + PROGRESS_TIMEOUT_US / 2 < now);
+        if attempts.count() >= 3 {
             let seconds = (now - from) / 1_000_000;
             let detail = format!("no write to {group} has succeeded for {seconds} s although a quorum is healthy");
             self.fail(FailureKind::Availability, detail);
@@ -144,14 +145,14 @@ impl World<'_> {
     fn is_least_quorum(&self, nodes: &[NodeId]) -> bool {
         let decide = |without: Option<&NodeId>| {
             let holds = |replica: ReplicaId| nodes.iter().any(|node| node.0 == replica.0 && Some(node) != without);
-            let mut current = self.oracles.iter().flat_map(|(_, oracle)| oracle.memberships.current());
+            let mut current = self.checkers.iter().flat_map(|(_, checker)| checker.memberships.current());
             current.all(|membership| is_quorum(membership, holds))
         };
         decide(None) && !nodes.iter().any(|node| decide(Some(node)))
     }
 
     /// Ends the run once all requests are complete and all nodes have the same state.
-    fn look_for_the_end(&mut self) {
+    fn check_convergence(&mut self) {
         let end = START_US + self.config.duration.as_micros() as u64 + TAIL_US;
         let now = self.now();
         if now < end {
@@ -170,9 +171,9 @@ impl World<'_> {
 
     /// Describes a transaction that is still open, if any.
     fn open_transaction(&self) -> Option<String> {
-        let groups = || self.config.groups().filter(|_| self.config.has_clock());
+        let groups = || self.config.groups().filter(|_| self.config.is_partitioned());
         let is_open = |record: &txn::Record| matches!(record.progress, txn::Progress::Open { .. });
-        self.running().filter(|machine| !self.is_astray(machine)).find_map(|machine| {
+        self.running().filter(|machine| !self.is_orphaned(machine)).find_map(|machine| {
             groups().find_map(|group| {
                 let kept = mvcc::txn_records(&*machine.view(group)).ok()?;
                 let open = kept.records.iter().find(|record| is_open(record))?;
@@ -183,7 +184,7 @@ impl World<'_> {
 
     /// Describes some unfinished work, if any.
     fn unfinished(&self) -> Option<String> {
-        if let Some(machine) = self.machines.iter().find(|machine| machine.standing == Standing::Down) {
+        if let Some(machine) = self.machines.iter().find(|machine| machine.status == MachineStatus::Down) {
             return Some(format!("{} is down", machine.id));
         }
         if !self.clients.are_idle() {
@@ -198,16 +199,16 @@ impl World<'_> {
         if let Some(wrong) = self.wrong_members() {
             return Some(wrong);
         }
-        for (group, oracle) in self.oracles.iter() {
-            let decided = oracle.decided();
-            let is_behind = |machine: &&Machine| Self::applied(machine, group) != decided && !self.is_astray(machine);
+        for (group, checker) in self.checkers.iter() {
+            let decided = checker.decided();
+            let is_behind = |machine: &&Machine| Self::applied(machine, group) != decided && !self.is_orphaned(machine);
             if let Some(behind) = self.running().find(is_behind) {
                 return Some(format!("{} is at {} of {decided} of {group}", behind.id, Self::applied(behind, group)));
             }
         }
         let leases =
             |machine: &&Machine| mvcc::leases(&*machine.view(GroupId::META)).is_ok_and(|leases| !leases.is_empty());
-        if let Some(machine) = self.running().filter(|machine| !self.is_astray(machine)).find(leases) {
+        if let Some(machine) = self.running().filter(|machine| !self.is_orphaned(machine)).find(leases) {
             return Some(format!("{} has leases that have not expired", machine.id));
         }
         if let Some(open) = self.open_transaction() {

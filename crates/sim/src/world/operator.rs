@@ -12,26 +12,26 @@ use mvcc::{Command, MemberChange, MemberStep};
 use node::{Event, Reconfiguration, Request, Ticket};
 
 use super::clients::{Call, Caller};
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
-use crate::machine::{Machine, Standing};
+use crate::machine::{Machine, MachineStatus};
 use crate::members::{Directory, record};
 use crate::random::{between, percent};
 
 /// The number of concurrent changes, as with two operators who do not coordinate.
-const AT_A_TIME: usize = 2;
+const CHANGES_MAX: usize = 2;
 
 /// A membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wish {
+pub(crate) enum Change {
     Add(NodeId),
     Remove(NodeId),
 }
 
 /// A membership change in progress.
-struct Open {
-    wish: Wish,
+struct PendingChange {
+    change: Change,
     /// The planned fault that caused it.
     kind: FaultKind,
     /// The request under way for it.
@@ -40,7 +40,7 @@ struct Open {
 
 /// The intended members, and the changes in progress.
 pub(crate) struct Operator {
-    open: Vec<Open>,
+    open: Vec<PendingChange>,
     /// The voters after the pending removals and before the pending additions.
     members: BTreeSet<NodeId>,
     /// The nodes that may suffer permanent damage.
@@ -50,7 +50,7 @@ pub(crate) struct Operator {
 /// The next step of a change.
 enum Action {
     /// Send a request to this machine.
-    Ask(usize, Request),
+    Send(usize, Request),
     /// The member can be started.
     Start(NodeId),
     Wait,
@@ -62,11 +62,11 @@ impl Operator {
         Self { open: Vec::new(), members: (1..=founders).map(NodeId).collect(), victims }
     }
 
-    pub(crate) fn wish(&mut self, wish: Wish, kind: FaultKind) {
-        if let Wish::Remove(node) = wish {
+    pub(crate) fn start_change(&mut self, change: Change, kind: FaultKind) {
+        if let Change::Remove(node) = change {
             self.members.remove(&node);
         }
-        self.open.push(Open { wish, kind, ticket: None });
+        self.open.push(PendingChange { change, kind, ticket: None });
     }
 
     /// Whether the cluster can do without this member, even if all victims among the rest are damaged.
@@ -90,7 +90,7 @@ impl Operator {
     }
 
     /// Records that the request of a change has ended, successfully or not.
-    pub(crate) fn answered(&mut self, ticket: u64) {
+    pub(crate) fn on_reply(&mut self, ticket: u64) {
         if let Some(open) = self.open.iter_mut().find(|open| open.ticket == Some(ticket)) {
             open.ticket = None;
         }
@@ -100,36 +100,36 @@ impl Operator {
 impl World<'_> {
     /// Continues the pending changes. Requests go to the leader; a refused or lost request is repeated.
     pub(super) fn operate(&mut self) {
-        for place in (0..AT_A_TIME.min(self.operator.open.len())).rev() {
-            let Open { wish, kind, ticket } = self.operator.open[place];
+        for index in (0..CHANGES_MAX.min(self.operator.open.len())).rev() {
+            let PendingChange { change, kind, ticket } = self.operator.open[index];
             let Some(first) = self.leader(GroupId::META).filter(|_| ticket.is_none()) else { continue };
-            match self.next_action(first, wish) {
+            match self.next_action(first, change) {
                 Action::Wait => {}
-                Action::Ask(leader, request) => {
+                Action::Send(leader, request) => {
                     let ticket = self.ticket();
                     let life = self.machines[leader].life;
                     let call =
                         Call { caller: Caller::Members, machine: leader, life, group: GroupId::META, read: None };
                     self.clients.calls.insert(ticket, call);
-                    self.operator.open[place].ticket = Some(ticket);
-                    if let Wish::Remove(node) = wish {
-                        let gone = self.place(node);
-                        self.machines[gone].wounds.removed = true;
+                    self.operator.open[index].ticket = Some(ticket);
+                    if let Change::Remove(node) = change {
+                        let gone = self.index_of(node);
+                        self.machines[gone].injected.removed = true;
                     }
                     let now = self.now();
-                    self.trace.note(now, 42, || format!("{wish:?}: asks n{} #{ticket}: {request:?}", leader + 1));
-                    self.tell(leader, Event::Request(Ticket(ticket), request));
+                    self.trace.note(now, 42, || format!("{change:?}: asks n{} #{ticket}: {request:?}", leader + 1));
+                    self.notify(leader, Event::Request(Ticket(ticket), request));
                 }
                 Action::Start(node) => self.install_member(first, node),
                 Action::Done => {
-                    self.operator.open.remove(place);
+                    self.operator.open.remove(index);
                     self.had_effect(kind);
-                    match wish {
-                        Wish::Add(node) => {
+                    match change {
+                        Change::Add(node) => {
                             self.operator.members.insert(node);
                             self.counters.count(Counter::MembersJoined);
                         }
-                        Wish::Remove(_) => self.counters.count(Counter::MembersRemoved),
+                        Change::Remove(_) => self.counters.count(Counter::MembersRemoved),
                     }
                 }
             }
@@ -137,27 +137,27 @@ impl World<'_> {
     }
 
     /// The next step of a change. `first` leads group 0.
-    fn next_action(&self, first: usize, wish: Wish) -> Action {
+    fn next_action(&self, first: usize, change: Change) -> Action {
         let directory = &self.machines[first].directory;
         let is_written = |id| directory.members.contains(id);
-        let next_in = |group| match self.next_in(group, wish) {
-            Action::Ask(..) if group != GroupId::META && self.config.follows => Action::Wait,
+        let next_in = |group| match self.next_in(group, change) {
+            Action::Send(..) if group != GroupId::META && self.config.follows => Action::Wait,
             action => action,
         };
-        match wish {
-            Wish::Add(id) if !is_written(&id) => write_down(first, directory, MemberStep::Add(record(id))),
-            Wish::Add(_) => {
+        match change {
+            Change::Add(id) if !is_written(&id) => record_change(first, directory, MemberStep::Add(record(id))),
+            Change::Add(_) => {
                 let mut actions: Vec<Action> = self.config.groups().map(next_in).collect();
                 // It starts when all groups know it.
                 actions.sort_by_key(|action| match action {
-                    Action::Ask(..) => 0,
+                    Action::Send(..) => 0,
                     Action::Wait => 1,
                     Action::Start(_) => 2,
                     Action::Done => 3,
                 });
                 actions.swap_remove(0)
             }
-            Wish::Remove(id) => {
+            Change::Remove(id) => {
                 let mut groups: Vec<GroupId> = self.config.groups().collect();
                 if !self.config.follows {
                     // A node that has left group 0 gets no revisions.
@@ -166,7 +166,7 @@ impl World<'_> {
                 let mut actions = groups.into_iter().map(next_in);
                 match actions.find(|action| !matches!(action, Action::Done)) {
                     Some(action) => action,
-                    None if is_written(&id) => write_down(first, directory, MemberStep::Remove(id)),
+                    None if is_written(&id) => record_change(first, directory, MemberStep::Remove(id)),
                     None => Action::Done,
                 }
             }
@@ -174,48 +174,50 @@ impl World<'_> {
     }
 
     /// What is to be done next in a group.
-    fn next_in(&self, group: GroupId, wish: Wish) -> Action {
-        let Some(place) = self.leader(group) else { return Action::Wait };
-        let leader = &self.machines[place];
+    fn next_in(&self, group: GroupId, change: Change) -> Action {
+        let Some(index) = self.leader(group) else { return Action::Wait };
+        let leader = &self.machines[index];
         let Some(replica) = leader.process.as_ref().and_then(|process| process.node.replica(group)) else {
             return Action::Wait;
         };
         let membership = replica.membership();
         let is_settled = !membership.is_joint() && membership.index <= replica.status().commit;
         let is_in = |id: NodeId| membership.nodes.values().any(|node| *node == id);
-        let reconfigure = |change| Action::Ask(place, Request::Reconfigure { group, change });
-        match wish {
-            Wish::Add(id) if !is_in(id) && !self.another_learns(id) => reconfigure(Reconfiguration::AddLearner(id)),
-            Wish::Add(id) if !is_in(id) => Action::Wait,
-            Wish::Add(id) if self.machines[self.place(id)].standing == Standing::Spare => match is_settled {
+        let reconfigure = |change| Action::Send(index, Request::Reconfigure { group, change });
+        match change {
+            Change::Add(id) if !is_in(id) && !self.has_other_learner(id) => {
+                reconfigure(Reconfiguration::AddLearner(id))
+            }
+            Change::Add(id) if !is_in(id) => Action::Wait,
+            Change::Add(id) if self.machines[self.index_of(id)].status == MachineStatus::Spare => match is_settled {
                 true => Action::Start(id),
                 false => Action::Wait,
             },
-            Wish::Add(id) if learns(membership, id) => reconfigure(Reconfiguration::Promote(id)),
-            Wish::Add(_) if !is_settled => Action::Wait,
-            Wish::Add(_) => Action::Done,
+            Change::Add(id) if is_learner(membership, id) => reconfigure(Reconfiguration::Promote(id)),
+            Change::Add(_) if !is_settled => Action::Wait,
+            Change::Add(_) => Action::Done,
             // The server transfers leadership first, but a group must also work without that.
-            Wish::Remove(id) if is_in(id) && leader.id == id && (self.now() / 100_000).is_multiple_of(2) => {
-                Action::Ask(place, Request::TransferLeadership { group, to: None })
+            Change::Remove(id) if is_in(id) && leader.id == id && (self.now() / 100_000).is_multiple_of(2) => {
+                Action::Send(index, Request::TransferLeadership { group, to: None })
             }
-            Wish::Remove(id) if is_in(id) && self.leaves_a_stranger(id) => Action::Wait,
-            Wish::Remove(id) if is_in(id) => reconfigure(Reconfiguration::Remove(id)),
-            Wish::Remove(_) if !is_settled => Action::Wait,
-            Wish::Remove(_) => Action::Done,
+            Change::Remove(id) if is_in(id) && self.leaves_a_stranger(id) => Action::Wait,
+            Change::Remove(id) if is_in(id) => reconfigure(Reconfiguration::Remove(id)),
+            Change::Remove(_) if !is_settled => Action::Wait,
+            Change::Remove(_) => Action::Done,
         }
     }
 
     /// Whether another new member is a learner in some group. Members are added one at a time, because two could
     /// otherwise deadlock, each in a group that the other needs.
-    fn another_learns(&self, id: NodeId) -> bool {
-        let learns = |group| {
+    fn has_other_learner(&self, id: NodeId) -> bool {
+        let is_learner = |group| {
             let leader = self.leader(group).and_then(|leader| self.machines[leader].process.as_ref());
             leader.and_then(|process| process.node.replica(group)).is_none_or(|replica| {
                 let membership = replica.membership();
                 membership.learners.iter().any(|learner| membership.nodes.get(learner) != Some(&id))
             })
         };
-        self.config.groups().any(learns)
+        self.config.groups().any(is_learner)
     }
 
     /// Whether removing `leaver` would leave a member without a peer that it knows and that knows it. Such a member
@@ -223,7 +225,7 @@ impl World<'_> {
     /// catch up durably first.
     fn leaves_a_stranger(&self, leaver: NodeId) -> bool {
         let stays = |machine: &&Machine| machine.id != leaver && self.operator.members.contains(&machine.id);
-        let serves = |machine: &&Machine| matches!(machine.standing, Standing::Running | Standing::Down);
+        let serves = |machine: &&Machine| matches!(machine.status, MachineStatus::Running | MachineStatus::Down);
         let staying: Vec<&Machine> = self.machines.iter().filter(stays).filter(serves).collect();
         let vouches = |one: &Machine, other: &Machine| {
             let noted = other.process.as_ref().is_some_and(|process| process.peers.noted().contains_key(&one.id));
@@ -234,15 +236,15 @@ impl World<'_> {
 
     /// Starts a machine with an empty disk as the added member, with the leader's list of members.
     fn install_member(&mut self, leader: usize, node: NodeId) {
-        let mut told = self.machines[leader].directory.members.clone();
-        told.insert(node);
-        let place = self.place(node);
-        let delay = between(&mut self.chance.crash, 10_000, 1_000_000);
-        let machine = &mut self.machines[place];
-        machine.directory = Directory::new(told);
-        machine.standing = Standing::Down;
+        let mut members = self.machines[leader].directory.members.clone();
+        members.insert(node);
+        let index = self.index_of(node);
+        let delay = between(&mut self.random.crash, 10_000, 1_000_000);
+        let machine = &mut self.machines[index];
+        machine.directory = Directory::new(members);
+        machine.status = MachineStatus::Down;
         let life = machine.life;
-        self.schedule.after(delay, Happening::Restart { machine: place, life });
+        self.schedule.after(delay, SimEvent::Restart { machine: index, life });
     }
 
     /// A member loses its disk, or its whole machine, and is replaced by a new one.
@@ -250,28 +252,28 @@ impl World<'_> {
         if !self.operator.members.contains(&node) {
             return;
         }
-        if percent(&mut self.chance.crash, 50) {
+        if percent(&mut self.random.crash, 50) {
             self.wipe(node, down_us);
         } else {
             self.lose(node);
         }
-        self.operator.wish(Wish::Remove(node), FaultKind::Replace);
-        self.operator.wish(Wish::Add(by), FaultKind::Replace);
+        self.operator.start_change(Change::Remove(node), FaultKind::Replace);
+        self.operator.start_change(Change::Add(by), FaultKind::Replace);
     }
 
     /// Removes a member if the cluster can spare it.
     pub(super) fn leave(&mut self, node: NodeId) {
         if self.operator.can_spare(node) {
-            self.operator.wish(Wish::Remove(node), FaultKind::Leave);
+            self.operator.start_change(Change::Remove(node), FaultKind::Leave);
         }
     }
 
     /// Whether a machine knows none of the current members, because it lost its data or was cut off during its own
     /// removal. It waits for initial members that no longer exist. It is harmless, and no member can reach it.
-    pub(super) fn is_astray(&self, machine: &Machine) -> bool {
+    pub(super) fn is_orphaned(&self, machine: &Machine) -> bool {
         let mut known = machine.directory.members.intersection(&self.operator.members);
-        let wounds = machine.wounds;
-        (wounds.wiped || wounds.removed) && known.all(|member| *member == machine.id)
+        let injected = machine.injected;
+        (injected.wiped || injected.removed) && known.all(|member| *member == machine.id)
     }
 
     /// Whether a member has missed the addition of another, and all current members that could inform it are destroyed.
@@ -284,16 +286,16 @@ impl World<'_> {
         members.contains(&machine.id)
             && !known.is_empty()
             && !unknown.is_empty()
-            && known.iter().all(|other| matches!(other.standing, Standing::Refused(_)))
+            && known.iter().all(|other| matches!(other.status, MachineStatus::Refused(_)))
     }
 
     /// Describes how the members differ from the intended ones, if they do.
     pub(super) fn wrong_members(&self) -> Option<String> {
         if let Some(open) = self.operator.open.first() {
-            return Some(format!("{:?} is not done", open.wish));
+            return Some(format!("{:?} is not done", open.change));
         }
         let meant = &self.operator.members;
-        for machine in self.running().filter(|machine| !self.is_astray(machine)) {
+        for machine in self.running().filter(|machine| !self.is_orphaned(machine)) {
             let id = machine.id;
             if !meant.contains(&id) {
                 return Some(format!("{id} was removed but is still running"));
@@ -315,13 +317,13 @@ impl World<'_> {
 }
 
 /// Whether a member is a learner.
-fn learns(membership: &Membership, id: NodeId) -> bool {
+fn is_learner(membership: &Membership, id: NodeId) -> bool {
     membership.learners.iter().any(|replica| membership.nodes.get(replica) == Some(&id))
 }
 
-fn write_down(first: usize, directory: &Directory, step: MemberStep) -> Action {
+fn record_change(first: usize, directory: &Directory, step: MemberStep) -> Action {
     let payload = Command::Member(MemberChange { founders: directory.records(), step }).encode();
-    Action::Ask(first, Request::Propose { group: GroupId::META, payload })
+    Action::Send(first, Request::Propose { group: GroupId::META, payload })
 }
 
 #[cfg(test)]
@@ -335,17 +337,17 @@ mod tests {
         assert!(operator.can_spare(NodeId(3)), "the others are sound");
         operator.members.insert(NodeId(4));
         assert!(operator.can_spare(NodeId(1)));
-        operator.wish(Wish::Remove(NodeId(1)), FaultKind::Leave);
+        operator.start_change(Change::Remove(NodeId(1)), FaultKind::Leave);
         assert!(!operator.can_spare(NodeId(2)), "a member that is being removed does not count");
     }
 
     #[test]
-    fn whoever_left_is_asked_no_more_and_new_ones_are() {
+    fn requests_avoid_removed_members_and_reach_new_ones() {
         let mut operator = Operator::new(3, BTreeSet::new());
         assert!((0..8).all(|turn| operator.in_place_of(NodeId(2), 3, turn) == NodeId(2)));
         operator.members = BTreeSet::from([NodeId(1), NodeId(3), NodeId(4)]);
         assert!((0..40).all(|turn| operator.in_place_of(NodeId(2), 3, turn) != NodeId(2)));
-        let asked: BTreeSet<_> = (0..8).map(|turn| operator.in_place_of(NodeId(1), 3, turn)).collect();
-        assert_eq!(asked, BTreeSet::from([NodeId(1), NodeId(4)]));
+        let request: BTreeSet<_> = (0..8).map(|turn| operator.in_place_of(NodeId(1), 3, turn)).collect();
+        assert_eq!(request, BTreeSet::from([NodeId(1), NodeId(4)]));
     }
 }

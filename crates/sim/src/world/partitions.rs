@@ -12,22 +12,22 @@ use super::World;
 use super::clients::Reading;
 use super::expiry::commands;
 use crate::counters::Counter;
-use crate::history::{Asked, Told};
-use crate::leases::is_own;
+use crate::history::{ClientReply, ClientRequest};
+use crate::leases::is_internal;
 use crate::report::FailureKind;
-use crate::revisions::Place;
+use crate::revisions::LogPosition;
 use crate::settled::unstamped;
 
 impl World<'_> {
     /// The read barrier request for a linearizable read.
-    pub(super) fn across(&self, read: &Reading) -> Request {
+    pub(super) fn read_barrier(&self, read: &Reading) -> Request {
         Request::ReadPartitions { groups: self.groups_of(read) }
     }
 
     pub(super) fn groups_of(&self, read: &Reading) -> Vec<GroupId> {
         self.routes.groups_of(&match read {
-            Reading::Range(request) => Asked::Read(request.clone()),
-            Reading::Txn(txn) => Asked::ReadTxn(txn.clone()),
+            Reading::Range(request) => ClientRequest::Read(request.clone()),
+            Reading::Txn(txn) => ClientRequest::ReadTxn(txn.clone()),
         })
     }
 
@@ -45,69 +45,73 @@ impl World<'_> {
     }
 
     /// Checks the revisions of the commands that a leader appends.
-    pub(super) fn judge_revisions(&mut self, machine: usize, batch: &[(GroupId, Vec<Record>)]) {
+    pub(super) fn check_revisions(&mut self, machine: usize, batch: &[(GroupId, Vec<Record>)]) {
         let node = self.machines[machine].id;
         for (group, records) in batch.iter().filter(|(group, _)| *group != GroupId::META) {
             for entry in commands(records).filter(|entry| entry.origin.node == node) {
                 let (command, revision) = unstamped(entry.payload.clone());
                 let Some(revision) = revision else { continue };
-                let place = Place { group: *group, index: entry.index, origin: entry.origin };
-                let result = if is_own(&entry.payload) {
-                    self.leases.told_at(revision);
-                    self.revisions.give_to_own(revision, place)
+                let position = LogPosition { group: *group, index: entry.index, origin: entry.origin };
+                let result = if is_internal(&entry.payload) {
+                    self.leases.record_internal(revision);
+                    self.revisions.assign_internal(revision, position)
                 } else {
-                    self.revisions.give(revision, place, &command)
+                    self.revisions.assign(revision, position, &command)
                 };
-                self.counters.count(Counter::RevisionsJudged);
-                self.judge(FailureKind::Agreement, result);
+                self.counters.count(Counter::RevisionsChecked);
+                self.check(FailureKind::Agreement, result);
             }
         }
     }
 
     /// Serves a read whose barrier has passed at `revision`. If that revision has been compacted in the meantime,
     /// requests a new barrier and returns `None`, because the client did not choose the revision.
-    pub(super) fn read_across(
+    pub(super) fn read_partitions(
         &mut self,
         machine: usize,
         ticket: Ticket,
         read: &Reading,
         revision: Revision,
-    ) -> Option<Told> {
+    ) -> Option<ClientReply> {
         let groups = self.groups_of(read);
         let result = self.revisions.read(ticket.0, revision);
-        self.judge(FailureKind::Agreement, result);
-        self.judge_read(machine, &groups, revision);
+        self.check(FailureKind::Agreement, result);
+        self.check_read(machine, &groups, revision);
         let Some(joined) = self.stores_at(machine, &groups, revision) else {
-            self.tell(machine, Event::Request(ticket, Request::ReadPartitions { groups }));
+            self.notify(machine, Event::Request(ticket, Request::ReadPartitions { groups }));
             return None;
         };
         self.maybe_back_up_at(machine, &groups, revision);
-        self.counters.count(if groups.len() > 1 { Counter::ReadsAcross } else { Counter::ReadsOfOne });
+        self.counters.count(if groups.len() > 1 {
+            Counter::CrossPartitionReads
+        } else {
+            Counter::SinglePartitionReads
+        });
         Some(self.read(&joined, read))
     }
 
     /// A read barrier has shown these partitions to be complete at a revision.
-    pub(super) fn judge_read(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
-        self.judge_complete(machine, groups, revision);
+    pub(super) fn check_read(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
+        self.check_complete(machine, groups, revision);
         if let Some(process) = &mut self.machines[machine].process {
             process.freshness.passed(groups, revision);
         }
     }
 
     /// Checks that no command at or below `revision` is missing in these groups.
-    pub(super) fn judge_complete(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
+    pub(super) fn check_complete(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
         for group in groups {
             let node = self.machines[machine].id;
             let index = Self::applied(&self.machines[machine], *group);
             let settled = &mut self.settled[*group];
             let number = settled.number_after(index);
             let result = settled.read(number, revision).map_err(|detail| format!("{group} at {node} {detail}"));
-            self.judge(FailureKind::Agreement, result);
+            self.check(FailureKind::Agreement, result);
         }
     }
 
     /// Records that the node has reported a write at this revision.
-    pub(super) fn told_here(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
+    pub(super) fn record_reported(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
         if let Some(process) = &mut self.machines[machine].process {
             process.freshness.told(groups, revision);
         }

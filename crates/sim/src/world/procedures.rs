@@ -17,9 +17,9 @@ use txn::CommitProtocol;
 
 use super::clients::{Call, Caller};
 use super::procedure_host::{Completion, Error, Promise, SimHost, Step};
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::counters::Counter;
-use crate::history::Told;
+use crate::history::ClientReply;
 use crate::report::FailureKind;
 
 /// Simulated runs have no users, so an authorization never becomes outdated.
@@ -64,14 +64,14 @@ impl Procedures {
 impl World<'_> {
     /// Executes a write: directly with one partition, as a procedure with several.
     pub(super) fn write(&mut self, machine: usize, ticket: u64, call: Call, command: Command) {
-        if self.config.has_clock() {
+        if self.config.is_partitioned() {
             return self.start_procedure(ticket, call, async move |host| {
                 procedure::write(&*host, &command, None, ALWAYS_AUTHORIZED).await.map(Finished::Write)
             });
         }
         self.clients.calls.insert(ticket, call);
         let request = Request::Propose { group: GroupId::META, payload: command.encode() };
-        self.tell(machine, Event::Request(Ticket(ticket), request));
+        self.notify(machine, Event::Request(Ticket(ticket), request));
     }
 
     pub(super) fn start_procedure(
@@ -101,8 +101,8 @@ impl World<'_> {
             return;
         };
         self.procedures.running.remove(&ticket);
-        let told = match result {
-            Ok(Finished::Write(outcome)) => Told::Outcome(outcome),
+        let reply = match result {
+            Ok(Finished::Write(outcome)) => ClientReply::Outcome(outcome),
             Ok(Finished::AddRule(result)) => {
                 self.counters.count(if result.is_ok() { Counter::RulesAdded } else { Counter::RulesRefused });
                 self.clients.calls.remove(&ticket);
@@ -112,10 +112,10 @@ impl World<'_> {
                 return self.fail(FailureKind::Stopped, format!("request {ticket} fails: {fault}"));
             }
             Err(Error::Unexpected(detail)) => return self.fail(FailureKind::Answers, detail),
-            Err(error) if error.is_unknown() => Told::Unknown,
-            Err(_) => Told::NotDone,
+            Err(error) if error.is_unknown() => ClientReply::Unknown,
+            Err(_) => ClientReply::NotApplied,
         };
-        self.answer(machine, Ticket(ticket), told);
+        self.respond(machine, Ticket(ticket), reply);
     }
 
     /// Records a step in the ledgers, and sends its request to the node.
@@ -124,14 +124,14 @@ impl World<'_> {
         let request = match step {
             Step::Sleep(duration) => {
                 self.procedures.pending.insert(ticket, Pending { procedure, request: None, promise });
-                return self.schedule.after(duration.as_micros() as u64, Happening::Timer { machine, life, ticket });
+                return self.schedule.after(duration.as_micros() as u64, SimEvent::Timer { machine, life, ticket });
             }
             Step::Request(request) => request,
             Step::Transact(command, parts) => {
                 let sent = parts.iter().map(|(group, part)| (*group, split_authorized(&part.operations).1));
                 let sent: BTreeMap<_, _> = sent.collect();
-                sent.values().for_each(|operations| self.revisions.ask(operations));
-                self.transactions.ask(sent, &command);
+                sent.values().for_each(|operations| self.revisions.on_command(operations));
+                self.transactions.on_command(sent, &command);
                 let in_turn = CommitProtocol::ALL[procedure as usize % CommitProtocol::ALL.len()];
                 Request::Transact(Box::new(Transact { protocol: self.config.commit.unwrap_or(in_turn), parts }))
             }
@@ -139,15 +139,15 @@ impl World<'_> {
         match &request {
             Request::Propose { payload, .. } => {
                 let command = Command::decode(split_authorized(payload).1).expect("a procedure encoded it");
-                self.revisions.ask(&command.encode());
+                self.revisions.on_command(&command.encode());
             }
-            Request::ReadPartitions { .. } => self.revisions.ask_to_read(ticket),
+            Request::ReadPartitions { .. } => self.revisions.on_read(ticket),
             _ => {}
         }
         self.procedures.pending.insert(ticket, Pending { procedure, request: Some(request.clone()), promise });
         let call = Call { caller: Caller::Procedure, machine, life, group: GroupId::META, read: None };
         self.clients.calls.insert(ticket, call);
-        self.tell(machine, Event::Request(Ticket(ticket), request));
+        self.notify(machine, Event::Request(Ticket(ticket), request));
     }
 
     /// Checks the result of a step against the ledgers, and resumes its procedure.
@@ -159,22 +159,22 @@ impl World<'_> {
             .note(now, 43, || format!("n{} completes step #{ticket} of #{procedure}: {completion:?}", machine + 1));
         match (request, &completion) {
             (Some(Request::Propose { group, .. }), Completion::Applied(outcome)) => {
-                self.told_here(machine, &[group], outcome.revision);
+                self.record_reported(machine, &[group], outcome.revision);
                 self.monitor.wrote(group, now);
                 let has_moved = outcome.result == OutcomeResult::Rejected(Reject::Moved);
                 self.counters.add(Counter::WritesRerouted, u64::from(has_moved));
             }
             (Some(Request::Transact(txn)), Completion::Response(Response::Committed { revision, .. })) => {
-                self.counters.count(Counter::WritesTogether);
-                self.told_here(machine, &txn.parts.keys().copied().collect::<Vec<_>>(), *revision);
+                self.counters.count(Counter::CrossPartitionWrites);
+                self.record_reported(machine, &txn.parts.keys().copied().collect::<Vec<_>>(), *revision);
             }
             (Some(Request::ReadPartitions { groups }), Completion::Response(Response::ReadReadyAt(revision))) => {
                 let result = self.revisions.read(ticket, *revision);
-                self.judge(FailureKind::Agreement, result);
-                self.judge_read(machine, &groups, *revision);
+                self.check(FailureKind::Agreement, result);
+                self.check_read(machine, &groups, *revision);
             }
             (Some(Request::Lease { ask: LeaseAsk::EnsureCopy { .. }, .. }), Completion::Response(Response::Done)) => {
-                self.counters.count(Counter::LeasesSpread);
+                self.counters.count(Counter::LeasesCopied);
             }
             _ => {}
         }

@@ -8,9 +8,9 @@ use node::{Event, LeaseAsk, Request, Response, Ticket};
 
 use super::clients::{Call, Caller, Next, Reading, is_conflict};
 use super::procedure_host::Completion;
-use super::{Happening, START_US, World};
+use super::{START_US, SimEvent, World};
 use crate::counters::Counter;
-use crate::history::{Asked, Told};
+use crate::history::{ClientReply, ClientRequest};
 use crate::random::between;
 use crate::report::FailureKind;
 
@@ -28,99 +28,103 @@ impl World<'_> {
     fn follow(&mut self, client: u64, next: Next) {
         match next {
             Next::Nothing => {}
-            Next::Wait(at) => self.schedule.at(at, Happening::Client(client)),
-            Next::Ask { node, asked, patience_us } => {
+            Next::Wait(at) => self.schedule.at(at, SimEvent::Client(client)),
+            Next::Send { node, request, timeout_us } => {
                 let ticket = self.ticket();
                 self.clients.sent(client, ticket);
                 let node = self.operator.in_place_of(node, self.config.nodes, ticket);
                 let now = self.now();
-                self.trace.note(now, 40, || format!("client {client} sends #{ticket} to {node}: {asked:?}"));
-                let delay = between(&mut self.chance.network, 50, 400) + self.race_with_rule(&asked);
-                self.schedule.after(delay, Happening::Arrive { ticket, node, client, asked: Box::new(asked) });
-                self.schedule.after(patience_us, Happening::Patience { client, ticket });
+                self.trace.note(now, 40, || format!("client {client} sends #{ticket} to {node}: {request:?}"));
+                let delay = between(&mut self.random.network, 50, 400) + self.race_with_rule(&request);
+                self.schedule.after(delay, SimEvent::Arrive { ticket, node, client, request: Box::new(request) });
+                self.schedule.after(timeout_us, SimEvent::ClientTimeout { client, ticket });
             }
         }
     }
 
     /// A request arrives at a node.
-    pub(super) fn arrive(&mut self, ticket: u64, node: NodeId, client: u64, asked: Asked) {
-        let machine = self.place(node);
+    pub(super) fn arrive(&mut self, ticket: u64, node: NodeId, client: u64, request: ClientRequest) {
+        let machine = self.index_of(node);
         let state = &self.machines[machine];
         if state.process.is_none() {
             // The connection is refused, so the request is not applied.
-            return self.send_answer(client, ticket, Told::NotDone);
+            return self.send_reply(client, ticket, ClientReply::NotApplied);
         }
         self.clients.arrived(client, ticket, (node, state.life));
         let life = state.life;
-        let place = self.routes.group_of(&asked);
-        let group = place.unwrap_or(GroupId::META);
-        if matches!(asked, Asked::Write(_)) && place.is_some() {
+        let route = self.routes.group_of(&request);
+        let group = route.unwrap_or(GroupId::META);
+        if matches!(request, ClientRequest::Write(_)) && route.is_some() {
             self.monitor.attempted((node, group), self.schedule.now());
         }
         let call = Call { caller: Caller::Client(client), machine, life, group, read: None };
-        let asked = match asked {
-            Asked::Read(request) if request.serializable => Asked::ReadAt(Consistency::Eventual, request),
-            asked => asked,
+        let request = match request {
+            ClientRequest::Read(request) if request.serializable => {
+                ClientRequest::ReadAt(Consistency::Eventual, request)
+            }
+            request => request,
         };
-        match asked {
-            Asked::ReadAt(level, request) => {
-                if let Some(told) = self.read_at_level(ticket, call, level, request) {
-                    self.send_answer(client, ticket, told);
+        match request {
+            ClientRequest::ReadAt(level, request) => {
+                if let Some(reply) = self.read_at_level(ticket, call, level, request) {
+                    self.send_reply(client, ticket, reply);
                 }
             }
-            Asked::Lock { name, lease } => {
+            ClientRequest::Lock { name, lease } => {
                 self.clients.calls.insert(ticket, call);
                 self.begin_lock(machine, ticket, name, lease);
             }
-            Asked::Unlock { key } => {
+            ClientRequest::Unlock { key } => {
                 self.clients.calls.insert(ticket, call);
                 self.begin_unlock(machine, ticket, key);
             }
-            asked => self.submit(machine, ticket, call, asked),
+            request => self.submit(machine, ticket, call, request),
         }
     }
 
     /// Submits a request to a node, for any kind of caller.
-    pub(super) fn submit(&mut self, machine: usize, ticket: u64, call: Call, asked: Asked) {
+    pub(super) fn submit(&mut self, machine: usize, ticket: u64, call: Call, request: ClientRequest) {
         let group = call.group;
-        let (read, request) = match asked {
-            Asked::Read(request) | Asked::ReadAt(_, request) => {
+        let (read, request) = match request {
+            ClientRequest::Read(request) | ClientRequest::ReadAt(_, request) => {
                 (Some(Reading::Range(request)), Request::Read { group })
             }
-            Asked::ReadTxn(txn) => (Some(Reading::Txn(txn)), Request::Read { group }),
-            Asked::KeepAlive(lease) => (None, Request::Lease { group, lease, ask: LeaseAsk::KeepAlive }),
-            Asked::Write(command) => return self.write(machine, ticket, call, command),
-            Asked::Lock { .. } | Asked::Unlock { .. } => unreachable!("the lock service handles lock requests"),
+            ClientRequest::ReadTxn(txn) => (Some(Reading::Txn(txn)), Request::Read { group }),
+            ClientRequest::KeepAlive(lease) => (None, Request::Lease { group, lease, ask: LeaseAsk::KeepAlive }),
+            ClientRequest::Write(command) => return self.write(machine, ticket, call, command),
+            ClientRequest::Lock { .. } | ClientRequest::Unlock { .. } => {
+                unreachable!("the lock service handles lock requests")
+            }
         };
         let request = match &read {
-            Some(read) if self.config.has_clock() => {
-                self.revisions.ask_to_read(ticket);
-                self.across(read)
+            Some(read) if self.config.is_partitioned() => {
+                self.revisions.on_read(ticket);
+                self.read_barrier(read)
             }
             _ => request,
         };
         self.clients.calls.insert(ticket, Call { read, ..call });
-        self.tell(machine, Event::Request(Ticket(ticket), request));
+        self.notify(machine, Event::Request(Ticket(ticket), request));
     }
 
     /// Serves a read from a view of the store.
-    pub(super) fn read(&mut self, view: &dyn View, read: &Reading) -> Told {
+    pub(super) fn read(&mut self, view: &dyn View, read: &Reading) -> ClientReply {
         match read {
             Reading::Range(request) => self.read_range(view, request),
             Reading::Txn(txn) => self.read_txn(view, txn),
         }
     }
 
-    fn read_range(&mut self, view: &dyn View, request: &mvcc::RangeRequest) -> Told {
+    fn read_range(&mut self, view: &dyn View, request: &mvcc::RangeRequest) -> ClientReply {
         match mvcc::range(view, request) {
             Ok(answer) => {
                 self.check_count(view, request, answer.result.count);
-                Told::Range(answer)
+                ClientReply::Range(answer)
             }
-            Err(ReadError::Reject(reject)) => Told::Rejected(reject),
+            Err(ReadError::Reject(reject)) => ClientReply::Rejected(reject),
             Err(ReadError::Fault(fault)) => {
                 self.fail(FailureKind::Stopped, format!("a read fails: {fault}"));
-                Told::NotDone
+                ClientReply::NotApplied
             }
         }
     }
@@ -135,12 +139,12 @@ impl World<'_> {
         }
     }
 
-    fn read_txn(&mut self, view: &dyn View, txn: &mvcc::Txn) -> Told {
+    fn read_txn(&mut self, view: &dyn View, txn: &mvcc::Txn) -> ClientReply {
         match mvcc::read_txn(view, txn, READ_BYTES_MAX) {
-            Ok(outcome) => Told::Outcome(outcome),
+            Ok(outcome) => ClientReply::Outcome(outcome),
             Err(fault) => {
                 self.fail(FailureKind::Stopped, format!("a read-only transaction fails: {fault}"));
-                Told::NotDone
+                ClientReply::NotApplied
             }
         }
     }
@@ -148,20 +152,20 @@ impl World<'_> {
     /// Handles a response from the node itself, rather than from the state machine.
     pub(super) fn reply(&mut self, machine: usize, ticket: Ticket, response: &Response) {
         match self.clients.calls.get(&ticket.0).map(|call| call.caller) {
-            Some(Caller::Hub) => return self.hub_told(machine, ticket, response),
+            Some(Caller::Hub) => return self.on_hub_response(machine, ticket, response),
             Some(Caller::Procedure) => {
                 return self.complete_step(machine, ticket.0, Completion::Response(response.clone()));
             }
             _ => {}
         }
-        let told = match response {
+        let reply = match response {
             Response::ReadReady | Response::ReadReadyAt(_) => {
                 let read = self.clients.calls.get(&ticket.0).and_then(|call| call.read.clone());
                 read.iter().for_each(|read| self.confirmed(machine, ticket.0, read));
                 match (read, response) {
                     (Some(read), Response::ReadReadyAt(revision)) => {
-                        let Some(told) = self.read_across(machine, ticket, &read, *revision) else { return };
-                        told
+                        let Some(reply) = self.read_partitions(machine, ticket, &read, *revision) else { return };
+                        reply
                     }
                     (Some(read), _) => self.read(&*self.machines[machine].view(GroupId::META), &read),
                     (None, _) => {
@@ -179,85 +183,88 @@ impl World<'_> {
             Response::Done => {
                 let caller = self.clients.calls.get(&ticket.0).map(|call| call.caller);
                 self.counters.add(Counter::Transfers, u64::from(caller == Some(Caller::Operator)));
-                Told::NotDone
+                ClientReply::NotApplied
             }
-            Response::Lease(times) => Told::Lease(*times),
-            Response::Refused(_) | Response::TimedOut | Response::Superseded | Response::UsersChanged => Told::NotDone,
-            Response::Unknown(_) => Told::Unknown,
+            Response::Lease(times) => ClientReply::Lease(*times),
+            Response::Refused(_) | Response::TimedOut | Response::Superseded | Response::UsersChanged => {
+                ClientReply::NotApplied
+            }
+            Response::Unknown(_) => ClientReply::Unknown,
         };
-        self.answer(machine, ticket, told);
+        self.respond(machine, ticket, reply);
     }
 
     /// Sends a reply from a node. Each request must get exactly one.
-    pub(super) fn answer(&mut self, machine: usize, ticket: Ticket, told: Told) {
+    pub(super) fn respond(&mut self, machine: usize, ticket: Ticket, reply: ClientReply) {
         let now = self.now();
         let life = self.machines[machine].life;
-        self.trace.note(now, 41, || format!("n{} replies to #{}: {told:?}", machine + 1, ticket.0));
+        self.trace.note(now, 41, || format!("n{} replies to #{}: {reply:?}", machine + 1, ticket.0));
         let Some(call) = self.clients.calls.remove(&ticket.0) else {
-            let detail = format!("n{} replies to request {} twice: {told:?}", machine + 1, ticket.0);
+            let detail = format!("n{} replies to request {} twice: {reply:?}", machine + 1, ticket.0);
             return self.fail(FailureKind::Answers, detail);
         };
         if (call.machine, call.life) != (machine, life) {
-            let detail = format!("n{} replies to request {} of another node: {told:?}", machine + 1, ticket.0);
+            let detail = format!("n{} replies to request {} of another node: {reply:?}", machine + 1, ticket.0);
             return self.fail(FailureKind::Answers, detail);
         }
-        if let (Told::Outcome(outcome), None) = (&told, &call.read) {
+        if let (ClientReply::Outcome(outcome), None) = (&reply, &call.read) {
             if call.caller == Caller::Procedure {
                 return self.complete_step(machine, ticket.0, Completion::Applied(outcome.clone()));
             }
             // With several partitions, the steps of the procedure have recorded this for their groups.
-            if !self.config.has_clock() {
+            if !self.config.is_partitioned() {
                 self.monitor.wrote(call.group, now);
-                self.told_here(machine, &[call.group], outcome.revision);
+                self.record_reported(machine, &[call.group], outcome.revision);
             }
             let is_late = self.machines[machine].id.0 > self.config.nodes;
             self.counters.add(Counter::DoneByJoined, u64::from(is_late));
         }
-        match told {
-            Told::Outcome(mvcc::Outcome { revision, .. }) | Told::Range(mvcc::RangeResponse { revision, .. }) => {
-                self.revisions.tell(revision);
+        match reply {
+            ClientReply::Outcome(mvcc::Outcome { revision, .. })
+            | ClientReply::Range(mvcc::RangeResponse { revision, .. }) => {
+                self.revisions.report(revision);
             }
             _ => {}
         }
         match call.caller {
-            Caller::Client(client) => self.send_answer(client, ticket.0, told),
-            Caller::Members => self.operator.answered(ticket.0),
+            Caller::Client(client) => self.send_reply(client, ticket.0, reply),
+            Caller::Members => self.operator.on_reply(ticket.0),
             Caller::Operator | Caller::Hub | Caller::Procedure | Caller::Refresh => {}
-            Caller::Job => self.answer_job(ticket.0, told),
-            Caller::LockService(errand, operation) => self.errand_done(machine, errand, operation, told),
+            Caller::Job => self.reply_to_job(ticket.0, reply),
+            Caller::LockService(lock_call, operation) => self.finish_lock_call(machine, lock_call, operation, reply),
         }
     }
 
-    fn send_answer(&mut self, client: u64, ticket: u64, told: Told) {
-        if self.chance.network.below(1000) < self.plan.shape.answers_lost && !self.healed {
+    fn send_reply(&mut self, client: u64, ticket: u64, reply: ClientReply) {
+        if self.random.network.below(1000) < self.plan.shape.replies_lost && !self.healed {
             return;
         }
-        let delay = between(&mut self.chance.network, 50, 400);
-        self.schedule.after(delay, Happening::Answer { client, ticket, told: Box::new(told) });
+        let delay = between(&mut self.random.network, 50, 400);
+        self.schedule.after(delay, SimEvent::Reply { client, ticket, reply: Box::new(reply) });
     }
 
     /// Delivers a reply to its client.
-    pub(super) fn answered(&mut self, client: u64, ticket: u64, told: Told) {
+    pub(super) fn deliver_reply(&mut self, client: u64, ticket: u64, reply: ClientReply) {
         if !self.clients.waits_for(client, ticket) {
             return;
         }
-        self.count(&told);
-        if let Some(is_done) = self.clients.guarded(client, &told) {
-            self.counters.count(if is_done { Counter::GuardedWrites } else { Counter::GuardsHeld });
+        self.count(&reply);
+        if let Some(is_done) = self.clients.guarded(client, &reply) {
+            self.counters.count(if is_done { Counter::GuardedWrites } else { Counter::GuardedWritesRefused });
         }
         let now = self.now();
-        let next = self.clients.told(client, now, told);
+        let next = self.clients.on_reply(client, now, reply);
         self.follow(client, next);
     }
 
     /// Handles a client's timeout.
-    pub(super) fn impatient(&mut self, client: u64, ticket: u64) {
+    pub(super) fn time_out(&mut self, client: u64, ticket: u64) {
         if self.clients.waits_for(client, ticket) {
-            self.give_up_lock(ticket);
+            self.cancel_lock(ticket);
             // The outcome of a write is unknown. A read without a reply has no effect.
             let now = self.now();
-            self.count(&Told::Unknown);
-            let next = self.clients.told(client, now, Told::Unknown);
+            self.count(&ClientReply::Unknown);
+            let next = self.clients.on_reply(client, now, ClientReply::Unknown);
             self.follow(client, next);
         }
     }
@@ -269,30 +276,30 @@ impl World<'_> {
         let gone: Vec<_> = self.clients.calls.extract_if(.., |_, call| call.machine == machine).collect();
         for (ticket, call) in gone {
             match call.caller {
-                Caller::Client(client) => self.send_answer(client, ticket, Told::Unknown),
-                Caller::Members => self.operator.answered(ticket),
-                Caller::Job => self.answer_job(ticket, Told::Unknown),
+                Caller::Client(client) => self.send_reply(client, ticket, ClientReply::Unknown),
+                Caller::Members => self.operator.on_reply(ticket),
+                Caller::Job => self.reply_to_job(ticket, ClientReply::Unknown),
                 // There is no caller to notify, so the outcome stays unknown.
                 Caller::Operator | Caller::LockService(..) | Caller::Procedure | Caller::Refresh => {}
-                Caller::Hub => drop(self.hub_asks.remove(&ticket)),
+                Caller::Hub => drop(self.hub_requests.remove(&ticket)),
             }
         }
     }
 
-    fn count(&mut self, told: &Told) {
-        match told {
-            Told::Outcome(_) => self.counters.count(Counter::Writes),
-            Told::Range(_) => self.counters.count(Counter::Reads),
-            Told::Lease(Some(_)) => self.counters.count(Counter::LeasesRenewed),
-            Told::Lease(None) => self.counters.count(Counter::LeasesNotFound),
+    fn count(&mut self, reply: &ClientReply) {
+        match reply {
+            ClientReply::Outcome(_) => self.counters.count(Counter::Writes),
+            ClientReply::Range(_) => self.counters.count(Counter::Reads),
+            ClientReply::Lease(Some(_)) => self.counters.count(Counter::LeasesRenewed),
+            ClientReply::Lease(None) => self.counters.count(Counter::LeasesNotFound),
             // Counted where they are granted, or lost.
-            Told::Lock(_) => {}
-            Told::Rejected(_) => self.counters.count(Counter::RevisionRefused),
-            Told::NotDone => return self.counters.count(Counter::NotDone),
-            Told::Unknown => return self.counters.count(Counter::Unknown),
+            ClientReply::Lock(_) => {}
+            ClientReply::Rejected(_) => self.counters.count(Counter::RevisionRefused),
+            ClientReply::NotApplied => return self.counters.count(Counter::NotApplied),
+            ClientReply::Unknown => return self.counters.count(Counter::Unknown),
         }
-        self.counters.add(Counter::Conflicts, u64::from(is_conflict(told)));
-        if let Told::Outcome(outcome) = told
+        self.counters.add(Counter::Conflicts, u64::from(is_conflict(reply)));
+        if let ClientReply::Outcome(outcome) = reply
             && matches!(outcome.result, mvcc::OutcomeResult::Compact(_))
         {
             self.counters.count(Counter::Compactions);

@@ -12,7 +12,7 @@ use placement::{Reach, Rule, Split};
 use super::World;
 use super::clients::{Call, Caller};
 use super::procedures::Finished;
-use crate::history::Asked;
+use crate::history::ClientRequest;
 use crate::random::between;
 use crate::report::FailureKind;
 use crate::workload::{FORKS, prefix_end};
@@ -23,15 +23,15 @@ const RULES_MAX: u32 = 12;
 const RULE_STEPS: u64 = 6;
 
 impl World<'_> {
-    /// If `asked` creates a key that can get a rule, starts adding that rule on some machine. Returns by how many
+    /// If `request` creates a key that can get a rule, starts adding that rule on some machine. Returns by how many
     /// microseconds to delay the write, so that it arrives during any step of the procedure.
-    pub(super) fn race_with_rule(&mut self, asked: &Asked) -> u64 {
-        let Asked::Write(Command::Put(put)) = asked else { return 0 };
-        let is_wanted = self.config.has_clock() && self.rules_started < RULES_MAX && !self.healed;
+    pub(super) fn race_with_rule(&mut self, request: &ClientRequest) -> u64 {
+        let ClientRequest::Write(Command::Put(put)) = request else { return 0 };
+        let is_wanted = self.config.is_partitioned() && self.rules_started < RULES_MAX && !self.healed;
         if !is_wanted || !put.key.starts_with(FORKS.as_bytes()) {
             return 0;
         }
-        let machine = self.chance.network.below(self.machines.len() as u64) as usize;
+        let machine = self.random.network.below(self.machines.len() as u64) as usize;
         if self.machines[machine].process.is_none() {
             return 0;
         }
@@ -44,7 +44,7 @@ impl World<'_> {
         let shape = &self.plan.shape;
         let round_trip_us = 1_000 + shape.sync_us.1 + shape.apply_us.1;
         let steps = RULE_STEPS + self.routes.partitions().count() as u64;
-        between(&mut self.chance.network, 0, steps * round_trip_us)
+        between(&mut self.random.network, 0, steps * round_trip_us)
     }
 
     /// Checks that every member stores each key in the partition that its rules name. All must have caught up.
@@ -68,6 +68,6 @@ impl World<'_> {
             }
             Ok(())
         });
-        self.judge(FailureKind::Agreement, misplaced);
+        self.check(FailureKind::Agreement, misplaced);
     }
 }

@@ -12,10 +12,10 @@ use watch_hub::{Create, Question, Source, StreamId};
 use super::World;
 use super::clients::{Call, Caller};
 use crate::report::FailureKind;
-use crate::watches::Ask;
+use crate::watches::WatchRequest;
 
 /// What the hub waits for.
-pub(crate) enum HubAsk {
+pub(crate) enum HubRequest {
     Question(Question),
     /// The current revision, for a watch without a start revision.
     Present(StreamId, Create),
@@ -46,22 +46,22 @@ impl World<'_> {
     }
 
     /// Serves a request of a stream, or queues it behind one that waits for a read barrier.
-    pub(super) fn watch_request(&mut self, machine: usize, client: usize, stream: StreamId, ask: Ask) {
+    pub(super) fn watch_request(&mut self, machine: usize, client: usize, stream: StreamId, request: WatchRequest) {
         let Some(process) = &mut self.machines[machine].process else { return };
-        if ask != Ask::Close
+        if request != WatchRequest::Close
             && let Some(on) = process.watches.streams.get_mut(&stream).filter(|on| on.is_asking)
         {
-            return on.waiting.push_back(ask);
+            return on.waiting.push_back(request);
         }
-        match ask {
-            Ask::Create(create) if create.start.0 == 0 && self.config.has_clock() => {
+        match request {
+            WatchRequest::Create(create) if create.start.0 == 0 && self.config.is_partitioned() => {
                 if let Some(on) = process.watches.streams.get_mut(&stream) {
                     on.is_asking = true;
-                    self.ask_for_hub(machine, HubAsk::Present(stream, create), Vec::new());
+                    self.send_for_hub(machine, HubRequest::Present(stream, create), Vec::new());
                 }
             }
-            Ask::Create(create) => self.create_watch(machine, stream, &create, None),
-            ask => self.serve_watch(machine, client, stream, ask),
+            WatchRequest::Create(create) => self.create_watch(machine, stream, &create, None),
+            request => self.serve_watch(machine, client, stream, request),
         }
     }
 
@@ -88,49 +88,49 @@ impl World<'_> {
         let all = self.partitions();
         for question in questions {
             let groups = question.groups(&all);
-            self.ask_for_hub(machine, HubAsk::Question(question), groups);
+            self.send_for_hub(machine, HubRequest::Question(question), groups);
         }
     }
 
-    fn ask_for_hub(&mut self, machine: usize, ask: HubAsk, groups: Vec<GroupId>) {
+    fn send_for_hub(&mut self, machine: usize, request: HubRequest, groups: Vec<GroupId>) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
-        self.revisions.ask_to_read(ticket);
+        self.revisions.on_read(ticket);
         self.clients
             .calls
             .insert(ticket, Call { caller: Caller::Hub, machine, life, group: GroupId::META, read: None });
-        self.hub_asks.insert(ticket, (ask, groups.clone()));
-        self.tell(machine, Event::Request(Ticket(ticket), Request::ReadPartitions { groups }));
+        self.hub_requests.insert(ticket, (request, groups.clone()));
+        self.notify(machine, Event::Request(Ticket(ticket), Request::ReadPartitions { groups }));
     }
 
     /// Handles the result of a hub's read barrier, which may have failed.
-    pub(super) fn hub_told(&mut self, machine: usize, ticket: Ticket, response: &Response) {
+    pub(super) fn on_hub_response(&mut self, machine: usize, ticket: Ticket, response: &Response) {
         self.clients.calls.remove(&ticket.0);
-        let Some((ask, groups)) = self.hub_asks.remove(&ticket.0) else { return };
+        let Some((request, groups)) = self.hub_requests.remove(&ticket.0) else { return };
         let revision = if let Response::ReadReadyAt(revision) = response { Some(*revision) } else { None };
         let now = self.now();
         self.trace.note(now, 53, || format!("n{}'s watches: {groups:?} are settled at {revision:?}", machine + 1));
         if let Some(revision) = revision {
             let result = self.revisions.read(ticket.0, revision);
-            self.judge(FailureKind::Agreement, result);
-            self.judge_read(machine, &groups, revision);
+            self.check(FailureKind::Agreement, result);
+            self.check_read(machine, &groups, revision);
         }
-        match (ask, revision) {
-            (HubAsk::Question(question), revision) => {
+        match (request, revision) {
+            (HubRequest::Question(question), revision) => {
                 self.take_steps(machine);
                 let now = self.machines[machine].clock.read(self.now());
                 self.change_hub(machine, |local| local.hub.answered(&question, revision, now));
             }
-            (HubAsk::Present(stream, create), Some(revision)) => {
+            (HubRequest::Present(stream, create), Some(revision)) => {
                 self.create_watch(machine, stream, &create, Some(revision));
-                self.go_on(machine, stream);
+                self.resume_stream(machine, stream);
             }
-            (present, None) => self.ask_for_hub(machine, present, groups),
+            (present, None) => self.send_for_hub(machine, present, groups),
         }
     }
 
     /// Serves the requests that were queued behind a completed one.
-    fn go_on(&mut self, machine: usize, stream: StreamId) {
-        let on = |world: &mut Self| -> Option<(usize, Ask)> {
+    fn resume_stream(&mut self, machine: usize, stream: StreamId) {
+        let on = |world: &mut Self| -> Option<(usize, WatchRequest)> {
             let streams = &mut world.machines[machine].process.as_mut()?.watches.streams;
             let on = streams.get_mut(&stream)?;
             Some((on.client, on.waiting.pop_front()?))
@@ -140,8 +140,8 @@ impl World<'_> {
         {
             waited.is_asking = false;
         }
-        while let Some((client, ask)) = on(self) {
-            self.watch_request(machine, client, stream, ask);
+        while let Some((client, request)) = on(self) {
+            self.watch_request(machine, client, stream, request);
             let streams = self.machines[machine].process.as_ref().map(|process| &process.watches.streams);
             if streams.and_then(|streams| streams.get(&stream)).is_none_or(|on| on.is_asking) {
                 return;

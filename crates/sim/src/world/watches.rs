@@ -7,12 +7,12 @@ use base::{GroupId, Revision};
 use mvcc::{EventPage, ReadError};
 use watch_hub::{Next, PageRead, Response, ResponseKind, Source, StreamId, WatcherId};
 
-use super::{Happening, START_US, World};
+use super::{START_US, SimEvent, World};
 use crate::counters::Counter;
 use crate::machine::Process;
-use crate::random::{between, percent, spread};
+use crate::random::{between, log_uniform, percent};
 use crate::report::FailureKind;
-use crate::watches::{Act, Ask, ClientStream, LocalHub};
+use crate::watches::{Action, ClientStream, LocalHub, WatchRequest};
 
 /// A page of history, or the floor below which it is gone.
 type Page = Result<EventPage, Revision>;
@@ -28,7 +28,7 @@ pub(crate) enum WatchStep {
     /// A response arrives.
     Deliver { client: usize, stream: StreamId, response: Box<Response> },
     /// A request arrives.
-    Request { machine: usize, life: u64, client: usize, stream: StreamId, ask: Ask },
+    Request { machine: usize, life: u64, client: usize, stream: StreamId, request: WatchRequest },
     /// The hub takes in what was applied.
     StepsArrive { machine: usize, life: u64 },
     /// The hub's next deadline may have passed.
@@ -43,7 +43,7 @@ pub(crate) enum WatchStep {
 
 impl WatchStep {
     /// The machine it happens at, and the life it is meant for.
-    fn place(&self) -> Option<(usize, u64)> {
+    fn target(&self) -> Option<(usize, u64)> {
         match *self {
             Self::Act { .. } | Self::Dial { .. } | Self::Cut { .. } | Self::Deliver { .. } => None,
             Self::Request { machine, life, .. }
@@ -66,18 +66,18 @@ impl World<'_> {
     }
 
     fn after(&mut self, delay: u64, step: WatchStep) {
-        self.schedule.after(delay, Happening::Watch(step));
+        self.schedule.after(delay, SimEvent::Watch(step));
     }
 
     pub(super) fn watch(&mut self, step: WatchStep) {
-        if let Some((machine, life)) = step.place() {
+        if let Some((machine, life)) = step.target() {
             let state = &self.machines[machine];
             if state.life != life || state.process.is_none() {
                 // The stream went with the process.
                 return;
             }
             if state.paused_until > self.schedule.now() {
-                return self.waiting[machine].push(Happening::Watch(step));
+                return self.waiting[machine].push(SimEvent::Watch(step));
             }
         }
         match step {
@@ -85,7 +85,9 @@ impl World<'_> {
             WatchStep::Dial { client } => self.dial_watch(client),
             WatchStep::Cut { client, stream } => self.cut_watch(client, stream),
             WatchStep::Deliver { client, stream, response } => self.deliver_watch(client, stream, &response),
-            WatchStep::Request { machine, client, stream, ask, .. } => self.watch_request(machine, client, stream, ask),
+            WatchStep::Request { machine, client, stream, request, .. } => {
+                self.watch_request(machine, client, stream, request)
+            }
             WatchStep::StepsArrive { machine, .. } => self.take_steps(machine),
             WatchStep::Tick { machine, at, .. } => self.watch_tick(machine, at),
             WatchStep::Pump { machine, stream, .. } => self.pump_watch(machine, stream),
@@ -99,18 +101,18 @@ impl World<'_> {
 
     fn watch_act(&mut self, client: usize) {
         let (now, end) = (self.now(), self.end_of_load());
-        let is_astray = self.is_astray(&self.machines[self.place(self.watches.node(client))]);
+        let is_orphaned = self.is_orphaned(&self.machines[self.index_of(self.watches.node(client))]);
         let act = match self.last_revision() {
             // That node will never deliver anything, and clients leave a node without a leader.
-            Some(_) if self.healed && is_astray && self.watches.stream(client).is_some() => Act::Move,
+            Some(_) if self.healed && is_orphaned && self.watches.stream(client).is_some() => Action::Move,
             Some(last) if self.healed && now >= end => self.watches.finish(client, last),
             _ => self.watches.act(client, now),
         };
         match act {
-            Act::Nothing => {}
-            Act::Ask(ask) => self.ask_watch(client, ask),
-            Act::Move => {
-                self.ask_watch(client, Ask::Close);
+            Action::Nothing => {}
+            Action::Send(request) => self.send_watch_request(client, request),
+            Action::Move => {
+                self.send_watch_request(client, WatchRequest::Close);
                 if let Some(stream) = self.watches.stream(client) {
                     self.cut_watch(client, stream);
                 }
@@ -134,28 +136,28 @@ impl World<'_> {
         START_US + self.config.duration.as_micros() as u64 + super::monitor::TAIL_US
     }
 
-    fn ask_watch(&mut self, client: usize, ask: Ask) {
+    fn send_watch_request(&mut self, client: usize, request: WatchRequest) {
         let now = self.now();
         let Some(stream) = self.watches.stream(client) else { return };
-        let machine = self.place(self.watches.node(client));
+        let machine = self.index_of(self.watches.node(client));
         let life = self.machines[machine].life;
         let at = self.watches.arrival(client, now);
-        self.trace.note(now, 50, || format!("watch client {client} sends to n{}: {ask:?}", machine + 1));
-        self.schedule.at(at, Happening::Watch(WatchStep::Request { machine, life, client, stream, ask }));
+        self.trace.note(now, 50, || format!("watch client {client} sends to n{}: {request:?}", machine + 1));
+        self.schedule.at(at, SimEvent::Watch(WatchStep::Request { machine, life, client, stream, request }));
     }
 
     fn dial_watch(&mut self, client: usize) {
         let now = self.now();
         let (operator, founders) = (&self.operator, self.config.nodes);
-        let asks = self.watches.dial(client, now, |node, turn| operator.in_place_of(node, founders, turn));
-        let machine = self.place(self.watches.node(client));
-        if self.machines[machine].process.is_none() || self.is_astray(&self.machines[machine]) {
+        let requests = self.watches.dial(client, now, |node, turn| operator.in_place_of(node, founders, turn));
+        let machine = self.index_of(self.watches.node(client));
+        if self.machines[machine].process.is_none() || self.is_orphaned(&self.machines[machine]) {
             if let Some(stream) = self.watches.stream(client) {
                 self.after(200, WatchStep::Cut { client, stream });
             }
             return;
         }
-        asks.into_iter().for_each(|ask| self.ask_watch(client, ask));
+        requests.into_iter().for_each(|request| self.send_watch_request(client, request));
     }
 
     fn cut_watch(&mut self, client: usize, stream: StreamId) {
@@ -174,7 +176,7 @@ impl World<'_> {
     pub(super) fn break_watches(&mut self, machine: usize) {
         for client in 0..self.watches.count() {
             let Some(stream) = self.watches.stream(client) else { continue };
-            if self.place(self.watches.node(client)) == machine {
+            if self.index_of(self.watches.node(client)) == machine {
                 let delay = self.watches.between(client, 50, 400);
                 self.after(delay, WatchStep::Cut { client, stream });
             }
@@ -194,28 +196,28 @@ impl World<'_> {
             ResponseKind::Compacted(_) => self.counters.count(Counter::WatchesCompacted),
             ResponseKind::Created | ResponseKind::Refused(_) | ResponseKind::Cancelled | ResponseKind::Forbidden => {}
         }
-        self.watches.told(client, now, response);
+        self.watches.on_response(client, now, response);
     }
 
-    pub(super) fn serve_watch(&mut self, machine: usize, client: usize, stream: StreamId, ask: Ask) {
+    pub(super) fn serve_watch(&mut self, machine: usize, client: usize, stream: StreamId, request: WatchRequest) {
         let world = self.now();
         let now = self.machines[machine].clock.read(world);
         let state = match self.state_of(machine, Source::All) {
             Ok(state) => state,
             Err(fault) => return self.stop(machine, &fault),
         };
-        self.change_hub(machine, |local| match ask {
-            Ask::Open => {
+        self.change_hub(machine, |local| match request {
+            WatchRequest::Open => {
                 local.hub.open(stream, now);
                 local.streams.insert(stream, ClientStream::new(client));
             }
-            Ask::Close => {
+            WatchRequest::Close => {
                 local.hub.close(stream);
                 local.streams.remove(&stream);
             }
-            Ask::Create(_) => unreachable!("`watch_request` handles create requests"),
-            Ask::Cancel(id) => local.hub.cancel(stream, id, state.revision),
-            Ask::Progress => local.hub.progress(stream, state.revision),
+            WatchRequest::Create(_) => unreachable!("`watch_request` handles create requests"),
+            WatchRequest::Cancel(id) => local.hub.cancel(stream, id, state.revision),
+            WatchRequest::Progress => local.hub.progress(stream, state.revision),
         });
         self.pump_soon(machine, stream, 0);
     }
@@ -233,8 +235,8 @@ impl World<'_> {
         let Some(process) = &mut self.machines[machine].process else { return };
         if process.watches.publish(group, before, after, changes) {
             // Usually immediate, but sometimes the thread is busy.
-            let late = percent(&mut self.chance.host, 10);
-            let delay = between(&mut self.chance.host, 2, if late { 60_000 } else { 300 });
+            let late = percent(&mut self.random.host, 10);
+            let delay = between(&mut self.random.host, 2, if late { 60_000 } else { 300 });
             self.after(delay, WatchStep::StepsArrive { machine, life });
         }
     }
@@ -272,7 +274,7 @@ impl World<'_> {
         let due = local.hub.next_deadline().map(|deadline| state.clock.when(deadline).max(now + 1));
         if let Some(due) = due.filter(|due| *due < local.tick_at) {
             local.tick_at = due;
-            self.schedule.at(due, Happening::Watch(WatchStep::Tick { machine, life, at: due }));
+            self.schedule.at(due, SimEvent::Watch(WatchStep::Tick { machine, life, at: due }));
         }
         for stream in woken {
             self.pump_soon(machine, stream, 0);
@@ -308,7 +310,7 @@ impl World<'_> {
                 let at = (now + self.watches.between(client, 50, 400)).max(client_stream.arrives_at + 1);
                 client_stream.arrives_at = at;
                 let response = Box::new(response);
-                self.schedule.at(at, Happening::Watch(WatchStep::Deliver { client, stream, response }));
+                self.schedule.at(at, SimEvent::Watch(WatchStep::Deliver { client, stream, response }));
                 let pause = self.watches.pace_us(client);
                 self.pump_soon(machine, stream, pause);
             }
@@ -336,7 +338,7 @@ impl World<'_> {
         };
         self.counters.count(Counter::WatchPages);
         let (watcher, page) = (read.watcher, Box::new(page));
-        let delay = spread(&mut self.chance.host, 20, 10_000);
+        let delay = log_uniform(&mut self.random.host, 20, 10_000);
         self.after(delay, WatchStep::Page { machine, life, stream, watcher, page });
     }
 }

@@ -12,10 +12,10 @@ use jobs::{Changes, Crews, Effect, End, Job, JobState, Known, Rules, Task, job, 
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
 
 use super::clients::{Call, Caller};
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::config::JobWork;
 use crate::counters::Counter;
-use crate::history::{Asked, Operation, Told};
+use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::random::{between, stream};
 use crate::report::FailureKind;
 
@@ -27,9 +27,9 @@ const LANES: usize = 2;
 /// Tasks that a submitter writes in one step.
 const LOADED_MAX: u32 = 20;
 /// How long a process waits for a reply.
-const PATIENCE_US: u64 = 2_000_000;
+const REQUEST_TIMEOUT_US: u64 = 2_000_000;
 const SESSION_TTL_S: i64 = 4;
-const KEEP_US: u64 = 500_000;
+const REAP_INTERVAL_US: u64 = 500_000;
 /// The first client ID under which workers appear in the history.
 const CLIENTS: u64 = 300;
 
@@ -43,11 +43,11 @@ pub(crate) enum JobStep {
     Arrive {
         ticket: u64,
         node: NodeId,
-        asked: Box<Asked>,
+        request: Box<ClientRequest>,
     },
-    Answer {
+    Reply {
         ticket: u64,
-        told: Box<Told>,
+        reply: Box<ClientReply>,
     },
     Poll {
         process: usize,
@@ -62,36 +62,36 @@ pub(crate) enum JobStep {
     Renew {
         process: usize,
         life: u64,
-        crew: usize,
+        pool: usize,
         lease: LeaseId,
         renewed_at: u64,
     },
     /// A process is killed or paused.
-    Hurt,
-    Keep,
+    Fault,
+    Reap,
 }
 
 /// What a request is for.
-enum Errand {
+enum Purpose {
     /// One step of a submission.
     Submit,
     /// How far each lane is loaded.
     Loaded(Box<Known>),
     Find,
-    Look(usize),
+    Scan(usize),
     Write(usize, u64),
     Grant(usize, LeaseId),
     Open(usize, LeaseId),
     Renew(usize, LeaseId, u64),
     /// A reaper reads the job, and then the data for its steps.
-    KeepFind,
-    KeepLook(Box<Known>),
+    ReaperFind,
+    ReaperScan(Box<Known>),
     /// The reply is ignored.
-    Forget,
+    Ignore,
 }
 
 struct Waiting {
-    errand: Errand,
+    purpose: Purpose,
     process: usize,
     life: u64,
     /// In the history, if it is a write.
@@ -101,7 +101,7 @@ struct Waiting {
 #[derive(Default)]
 struct Process {
     life: u64,
-    crews: Option<Crews>,
+    pools: Option<Crews>,
     paused_until: u64,
     is_over: bool,
 }
@@ -121,9 +121,9 @@ impl Work {
         Self { plan, prng: stream(seed, 60), processes, waiting: BTreeMap::new(), next_lease: 900_000_000 }
     }
 
-    fn crews(&mut self, process: usize, life: u64) -> Option<&mut Crews> {
+    fn pools(&mut self, process: usize, life: u64) -> Option<&mut Crews> {
         let process = &mut self.processes[process];
-        process.crews.as_mut().filter(|_| process.life == life)
+        process.pools.as_mut().filter(|_| process.life == life)
     }
 }
 
@@ -162,12 +162,12 @@ impl World<'_> {
             return;
         }
         for process in 0..PROCESSES {
-            self.schedule.after(300_000, Happening::Job(JobStep::Begin { process, life: 0 }));
+            self.schedule.after(300_000, SimEvent::Job(JobStep::Begin { process, life: 0 }));
         }
-        self.schedule.after(1_000_000, Happening::Job(JobStep::Hurt));
+        self.schedule.after(1_000_000, SimEvent::Job(JobStep::Fault));
         // Two independent reapers.
-        self.schedule.after(KEEP_US, Happening::Job(JobStep::Keep));
-        self.schedule.after(KEEP_US + 1, Happening::Job(JobStep::Keep));
+        self.schedule.after(REAP_INTERVAL_US, SimEvent::Job(JobStep::Reap));
+        self.schedule.after(REAP_INTERVAL_US + 1, SimEvent::Job(JobStep::Reap));
     }
 
     pub(super) fn job_step(&mut self, step: JobStep) {
@@ -178,51 +178,51 @@ impl World<'_> {
             | JobStep::Poll { process, .. }
             | JobStep::Worked { process, .. }
             | JobStep::Renew { process, .. } => Some(*process),
-            JobStep::Answer { ticket, .. } => work.waiting.get(ticket).map(|waiting| waiting.process),
-            JobStep::Arrive { .. } | JobStep::Hurt | JobStep::Keep => None,
+            JobStep::Reply { ticket, .. } => work.waiting.get(ticket).map(|waiting| waiting.process),
+            JobStep::Arrive { .. } | JobStep::Fault | JobStep::Reap => None,
         };
         if let Some(until) = process.map(|process| work.processes[process].paused_until).filter(|until| *until > now) {
-            return self.schedule.at(until, Happening::Job(step));
+            return self.schedule.at(until, SimEvent::Job(step));
         }
         match step {
             JobStep::Begin { process, life } if work.processes[process].life == life => {
                 let submission = submission(work.plan.tasks);
-                self.ask_for_job(process, Errand::Submit, Asked::Write(Command::Txn(submission)));
+                self.send_for_job(process, Purpose::Submit, ClientRequest::Write(Command::Txn(submission)));
             }
             JobStep::Begin { .. } => {}
-            JobStep::Arrive { ticket, node, asked } => self.job_request(ticket, node, *asked),
-            JobStep::Answer { ticket, told } => self.job_answer(ticket, *told),
-            JobStep::Poll { process, life } => self.poll_crews(process, life),
+            JobStep::Arrive { ticket, node, request } => self.job_request(ticket, node, *request),
+            JobStep::Reply { ticket, reply } => self.on_job_reply(ticket, *reply),
+            JobStep::Poll { process, life } => self.poll_pools(process, life),
             JobStep::Worked { process, life, run, end } => {
-                let Some(crews) = work.crews(process, life) else { return };
-                crews.finished(run.0, run.1, *end);
-                crews.ready(1);
-                self.poll_crews(process, life);
+                let Some(pools) = work.pools(process, life) else { return };
+                pools.finished(run.0, run.1, *end);
+                pools.ready(1);
+                self.poll_pools(process, life);
             }
-            JobStep::Renew { process, life, crew, lease, renewed_at } => {
-                self.renew_session(process, life, crew, lease, renewed_at);
+            JobStep::Renew { process, life, pool, lease, renewed_at } => {
+                self.renew_session(process, life, pool, lease, renewed_at);
             }
-            JobStep::Hurt => self.hurt_worker(),
-            JobStep::Keep => {
+            JobStep::Fault => self.inject_worker_fault(),
+            JobStep::Reap => {
                 let process = work.prng.below(PROCESSES as u64) as usize;
-                self.ask_for_job(
+                self.send_for_job(
                     process,
-                    Errand::KeepFind,
-                    Asked::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])),
+                    Purpose::ReaperFind,
+                    ClientRequest::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])),
                 );
-                self.schedule.after(KEEP_US, Happening::Job(JobStep::Keep));
+                self.schedule.after(REAP_INTERVAL_US, SimEvent::Job(JobStep::Reap));
             }
         }
     }
 
     /// Sends a request to any node.
-    fn ask_for_job(&mut self, process: usize, errand: Errand, asked: Asked) {
+    fn send_for_job(&mut self, process: usize, purpose: Purpose, request: ClientRequest) {
         let (ticket, now) = (self.ticket(), self.now());
         let Some(work) = &mut self.jobs else { return };
         let node = NodeId(between(&mut work.prng, 1, self.config.nodes));
         let (life, delay) = (work.processes[process].life, between(&mut work.prng, 50, 400));
         let node = self.operator.in_place_of(node, self.config.nodes, ticket);
-        let operation = matches!(asked, Asked::Write(_)).then(|| {
+        let operation = matches!(request, ClientRequest::Write(_)).then(|| {
             self.clients.history.push(Operation {
                 client: CLIENTS + process as u64,
                 node,
@@ -230,193 +230,202 @@ impl World<'_> {
                 connection: ticket,
                 called_at: now,
                 returned_at: None,
-                asked: asked.clone(),
-                told: Told::Unknown,
+                request: request.clone(),
+                reply: ClientReply::Unknown,
             });
             self.clients.history.len() - 1
         });
-        work.waiting.insert(ticket, Waiting { errand, process, life, operation });
-        self.schedule.after(delay, Happening::Job(JobStep::Arrive { ticket, node, asked: Box::new(asked) }));
-        let told = Box::new(Told::Unknown);
-        self.schedule.after(PATIENCE_US, Happening::Job(JobStep::Answer { ticket, told }));
+        work.waiting.insert(ticket, Waiting { purpose, process, life, operation });
+        self.schedule.after(delay, SimEvent::Job(JobStep::Arrive { ticket, node, request: Box::new(request) }));
+        let reply = Box::new(ClientReply::Unknown);
+        self.schedule.after(REQUEST_TIMEOUT_US, SimEvent::Job(JobStep::Reply { ticket, reply }));
     }
 
-    fn job_request(&mut self, ticket: u64, node: NodeId, asked: Asked) {
-        let machine = self.place(node);
+    fn job_request(&mut self, ticket: u64, node: NodeId, request: ClientRequest) {
+        let machine = self.index_of(node);
         let state = &self.machines[machine];
         if state.process.is_none() {
-            return self.answer_job(ticket, Told::NotDone);
+            return self.reply_to_job(ticket, ClientReply::NotApplied);
         }
-        let group = self.routes.group_of(&asked).unwrap_or(GroupId(0));
+        let group = self.routes.group_of(&request).unwrap_or(GroupId(0));
         let call = Call { caller: Caller::Job, machine, life: state.life, group, read: None };
-        self.submit(machine, ticket, call, asked);
+        self.submit(machine, ticket, call, request);
     }
 
     /// Sends a reply from a node to a worker.
-    pub(super) fn answer_job(&mut self, ticket: u64, told: Told) {
+    pub(super) fn reply_to_job(&mut self, ticket: u64, reply: ClientReply) {
         let Some(work) = &mut self.jobs else { return };
-        if work.prng.below(1000) < self.plan.shape.answers_lost && !self.healed {
+        if work.prng.below(1000) < self.plan.shape.replies_lost && !self.healed {
             return;
         }
         let delay = between(&mut work.prng, 50, 400);
-        self.schedule.after(delay, Happening::Job(JobStep::Answer { ticket, told: Box::new(told) }));
+        self.schedule.after(delay, SimEvent::Job(JobStep::Reply { ticket, reply: Box::new(reply) }));
     }
 
-    fn job_answer(&mut self, ticket: u64, told: Told) {
+    fn on_job_reply(&mut self, ticket: u64, reply: ClientReply) {
         let now = self.now();
         let Some(work) = &mut self.jobs else { return };
-        let Some(Waiting { errand, process, life, operation }) = work.waiting.remove(&ticket) else { return };
+        let Some(Waiting { purpose, process, life, operation }) = work.waiting.remove(&ticket) else { return };
         if let Some(operation) = operation {
             let entry = &mut self.clients.history[operation];
-            (entry.returned_at, entry.told) = ((told != Told::Unknown).then_some(now), told.clone());
+            (entry.returned_at, entry.reply) = ((reply != ClientReply::Unknown).then_some(now), reply.clone());
         }
         if work.processes[process].life != life {
             return;
         }
         let now_ms = now / 1000;
-        match errand {
-            Errand::Forget => {}
-            Errand::Submit if done(&told).is_none() => {
-                self.schedule.after(100_000, Happening::Job(JobStep::Begin { process, life }));
+        match purpose {
+            Purpose::Ignore => {}
+            Purpose::Submit if done(&reply).is_none() => {
+                self.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life }));
             }
-            Errand::Submit if !self.healed && work.prng.below(4) == 0 => self.kill_worker(process),
-            Errand::Loaded(known) => match done(&told) {
+            Purpose::Submit if !self.healed && work.prng.below(4) == 0 => self.kill_worker(process),
+            Purpose::Loaded(known) => match done(&reply) {
                 Some((_, loaded)) => {
                     let step = next_submission(&known, &loaded, now_ms);
-                    self.ask_for_job(process, Errand::Submit, Asked::Write(Command::Txn(step)));
+                    self.send_for_job(process, Purpose::Submit, ClientRequest::Write(Command::Txn(step)));
                 }
-                None => self.schedule.after(100_000, Happening::Job(JobStep::Begin { process, life })),
+                None => self.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life })),
             },
-            Errand::Submit => {
-                self.ask_for_job(process, Errand::Find, Asked::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])));
+            Purpose::Submit => {
+                self.send_for_job(
+                    process,
+                    Purpose::Find,
+                    ClientRequest::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])),
+                );
             }
-            Errand::Find => match found(&told) {
+            Purpose::Find => match found(&reply) {
                 Some(known) if known.job.state == JobState::Loading => {
                     let reads = txn::always(known.places().iter().map(|place| txn::get(place.load())).collect());
-                    self.ask_for_job(process, Errand::Loaded(Box::new(known)), Asked::ReadTxn(reads));
+                    self.send_for_job(process, Purpose::Loaded(Box::new(known)), ClientRequest::ReadTxn(reads));
                 }
                 Some(known) => {
-                    let mut crews = Crews::new(&[known], work.prng.next_u64(), 1000);
-                    crews.ready(WORKERS);
-                    work.processes[process].crews = Some(crews);
-                    self.poll_crews(process, life);
+                    let mut pools = Crews::new(&[known], work.prng.next_u64(), 1000);
+                    pools.ready(WORKERS);
+                    work.processes[process].pools = Some(pools);
+                    self.poll_pools(process, life);
                 }
-                None => self.schedule.after(100_000, Happening::Job(JobStep::Begin { process, life })),
+                None => self.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life })),
             },
-            Errand::Look(crew) => {
-                let Some(crews) = work.crews(process, life) else { return };
-                crews.at(crew).looked(answer(told), now_ms);
-                self.poll_crews(process, life);
+            Purpose::Scan(pool) => {
+                let Some(pools) = work.pools(process, life) else { return };
+                pools.at(pool).looked(answer(reply), now_ms);
+                self.poll_pools(process, life);
             }
-            Errand::Write(crew, number) => {
-                let Some(crews) = work.crews(process, life) else { return };
-                crews.at(crew).answered(number, answer(told), now_ms);
-                self.poll_crews(process, life);
+            Purpose::Write(pool, number) => {
+                let Some(pools) = work.pools(process, life) else { return };
+                pools.at(pool).answered(number, answer(reply), now_ms);
+                self.poll_pools(process, life);
             }
-            Errand::Grant(..) | Errand::Open(..) => self.open_session(process, life, errand, &told),
-            Errand::Renew(crew, lease, renewed_at) => {
-                let renewed_at = match told {
-                    Told::Lease(None) => 0,
-                    Told::Lease(Some(_)) => now,
+            Purpose::Grant(..) | Purpose::Open(..) => self.open_session(process, life, purpose, &reply),
+            Purpose::Renew(pool, lease, renewed_at) => {
+                let renewed_at = match reply {
+                    ClientReply::Lease(None) => 0,
+                    ClientReply::Lease(Some(_)) => now,
                     _ => renewed_at,
                 };
-                let step = JobStep::Renew { process, life, crew, lease, renewed_at };
-                self.schedule.after(1_000_000, Happening::Job(step));
+                let step = JobStep::Renew { process, life, pool, lease, renewed_at };
+                self.schedule.after(1_000_000, SimEvent::Job(step));
             }
-            Errand::KeepFind => {
-                let Some(known) = found(&told).filter(|known| keeper::may_need(known, now_ms)) else { return };
+            Purpose::ReaperFind => {
+                let Some(known) = found(&reply).filter(|known| keeper::may_need(known, now_ms)) else { return };
                 let look = keeper::look(&known, &mut work.prng);
-                self.ask_for_job(process, Errand::KeepLook(Box::new(known)), Asked::ReadTxn(look));
+                self.send_for_job(process, Purpose::ReaperScan(Box::new(known)), ClientRequest::ReadTxn(look));
             }
-            Errand::KeepLook(known) => {
-                let Some((_, result)) = done(&told) else { return };
+            Purpose::ReaperScan(known) => {
+                let Some((_, result)) = done(&reply) else { return };
                 let steps = keeper::steps(&known, &keeper::Jobs::new(), result, now_ms, &mut work.prng);
                 let steps = steps.map_err(|damaged| damaged.to_string());
-                for step in self.judge(FailureKind::Jobs, steps).into_iter().flatten() {
-                    self.ask_for_job(process, Errand::Forget, Asked::Write(Command::Txn(step)));
+                for step in self.check(FailureKind::Jobs, steps).into_iter().flatten() {
+                    self.send_for_job(process, Purpose::Ignore, ClientRequest::Write(Command::Txn(step)));
                 }
             }
         }
     }
 
-    fn open_session(&mut self, process: usize, life: u64, errand: Errand, told: &Told) {
+    fn open_session(&mut self, process: usize, life: u64, purpose: Purpose, reply: &ClientReply) {
         let now = self.now();
         let Some(work) = &mut self.jobs else { return };
-        let Some(crews) = work.crews(process, life) else { return };
-        let is_done = matches!(told, Told::Outcome(outcome) if !matches!(outcome.result, OutcomeResult::Rejected(_)));
-        match errand {
-            Errand::Grant(crew, lease) if is_done => {
-                let key = crews.at(crew).place().session(&format!("{:x}", lease.0));
+        let Some(pools) = work.pools(process, life) else { return };
+        let is_done =
+            matches!(reply, ClientReply::Outcome(outcome) if !matches!(outcome.result, OutcomeResult::Rejected(_)));
+        match purpose {
+            Purpose::Grant(pool, lease) if is_done => {
+                let key = pools.at(pool).place().session(&format!("{:x}", lease.0));
                 let put = txn::always(vec![txn::put_leased(key, Bytes::new(), lease)]);
-                self.ask_for_job(process, Errand::Open(crew, lease), Asked::Write(Command::Txn(put)));
+                self.send_for_job(process, Purpose::Open(pool, lease), ClientRequest::Write(Command::Txn(put)));
             }
-            Errand::Open(crew, lease) if is_done => {
-                crews.at(crew).session_opened(&format!("{:x}", lease.0));
-                let step = JobStep::Renew { process, life, crew, lease, renewed_at: now };
-                self.schedule.after(1_000_000, Happening::Job(step));
-                self.poll_crews(process, life);
+            Purpose::Open(pool, lease) if is_done => {
+                pools.at(pool).session_opened(&format!("{:x}", lease.0));
+                let step = JobStep::Renew { process, life, pool, lease, renewed_at: now };
+                self.schedule.after(1_000_000, SimEvent::Job(step));
+                self.poll_pools(process, life);
             }
-            Errand::Grant(crew, _) | Errand::Open(crew, _) => {
-                crews.at(crew).session_lost(now / 1000);
-                self.poll_crews(process, life);
+            Purpose::Grant(pool, _) | Purpose::Open(pool, _) => {
+                pools.at(pool).session_lost(now / 1000);
+                self.poll_pools(process, life);
             }
             _ => unreachable!("nothing else opens a session"),
         }
     }
 
-    fn renew_session(&mut self, process: usize, life: u64, crew: usize, lease: LeaseId, renewed_at: u64) {
+    fn renew_session(&mut self, process: usize, life: u64, pool: usize, lease: LeaseId, renewed_at: u64) {
         let now = self.now();
         let Some(work) = &mut self.jobs else { return };
         if work.processes[process].is_over {
             return;
         }
-        let Some(crews) = work.crews(process, life) else { return };
-        if !crews.at(crew).has_session(&format!("{:x}", lease.0)) {
+        let Some(pools) = work.pools(process, life) else { return };
+        if !pools.at(pool).has_session(&format!("{:x}", lease.0)) {
             return;
         }
         if renewed_at + SESSION_TTL_S as u64 * 1_000_000 < now {
-            crews.at(crew).session_lost(now / 1000);
-            return self.poll_crews(process, life);
+            pools.at(pool).session_lost(now / 1000);
+            return self.poll_pools(process, life);
         }
-        self.ask_for_job(process, Errand::Renew(crew, lease, renewed_at), Asked::KeepAlive(lease));
+        self.send_for_job(process, Purpose::Renew(pool, lease, renewed_at), ClientRequest::KeepAlive(lease));
     }
 
-    fn poll_crews(&mut self, process: usize, life: u64) {
+    fn poll_pools(&mut self, process: usize, life: u64) {
         let now = self.now();
         let Some(work) = &mut self.jobs else { return };
         if work.processes[process].is_over {
             return;
         }
-        let Some(crews) = work.crews(process, life) else { return };
-        let effects = crews.poll(now / 1000);
-        let wake = crews.wake_ms();
-        for (crew, effect) in effects {
-            self.carry_out_for_job(process, life, crew, effect);
+        let Some(pools) = work.pools(process, life) else { return };
+        let effects = pools.poll(now / 1000);
+        let wake = pools.wake_ms();
+        for (pool, effect) in effects {
+            self.execute_for_job(process, life, pool, effect);
         }
         if wake < u64::MAX {
-            self.schedule.at((wake * 1000).max(now + 1000), Happening::Job(JobStep::Poll { process, life }));
+            self.schedule.at((wake * 1000).max(now + 1000), SimEvent::Job(JobStep::Poll { process, life }));
         }
     }
 
-    fn carry_out_for_job(&mut self, process: usize, life: u64, crew: usize, effect: Effect) {
+    fn execute_for_job(&mut self, process: usize, life: u64, pool: usize, effect: Effect) {
         let Some(work) = &mut self.jobs else { return };
         match effect {
-            Effect::Look(look) => self.ask_for_job(process, Errand::Look(crew), Asked::ReadTxn(look)),
+            Effect::Look(look) => self.send_for_job(process, Purpose::Scan(pool), ClientRequest::ReadTxn(look)),
             Effect::Write(number, mut txn) => {
                 if work.plan.ignores_tokens {
                     forget_tokens(&mut txn);
                 }
-                self.ask_for_job(process, Errand::Write(crew, number), Asked::Write(Command::Txn(txn)));
+                self.send_for_job(process, Purpose::Write(pool, number), ClientRequest::Write(Command::Txn(txn)));
             }
             Effect::OpenSession => {
                 work.next_lease += 1;
                 let id = LeaseId(work.next_lease);
                 let grant = Command::LeaseGrant(LeaseGrant { id, ttl_s: SESSION_TTL_S });
-                self.ask_for_job(process, Errand::Grant(crew, id), Asked::Write(grant));
+                self.send_for_job(process, Purpose::Grant(pool, id), ClientRequest::Write(grant));
             }
             Effect::CloseSession(id) => {
                 let id = LeaseId(i64::from_str_radix(&id, 16).expect("written above"));
-                self.ask_for_job(process, Errand::Forget, Asked::Write(Command::LeaseRevoke(LeaseRevoke { id })));
+                self.send_for_job(
+                    process,
+                    Purpose::Ignore,
+                    ClientRequest::Write(Command::LeaseRevoke(LeaseRevoke { id })),
+                );
             }
             Effect::Start(run) => {
                 let put = txn::put(effect_key(run.index), run.token.0.to_string().into());
@@ -427,11 +436,11 @@ impl World<'_> {
                 // Now and then a task takes longer than a session lives.
                 let takes = if work.prng.below(20) == 0 { 6_000_000 } else { between(&mut work.prng, 1_000, 900_000) };
                 let run = (run.index, run.token);
-                self.schedule.after(takes, Happening::Job(JobStep::Worked { process, life, run, end: Box::new(end) }));
+                self.schedule.after(takes, SimEvent::Job(JobStep::Worked { process, life, run, end: Box::new(end) }));
             }
             Effect::Stop(index, token, _) => {
                 let (run, end) = ((index, token), Box::new(End::Released));
-                self.schedule.after(1, Happening::Job(JobStep::Worked { process, life, run, end }));
+                self.schedule.after(1, SimEvent::Job(JobStep::Worked { process, life, run, end }));
             }
             Effect::Told(..) => self.counters.count(Counter::TaskReports),
             Effect::Complain(text) | Effect::GiveUp(text) => self.fail(FailureKind::Jobs, text),
@@ -439,7 +448,7 @@ impl World<'_> {
         }
     }
 
-    fn hurt_worker(&mut self) {
+    fn inject_worker_fault(&mut self) {
         if self.healed {
             return;
         }
@@ -452,7 +461,7 @@ impl World<'_> {
         } else {
             work.processes[process].paused_until = now + work.prng.below(3 * SESSION_TTL_S as u64 * 1_000_000);
         }
-        self.schedule.after(delay, Happening::Job(JobStep::Hurt));
+        self.schedule.after(delay, SimEvent::Job(JobStep::Fault));
     }
 
     /// Replaces a process with a new one. Its requests in transit still arrive.
@@ -460,7 +469,7 @@ impl World<'_> {
         let Some(work) = &mut self.jobs else { return };
         let life = work.processes[process].life + 1;
         work.processes[process] = Process { life, ..Process::default() };
-        self.schedule.after(50_000, Happening::Job(JobStep::Begin { process, life }));
+        self.schedule.after(50_000, SimEvent::Job(JobStep::Begin { process, life }));
     }
 
     /// Reads each partition on the node with the highest applied index.
@@ -470,7 +479,7 @@ impl World<'_> {
             let machine = self.running().max_by_key(|machine| Self::applied(machine, group))?;
             mvcc::range(&*machine.view(group), &request).ok().map(|found| found.result.kvs)
         };
-        self.routes.groups_of(&Asked::Read(request.clone())).into_iter().filter_map(read).flatten().collect()
+        self.routes.groups_of(&ClientRequest::Read(request.clone())).into_iter().filter_map(read).flatten().collect()
     }
 
     /// Whether workers still have something to do.
@@ -479,12 +488,12 @@ impl World<'_> {
     }
 
     /// Checks in the nodes' state that each task took effect once.
-    pub(super) fn judge_job(&mut self) {
+    pub(super) fn check_job(&mut self) {
         let Some(work) = &self.jobs else { return };
         let tasks = work.plan.tasks;
         let read = |request: &RangeRequest| self.read_for_job(request);
         let definition = read(&RangeRequest { key: keys::job(NAME), ..RangeRequest::default() });
-        let judged = match definition.first().map(Known::read) {
+        let result = match definition.first().map(Known::read) {
             Some(Ok(known)) => {
                 let mut check = verify::Check::new(known.clone());
                 check.ranges().iter().flat_map(|(range, _)| read(range)).for_each(|kv| check.see(&kv));
@@ -503,7 +512,7 @@ impl World<'_> {
             Some(Err(damaged)) => Err(damaged.to_string()),
             None => Err("the job does not exist".to_owned()),
         };
-        let lost = self.judge(FailureKind::Jobs, judged).unwrap_or(0);
+        let lost = self.check(FailureKind::Jobs, result).unwrap_or(0);
         self.counters.add(Counter::TasksLost, lost);
     }
 }
@@ -522,9 +531,9 @@ fn forget_tokens(txn: &mut Txn) {
 }
 
 /// The revision and result of a request that was applied.
-fn done(told: &Told) -> Option<(Revision, TxnResult)> {
-    match told {
-        Told::Outcome(outcome) => match &outcome.result {
+fn done(reply: &ClientReply) -> Option<(Revision, TxnResult)> {
+    match reply {
+        ClientReply::Outcome(outcome) => match &outcome.result {
             OutcomeResult::Txn(result) => Some((outcome.revision, result.clone())),
             _ => None,
         },
@@ -532,13 +541,13 @@ fn done(told: &Told) -> Option<(Revision, TxnResult)> {
     }
 }
 
-fn answer(told: Told) -> Answer {
-    done(&told).map_or(Answer::Unknown, |(revision, result)| Answer::Done(revision, result))
+fn answer(reply: ClientReply) -> Answer {
+    done(&reply).map_or(Answer::Unknown, |(revision, result)| Answer::Done(revision, result))
 }
 
 /// The job that was read.
-fn found(told: &Told) -> Option<Known> {
-    let (_, result) = done(told)?;
+fn found(reply: &ClientReply) -> Option<Known> {
+    let (_, result) = done(reply)?;
     match &result.responses.first()?.result {
         OpResult::Range(range) => Known::read(range.kvs.first()?).ok(),
         _ => None,
