@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_reached_when_the_clock_says_so_at_any_rate() {
+    fn deadlines_convert_to_world_time_at_any_rate() {
         let mut clock = Clock::new(500, 77);
         for (step, ppm) in [0, 50_000, -50_000, 123, -7].into_iter().enumerate() {
             let now = 1000 * (step as u64 + 1);

@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn only_raft_waits_when_the_one_who_reaches_a_quorum_lags() {
+    fn only_raft_stalls_when_the_best_connected_node_lags() {
         for protocol in Protocol::ALL {
             let play = play(Script::ConstrainedElection, *protocol, 1);
             assert_eq!(play.report.verdict, Verdict::Passed, "{protocol}");

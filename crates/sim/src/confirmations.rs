@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_what_did_not_arrive_is_found() {
+    fn an_acknowledgement_of_an_undelivered_append_is_found() {
         let mut seen = Confirmations::default();
         seen.leaves(Instant(10), &append(2, 7)).expect("a leader may send");
         assert!(seen.leaves(Instant(0), &response(2, 7, BALLOT)).is_err());

@@ -74,7 +74,7 @@ fn a_revision_given_twice_is_found() {
 }
 
 #[test]
-fn what_is_done_twice_or_for_nobody_is_found() {
+fn duplicate_and_unrequested_commands_are_found() {
     let history = [put(1, 2), get(6, 2, false)];
     assert_eq!(check_history(&Config::new(1), &history, &[], &settled(&history, &[])).1, Ok(()));
     assert!(check_history(&Config::new(1), &history, &[], &settled(&history, &[put(7, 3)])).1.is_err());

@@ -221,7 +221,7 @@ mod tests {
     use crate::{Config, Profile};
 
     #[test]
-    fn the_page_stands_alone_and_escapes() {
+    fn the_page_is_self_contained_and_escaped() {
         let config = Config { duration: std::time::Duration::from_secs(6), ..Config::new(1) };
         let mut report = crate::run(&config.with_profile(Profile::Network));
         report.timeline.faults.push((START_US, "<script>".to_owned()));

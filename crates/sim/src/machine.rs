@@ -158,7 +158,7 @@ pub(crate) struct Started {
     pub(crate) fresh: bool,
 }
 
-/// What a disk held at some moment.
+/// A copy of a machine's durable state.
 pub(crate) struct DiskCopy {
     disk: MemDisk,
     engine: MemEngine,
@@ -252,7 +252,7 @@ impl Machine {
         store(&self.engine, group)
     }
 
-    /// What a group's store shows now.
+    /// The current view of a group's store.
     pub(crate) fn view(&self, group: GroupId) -> Box<dyn View> {
         self.store(group).view()
     }
@@ -353,7 +353,7 @@ impl Machine {
             inbox: Vec::new(),
             turn_scheduled: false,
             wake_at: u64::MAX,
-            // Recovery may have staged something: the upkeep syncs it.
+            // Recovery may have staged records, which log maintenance syncs.
             log: LogThread { since_upkeep: 1, ..LogThread::default() },
             apply: VecDeque::new(),
             applying: 0,

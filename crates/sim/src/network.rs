@@ -136,7 +136,7 @@ impl Network {
         Delivery::Arrives(arrival, again, overtakes)
     }
 
-    /// What a clog held, with the times at which it arrives.
+    /// Releases the messages that a clog has held, with their arrival times.
     pub(crate) fn release(&mut self, prng: &mut Prng, now: u64, link: Link) -> Vec<(u64, Bytes)> {
         let state = self.link_mut(link);
         let mut at = now.max(state.ordered);

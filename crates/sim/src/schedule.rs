@@ -33,7 +33,7 @@ impl<T> Ord for Due<T> {
     }
 }
 
-/// The queue and the clock of the world.
+/// The event queue and the world's clock.
 pub(crate) struct Schedule<T> {
     now: u64,
     next: u64,

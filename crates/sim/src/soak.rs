@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_change_nothing_and_a_soak_ends_when_told() {
+    fn a_soak_is_independent_of_threads_and_stops_on_request() {
         let configs = || (0..6).map(|seed| Config::in_turn(seed, Duration::from_secs(4)));
         let (one, two) = (soak(configs(), 1, |_| true), soak(configs(), 2, |_| true));
         assert_eq!((one.runs, one.simulated_us, one.counters), (two.runs, two.simulated_us, two.counters));

@@ -95,7 +95,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// What was sent from one time to another, in steps of 100 ms.
+    /// The traffic in a period, at a resolution of 100 ms.
     #[must_use]
     pub fn traffic(&self, from: u64, until: u64) -> Traffic {
         let pieces = self.traffic.range(from / TRAFFIC_US..until.div_ceil(TRAFFIC_US));

@@ -19,7 +19,7 @@ use crate::timeline::Locked;
 struct TxnState {
     /// Each partition's operations and their evaluation.
     parts: BTreeMap<GroupId, (Bytes, Bytes)>,
-    /// How it ended, and when that was first applied.
+    /// The outcome, and when it was first applied.
     end: Option<(End, u64)>,
     /// Since when it holds locks in each partition, and until when.
     locked: BTreeMap<GroupId, (u64, Option<u64>)>,

@@ -170,15 +170,15 @@ pub enum Intent {
 pub(crate) const KEYS_MAX: u64 = 40;
 /// Keys that hold lists.
 pub(crate) const LISTS: u64 = 4;
-/// Keys of lists begin with this.
+/// The key prefix of lists.
 pub(crate) const LISTS_PREFIX: &str = "list/";
-/// Keys of accounts begin with this.
+/// The key prefix of accounts.
 pub(crate) const BANK: &str = "bank/";
 /// Accounts.
 pub(crate) const ACCOUNTS: u64 = 4;
 /// What all balances add up to.
 pub(crate) const TOTAL: i64 = 400;
-/// Keys of pairs begin with this.
+/// The key prefix of pairs.
 pub(crate) const PAIRS: &str = "pair/";
 /// Pairs.
 const PAIRS_MAX: u64 = 2;
@@ -186,15 +186,15 @@ const PAIRS_MAX: u64 = 2;
 pub(crate) const LEASED: &str = "leased";
 /// Clients that have leases and nothing else.
 const LEASING_CLIENTS: u64 = 2;
-/// Names of locks begin with this.
+/// The prefix of lock names.
 pub(crate) const LOCKS: &str = "lock/";
-/// Keys that only holders of a lock write begin with this.
+/// The prefix of fenced keys, which only the holder of a lock writes.
 pub(crate) const FENCES: &str = "fence/";
 /// Locks.
 const LOCKS_MAX: u64 = 2;
 /// Clients that want locks.
 const LOCKING_CLIENTS: u64 = 4;
-/// Keys that are created by one client each begin with this.
+/// The key prefix of the long-fork workload, in which each key is written once.
 pub(crate) const FORKS: &str = "fork/";
 
 /// Derives the operations from the seed.

@@ -47,7 +47,7 @@ fn a_state_apart_from_its_position_is_found_by_the_hashes() {
 }
 
 #[test]
-fn a_snapshot_nobody_can_use_is_found_by_the_lack_of_progress() {
+fn an_unusable_snapshot_is_found_by_the_lack_of_progress() {
     let kinds = [FailureKind::Availability, FailureKind::Liveness];
     found(Defect::SnapshotWithoutMembership, Profile::Crash, &kinds);
 }
@@ -68,7 +68,7 @@ fn a_deposed_leader_that_expires_leases_is_found() {
 }
 
 #[test]
-fn a_leader_that_ends_leases_unconfirmed_is_found_by_the_answers_of_its_followers() {
+fn a_leader_that_expires_leases_without_confirmation_is_found() {
     found(Defect::UnconfirmedExpiry, Profile::Calm, &[FailureKind::Agreement]);
     hunted(Defect::OldConfirmation, &[FailureKind::Agreement]);
 }
@@ -132,7 +132,7 @@ fn a_log_that_forgets_is_found_when_it_starts_or_before() {
 }
 
 #[test]
-fn a_log_that_goes_on_after_half_a_batch_is_found() {
+fn a_log_that_continues_after_half_a_batch_is_found() {
     found(Defect::HalfBatch, Profile::Disk, &[FailureKind::Panic, FailureKind::Recovery]);
 }
 

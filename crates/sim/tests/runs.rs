@@ -217,7 +217,7 @@ fn the_same_seed_is_the_same_run() {
 /// A member is cut off while new members join and all initial ones, including itself, are removed. It waits for members
 /// that no longer exist, and no node can inform it. The others must not wait for it.
 #[test]
-fn a_member_that_missed_its_own_removal_and_knows_nobody_left_holds_up_nobody() {
+fn a_member_that_missed_its_own_removal_does_not_block_the_others() {
     let (lone, others) = (NodeId(2), [NodeId(1), NodeId(3)]);
     let config = config(5310, Profile::Members, 20);
     let plan = sim::plan(&config);

@@ -35,7 +35,7 @@ pub struct WatchRecord {
     pub create: Create,
     /// Why the watch was refused, if it was.
     pub refused: Option<String>,
-    /// What was delivered.
+    /// The responses that were delivered.
     pub batches: Vec<WatchBatch>,
 }
 
@@ -185,7 +185,7 @@ impl WatchClients {
         });
     }
 
-    /// The stream is gone.
+    /// Records that the client's stream has broken.
     pub(crate) fn cut(&mut self, client: usize, now: u64) {
         let state = &mut self.clients[client];
         state.stream = None;

@@ -42,7 +42,7 @@ pub(crate) enum Caller {
     Refresh,
 }
 
-/// What to read once a node is fresh enough.
+/// The read to serve after a read barrier.
 #[derive(Clone, Debug)]
 pub(crate) enum Reading {
     Range(RangeRequest),

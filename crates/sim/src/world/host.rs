@@ -25,7 +25,7 @@ use crate::report::FailureKind;
 const BATCH_COMMANDS_MAX: usize = 2048;
 /// Log maintenance runs after the log has been idle for this long.
 const LOG_IDLE_US: u64 = 50_000;
-/// Batches between two rounds of upkeep on a busy log.
+/// The number of batches between two rounds of maintenance on a busy log.
 const UPKEEP_EVERY: u32 = 64;
 /// How long a removed node keeps running, so that its last responses are delivered.
 const REMOVAL_GRACE_US: u64 = 1_000_000;

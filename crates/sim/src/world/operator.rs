@@ -34,7 +34,7 @@ struct PendingChange {
     change: Change,
     /// The planned fault that caused it.
     kind: FaultKind,
-    /// The request under way for it.
+    /// The ticket of its request in progress.
     ticket: Option<u64>,
 }
 
@@ -117,7 +117,7 @@ impl World<'_> {
                         self.machines[gone].injected.removed = true;
                     }
                     let now = self.now();
-                    self.trace.note(now, 42, || format!("{change:?}: asks n{} #{ticket}: {request:?}", leader + 1));
+                    self.trace.note(now, 42, || format!("{change:?}: sends #{ticket} to n{}: {request:?}", leader + 1));
                     self.notify(leader, Event::Request(Ticket(ticket), request));
                 }
                 Action::Start(node) => self.install_member(first, node),
@@ -173,7 +173,7 @@ impl World<'_> {
         }
     }
 
-    /// What is to be done next in a group.
+    /// The next step of a change in one group.
     fn next_in(&self, group: GroupId, change: Change) -> Action {
         let Some(index) = self.leader(group) else { return Action::Wait };
         let leader = &self.machines[index];
@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_leaves_if_the_rest_could_lose_its_majority() {
+    fn no_member_is_removed_if_the_rest_could_lose_its_majority() {
         let mut operator = Operator::new(3, BTreeSet::from([NodeId(3)]));
         assert!(!operator.can_spare(NodeId(1)), "one of the remaining two may fail");
         assert!(operator.can_spare(NodeId(3)), "the others are sound");

@@ -14,7 +14,7 @@ use crate::random::{between, log_uniform, percent};
 use crate::report::FailureKind;
 use crate::watches::{Action, ClientStream, LocalHub, WatchRequest};
 
-/// A page of history, or the floor below which it is gone.
+/// A page of history, or the compaction revision if it was compacted.
 type Page = Result<EventPage, Revision>;
 
 /// An event of the watch subsystem. An event at a node is valid for one life of its machine.
@@ -42,7 +42,7 @@ pub(crate) enum WatchStep {
 }
 
 impl WatchStep {
-    /// The machine it happens at, and the life it is meant for.
+    /// The machine and life that this event is for, unless it is a client's event.
     fn target(&self) -> Option<(usize, u64)> {
         match *self {
             Self::Act { .. } | Self::Dial { .. } | Self::Cut { .. } | Self::Deliver { .. } => None,

@@ -71,7 +71,7 @@ pub(crate) enum JobStep {
     Reap,
 }
 
-/// What a request is for.
+/// The purpose of a request.
 enum Purpose {
     /// One step of a submission.
     Submit,
@@ -138,7 +138,7 @@ fn submission(tasks: u32) -> Txn {
     job::create(NAME, &Job::new(lanes::spread(NAME, tasks, LANES), rules, 0).with(&list))
 }
 
-/// Its next step, from wherever any submitter has stopped.
+/// The next step of a submission, continuing from wherever any submitter has stopped.
 fn next_submission(known: &Known, loaded: &TxnResult, now_ms: u64) -> Txn {
     for ((place, range), response) in known.lanes().into_iter().zip(&loaded.responses) {
         let OpResult::Range(found) = &response.result else { unreachable!("the transaction has only reads") };
