@@ -47,7 +47,6 @@ mod store;
 mod watch;
 
 pub use access::{AccessConfig, AuditLog, CertificateName, TokenKind};
-pub use client_port::Coalesced;
 pub use config::{
     API_VERSION, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, SLOW_REQUEST, Speaks,
 };

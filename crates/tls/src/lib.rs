@@ -13,6 +13,7 @@
 //! | [`messages`] | error messages for failed handshakes that say what to do |
 //! | [`reload`] | the current certificates, read again when the files change |
 //! | [`socket`] | a TCP connection with or without TLS |
+//! | [`Coalesced`] | a stream that buffers small writes until it is flushed |
 //! | [`issue`] | generates an authority and certificates: `sinew cert`, `--auto-tls`, tests |
 //!
 //! Invariant: every connection that this crate returns was verified according to its settings. All ports and clients
@@ -20,6 +21,7 @@
 
 pub mod certificate;
 mod chain;
+mod coalesced;
 pub mod files;
 pub mod issue;
 pub mod messages;
@@ -32,6 +34,7 @@ pub mod socket;
 mod verify;
 
 pub use certificate::CertificateInfo;
+pub use coalesced::Coalesced;
 pub use reload::{LoadedCertificate, Refreshed, Tls};
 pub use settings::{Allowed, Certificate, Pair, Settings, Suites};
 pub use socket::Socket;

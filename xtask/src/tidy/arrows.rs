@@ -28,7 +28,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("storage", &["base", "kernel", "mvcc", "fuzz"]),
     ("api", &[]),
     ("client", &["api"]),
-    ("tls", &[]),
+    ("tls", &["base"]),
     (
         "server",
         &["base", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "jobs", "storage", "api", "tls", "fuzz"],
@@ -40,8 +40,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("connect", &["base", "node", "api", "tls", "fake_server"]),
     ("ctl", &["base", "mvcc", "node", "placement", "api", "client", "txn", "jobs", "connect"]),
     ("check_cluster", &["base", "mvcc", "node", "api", "check", "connect"]),
-    // `server` only for `Coalesced`.
-    ("bench", &["base", "mvcc", "api", "server", "tls", "connect", "fake_server"]),
+    ("bench", &["base", "mvcc", "api", "tls", "connect", "fake_server"]),
     // The binary stands on top; xtask is there for its tests only.
     (
         "sinew",

@@ -13,7 +13,6 @@ use tls::Socket;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client_port::authority::AnyAuthority;
-use crate::client_port::coalesced::Coalesced;
 use crate::config::ClientPing;
 use crate::shared::port::Dialect;
 
@@ -44,7 +43,7 @@ const REFUSED_STREAMS_MAX: usize = 100_000;
 
 /// Wraps a client's socket for HTTP.
 pub(crate) fn io(stream: Socket) -> impl AsyncRead + AsyncWrite + Unpin {
-    AnyAuthority::new(Coalesced::new(stream))
+    AnyAuthority::new(tls::Coalesced::new(stream))
 }
 
 /// The protocols of the client port.

@@ -3,7 +3,7 @@
 //! ```text
 //! listener ── accepts connections, finds the service of a call
 //!   connection_limit, open_calls ── how many connections a node takes, and how many calls a thread
-//!   connection ── HTTP settings of one connection, over `authority` (reads) and `coalesced` (writes)
+//!   connection ── HTTP settings of one connection, over `authority` (reads) and `tls::Coalesced` (writes)
 //!     call_options ── what the metadata asks of any call: a deadline, a leader
 //!       unary, streaming ── gRPC messages in and out, with `gzip`; `counted` for the metrics, `slow_calls` for the log
 //! probes ── ports that serve only health and metrics (`crate::http`)
@@ -12,7 +12,6 @@
 mod authority;
 mod body;
 mod call_options;
-mod coalesced;
 mod connection;
 pub(crate) mod connection_limit;
 mod counted;
@@ -24,5 +23,3 @@ pub(crate) mod probes;
 mod slow_calls;
 mod streaming;
 pub(crate) mod unary;
-
-pub use coalesced::Coalesced;
