@@ -171,7 +171,10 @@ impl Settled {
             }
             // What is applied in one batch happened in its order.
             moment = (moment + 1).max(at * 1000);
-            if matches!(outcome.result, OutcomeResult::LeaseExpire(_) | OutcomeResult::LeaseCheckpoint(_)) {
+            if matches!(
+                outcome.result,
+                OutcomeResult::LeaseExpire(_) | OutcomeResult::LeaseCheckpoint(_) | OutcomeResult::LeaseSeal(_)
+            ) {
                 // Proposed by the leader itself.
                 continue;
             }

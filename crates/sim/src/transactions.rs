@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::{Evaluation, answer};
+use mvcc::cross_partition::{Evaluation, build_response};
 use mvcc::{Command, Outcome, TxnStep};
 use txn::{Answer, Entry, Outcome as End, TxnId};
 
@@ -120,7 +120,7 @@ impl Transactions {
             self.commands.get(&parts).ok_or("no client requested it, or not all of its partitions prepared")?;
         let evaluations = state.parts.values().map(|(_, evaluation)| Evaluation::decode(evaluation.clone()));
         let evaluations: Vec<_> = evaluations.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-        let outcome = answer(command, &evaluations, revision).map_err(|fault| fault.to_string())?;
+        let outcome = build_response(command, &evaluations, revision).map_err(|fault| fault.to_string())?;
         Ok((command.clone(), outcome))
     }
 }

@@ -13,7 +13,7 @@ use std::ops::Bound;
 
 use base::{Fault, Reader, codec, limits};
 use bytes::Bytes;
-use mvcc::engine::View;
+use mvcc::View;
 
 use crate::engine::EngineBuilder;
 

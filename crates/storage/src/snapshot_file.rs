@@ -167,7 +167,7 @@ impl<R: Read> SnapshotFile<R> {
 
 #[cfg(test)]
 mod tests {
-    use mvcc::engine::{Batch, Engine, MemEngine};
+    use mvcc::{Batch, Engine, MemEngine};
 
     use super::*;
     use crate::snapshot::SnapshotReader;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::{Fault, GroupId, Index};
 use bytes::Bytes;
 use futures_util::future::join;
-use mvcc::cross_partition::{Evaluation, Part, answer, split};
+use mvcc::cross_partition::{Evaluation, Part, build_response, split};
 use mvcc::{Command, Identity, LeaseInstance, LeaseRevoke, LeaseStep, Outcome, OutcomeResult, Reject};
 
 use super::compaction::compact;
@@ -117,6 +117,6 @@ async fn transact_once<H: Host>(
     };
     let evaluations: Result<Vec<_>, _> = decision.evaluations.into_iter().map(Evaluation::decode).collect();
     let revision = decision.committed_at.unwrap_or_default();
-    let outcome = evaluations.map_err(corrupt).and_then(|evaluations| answer(command, &evaluations, revision));
+    let outcome = evaluations.map_err(corrupt).and_then(|evaluations| build_response(command, &evaluations, revision));
     Ok(outcome.map_err(Failure::Fault)?)
 }

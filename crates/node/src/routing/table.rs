@@ -5,8 +5,7 @@
 
 use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
-use mvcc::rules::meets;
-use mvcc::{AddedRules, RuleFate, Span};
+use mvcc::{AddedRules, RuleFate, Span, prefix_overlaps};
 use placement::{PartitionId, PartitionMap, Reach, Rule};
 
 /// Maps keys to partitions.
@@ -65,7 +64,7 @@ impl Routing {
     /// Like [`Self::reach`], for a span.
     pub fn reach_of(&self, span: &Span, revision: Revision) -> Reach {
         let is_older = |since: Revision| revision.0 > 0 && revision < since;
-        if self.since.iter().any(|(prefix, since)| is_older(*since) && meets(prefix, span)) {
+        if self.since.iter().any(|(prefix, since)| is_older(*since) && prefix_overlaps(prefix, span)) {
             return Reach::All;
         }
         match span {

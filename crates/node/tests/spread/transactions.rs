@@ -1,7 +1,7 @@
 //! Writes and transactions in partitions, on the same nodes with real state machines.
 
 use base::{GroupId, Index, LeaseId, NodeId, Revision};
-use mvcc::cross_partition::{Evaluation, judge, split};
+use mvcc::cross_partition::{Evaluation, choose_branches, split};
 use mvcc::{AuthChange, Command, Reject};
 use node::revision_oracle::authorized_at;
 use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
@@ -35,7 +35,10 @@ fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
             let Answer::Node(Response::Aborted { evaluations }) = cluster.answered(joint) else {
                 panic!("not refused")
             };
-            assert_eq!(judge([&Evaluation::decode(evaluations[0].clone()).unwrap()]), Err(Reject::OldAuthRevision));
+            assert_eq!(
+                choose_branches([&Evaluation::decode(evaluations[0].clone()).unwrap()]),
+                Err(Reject::OldAuthRevision)
+            );
         }
         assert_eq!(cluster.all_keys(), [] as [&str; 0]);
         // Other entries of group 0 outdate nothing.

@@ -178,7 +178,7 @@ impl pb::auth_server::Auth for AuthService {
             self.authorizer.check(&context, &[Need::Root])?;
         }
         let role = auth.role(&name).ok_or(Error::Rejected(Reject::RoleNotFound))?;
-        let perm = if name == mvcc::auth::ROOT { vec![everything()] } else { role.iter().map(wire).collect() };
+        let perm = if name == mvcc::ROOT { vec![everything()] } else { role.iter().map(wire).collect() };
         Ok(Response::new(pb::AuthRoleGetResponse { header: self.headers.current()?, perm }))
     }
 

@@ -225,7 +225,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
                 Err(fault) => return drop(sender.blocking_send(Err(Error::from(fault).into()))),
             };
             // Omit the token secret: it would let any holder of the file authenticate as any user.
-            let mut reader = SnapshotReader::new(rows).without(mvcc::auth::is_secret);
+            let mut reader = SnapshotReader::new(rows).without(mvcc::is_secret);
             let mut frames = SnapshotFrames::default();
             let mut left = sizes.taken();
             loop {

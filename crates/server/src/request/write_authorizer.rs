@@ -61,7 +61,7 @@ impl WriteAuthorizer {
         let at = state.applied();
         let (identity, replacement) = match context.sender {
             Sender::Member if state.is_enabled() && command.is_of_clients() => {
-                (Some(Identity { user: mvcc::auth::ROOT.to_owned(), revision: state.get().1.revision() }), None)
+                (Some(Identity { user: mvcc::ROOT.to_owned(), revision: state.get().1.revision() }), None)
             }
             Sender::Anonymous | Sender::Client(_) if self.access.is_on() => {
                 Box::pin(self.authorize_client(context, command)).await?

@@ -54,7 +54,7 @@ pub(super) fn read(file: &Path, mut each: impl FnMut(Bytes, Bytes) -> Result<(),
             state = mvcc::state_in(&key, &value)?.or(state);
             origin = Origin::in_row(&key, &value)?.or(origin);
             keys += u64::from(matches!(key.first(), Some(&(mvcc::CURRENT_ROWS | mvcc::HISTORY_ROWS))));
-            hash = mvcc::hash::append(hash, &key, &value);
+            hash = mvcc::append_hash(hash, &key, &value);
             let value = verifier.take(&key, value).map_err(|fault| unusable(file, fault))?;
             each(key, value)?;
         }

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use base::{Fault, GroupId, Instant, Revision};
-use mvcc::engine::View;
-use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Space, State};
+use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Space, State, View};
 use node::consistency::{Consistency, Freshness, Plan};
 use node::routing::Routing;
 use parking_lot::{Mutex, RwLock};

@@ -9,8 +9,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use base::{Fault, GroupId, Revision, limits};
-use mvcc::rules::meets;
-use mvcc::{EventBudget, EventPage, ReadError, Span, State};
+use mvcc::{EventBudget, EventPage, ReadError, Span, State, prefix_overlaps};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use watch_hub::{Config, Counts, Create, Hub, Next, PageRead, Question, Refused, Source, Step, StreamId, WatcherId};
@@ -268,7 +267,7 @@ impl LocalHub {
         self.change(|inner| {
             self.queue.want(Source::All);
             match state_of(&*self.partitions, Source::All) {
-                Ok(state) => inner.hub.reroute(&|span| meets(prefix, span), &state),
+                Ok(state) => inner.hub.reroute(&|span| prefix_overlaps(prefix, span), &state),
                 Err(fault) => found = Err(fault),
             }
             self.queue.want_only(inner.hub.sources());

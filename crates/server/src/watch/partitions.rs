@@ -35,7 +35,7 @@ pub(crate) trait Partitions: Send + Sync {
 
 /// The newest revision in any store of a source, and the highest floor.
 pub(super) fn state_of(partitions: &dyn Partitions, source: Source) -> Result<State, Fault> {
-    mvcc::joined::newest(&partitions.stores(source)?)
+    mvcc::newest_state(&partitions.stores(source)?)
 }
 
 /// The partitions as this member has them.

@@ -615,8 +615,8 @@ impl World<'_> {
         let state = &self.machines[machine];
         let hash = match mvcc::hash(&*state.view(group), base::Revision(0)) {
             Ok(hash) => hash,
-            Err(mvcc::range::ReadError::Fault(fault)) => return Err(fault),
-            Err(mvcc::range::ReadError::Reject(reject)) => {
+            Err(mvcc::ReadError::Fault(fault)) => return Err(fault),
+            Err(mvcc::ReadError::Reject(reject)) => {
                 self.fail(FailureKind::Agreement, format!("the current state cannot be hashed: {reject}"));
                 return Ok(());
             }

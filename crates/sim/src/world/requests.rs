@@ -1,8 +1,7 @@
 //! Delivers the requests of clients to nodes, and the replies to clients.
 
 use base::{GroupId, NodeId};
-use mvcc::View;
-use mvcc::range::ReadError;
+use mvcc::{ReadError, View};
 use node::consistency::Consistency;
 use node::{Event, LeaseAsk, Request, Response, Ticket};
 

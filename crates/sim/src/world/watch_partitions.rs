@@ -42,7 +42,7 @@ impl World<'_> {
 
     /// The newest revision in any store of a source, and the highest floor.
     pub(super) fn state_of(&self, machine: usize, source: Source) -> Result<State, Fault> {
-        mvcc::joined::newest(&self.stores_of(machine, source))
+        mvcc::newest_state(&self.stores_of(machine, source))
     }
 
     /// Serves a request of a stream, or queues it behind one that waits for a read barrier.

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use base::{Fault, Prng};
 use bytes::Bytes;
-use mvcc::engine::{Engine, View};
-use mvcc::{Command, Machine, Put};
+use mvcc::{Command, Engine, Machine, Put, View};
 use rustix::time::{ClockId, clock_gettime};
 use storage::engine::{LsmEngine, Pressure};
 

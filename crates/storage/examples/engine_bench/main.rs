@@ -14,8 +14,7 @@ use std::time::Instant;
 
 use base::{Fault, Prng};
 use bytes::Bytes;
-use mvcc::Space;
-use mvcc::engine::{Batch, Engine};
+use mvcc::{Batch, Engine, Space};
 use storage::engine::{EngineOptions, LsmEngine, MARK_KEY, Pressure};
 
 const BATCH: u64 = 100;

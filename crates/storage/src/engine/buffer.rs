@@ -23,8 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use lsm_tree::SeqNo;
-use mvcc::space::kind;
-use mvcc::{ATTACHMENT_ROWS, HISTORY_ROWS};
+use mvcc::{ATTACHMENT_ROWS, HISTORY_ROWS, row_kind};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::arena::{Arena, Piece, SpareChunks};
@@ -97,7 +96,7 @@ impl Rows {
     fn put(&mut self, key: &[u8], value: Option<&[u8]>, seqno: SeqNo) {
         let newest = u32::try_from(self.versions.len()).expect("a buffer is sealed long before");
         let sorted = self.keys.entry(run_of(key)).or_default();
-        let older = if READ_SELDOM.contains(&kind(key[0])) {
+        let older = if READ_SELDOM.contains(&row_kind(key[0])) {
             sorted.push(self.arena.push(key), newest);
             NONE
         } else {

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use base::Fault;
 use bytes::Bytes;
 use kernel::Mark;
-use mvcc::Space;
-use mvcc::engine::Batch;
+use mvcc::{Batch, Space};
 
 use super::MARK_KEY;
 use super::store::Store;

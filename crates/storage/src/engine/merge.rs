@@ -5,7 +5,7 @@
 use base::Fault;
 use bytes::Bytes;
 use lsm_tree::Slice;
-use mvcc::engine::Scan;
+use mvcc::Scan;
 
 use super::buffer::{Cursor, Row};
 use super::resident;

@@ -52,8 +52,7 @@ use std::sync::Arc;
 use base::Fault;
 use bytes::Bytes;
 use kernel::Mark;
-use mvcc::Space;
-use mvcc::engine::{Batch, Engine, View};
+use mvcc::{Batch, Engine, Space, View};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::disk::{OsDisk, SyncMode, is_full};
@@ -412,7 +411,7 @@ fn has_rows_of(batch: &Batch, space: Space) -> bool {
 /// Whether a tree has rows of groups other than the first.
 fn holds_others(store: &Arc<Store>) -> Result<bool, Fault> {
     let view = Arc::clone(store).view();
-    let found = view.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(mvcc::space::FIRST_ROW))).next();
+    let found = view.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(mvcc::FIRST_ROW))).next();
     found.transpose().map(|row| row.is_some())
 }
 

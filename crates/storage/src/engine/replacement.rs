@@ -8,7 +8,7 @@ use std::iter::Peekable;
 
 use base::Fault;
 use bytes::Bytes;
-use mvcc::engine::Scan;
+use mvcc::Scan;
 
 /// The changes in key order; a row without a value is deleted.
 pub(super) struct Changes<'a> {

@@ -13,8 +13,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use bytes::Bytes;
 use lsm_tree::SeqNo;
-use mvcc::space::kind;
-use mvcc::{ATTACHMENT_ROWS, EVENT_ROWS, HISTORY_ROWS};
+use mvcc::{ATTACHMENT_ROWS, EVENT_ROWS, HISTORY_ROWS, row_kind};
 use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -57,7 +56,7 @@ impl Hasher for Hashed {
 
 /// Whether the row may be cached.
 fn is_kept(key: &[u8]) -> bool {
-    !matches!(key.first().map(|first| kind(*first)), Some(HISTORY_ROWS | EVENT_ROWS | ATTACHMENT_ROWS))
+    !matches!(key.first().map(|first| row_kind(*first)), Some(HISTORY_ROWS | EVENT_ROWS | ATTACHMENT_ROWS))
 }
 
 /// Of rows with the same hash, only one is cached.

@@ -17,8 +17,7 @@ use std::time::Duration;
 use base::Fault;
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, Guard, InternalValue, SeqNo, SequenceNumberCounter, Table, Tree};
-use mvcc::Space;
-use mvcc::engine::{Batch, Scan, View};
+use mvcc::{Batch, Scan, Space, View};
 use parking_lot::Mutex;
 
 use super::arena::SpareChunks;

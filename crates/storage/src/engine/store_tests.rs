@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use mvcc::engine::{Engine, MemEngine, View};
+use mvcc::{Engine, MemEngine, View};
 
 use super::*;
 

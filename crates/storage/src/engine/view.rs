@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::Fault;
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, Guard, InternalValue, SeqNo, Tree};
-use mvcc::engine::{Scan, View, bounds_cross};
+use mvcc::{Scan, View, bounds_cross};
 
 use super::buffer::Cursor;
 use super::layers::Layers;

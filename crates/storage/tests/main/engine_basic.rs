@@ -5,8 +5,7 @@ use std::ops::Bound;
 use base::Index;
 use bytes::Bytes;
 use kernel::Mark;
-use mvcc::Space;
-use mvcc::engine::{Batch, Engine, View};
+use mvcc::{Batch, Engine, Space, View};
 use storage::engine::{EngineOptions, LsmEngine, MARK_KEY};
 use storage::snapshot::{SnapshotReader, SnapshotWriter};
 

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 use base::Fault;
 use bytes::Bytes;
-use mvcc::Space;
-use mvcc::engine::{Batch, Engine};
+use mvcc::{Batch, Engine, Space};
 use storage::engine::LsmEngine;
 
 use crate::engine_basic::{TINY, mark_row, rows};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base::Fault;
 use bytes::Bytes;
-use mvcc::engine::{Batch, Engine};
+use mvcc::{Batch, Engine};
 use storage::disk::is_full;
 use storage::engine::{EngineOptions, LsmEngine, MARK_KEY};
 use storage::{FreeSpace, ReserveFile};

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{GroupId, Prng};
 use bytes::Bytes;
-use mvcc::engine::{Batch, Engine, MemEngine, View};
-use mvcc::{GroupEngine, Machine, Space};
+use mvcc::{Batch, Engine, GroupEngine, Machine, MemEngine, Space, View};
 use proptest::prelude::*;
 use storage::engine::{LsmEngine, MARK_KEY, copy_engine};
 use storage::snapshot::{SnapshotReader, SnapshotWriter};

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use base::Prng;
 use bytes::Bytes;
-use mvcc::Space;
-use mvcc::engine::{Batch, Engine, MemEngine, View};
+use mvcc::{Batch, Engine, MemEngine, Space, View};
 use proptest::prelude::*;
 use storage::engine::LsmEngine;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base::{Fault, Prng};
 use bytes::Bytes;
-use mvcc::engine::{Batch, Engine, View};
+use mvcc::{Batch, Engine, View};
 use parking_lot::Mutex;
 use storage::engine::{EngineOptions, LsmEngine, Pressure};
 

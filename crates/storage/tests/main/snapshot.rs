@@ -2,8 +2,7 @@
 
 use base::Fault;
 use bytes::Bytes;
-use mvcc::Space;
-use mvcc::engine::{Batch, Engine, MemEngine};
+use mvcc::{Batch, Engine, MemEngine, Space};
 use storage::engine::LsmEngine;
 use storage::snapshot::{SnapshotReader, SnapshotWriter};
 
