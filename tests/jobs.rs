@@ -242,7 +242,9 @@ fn bad_input_is_explained_and_writes_nothing() {
         let cluster = Cluster::start_with(1, &["--quota-backend-bytes", "20000000"]).await;
         let broken = refused(&cluster, &["submit", "a", "-f", path(&file("\"fine\"\n{\"target\": 7}\n"))]);
         assert!(broken.contains("line 2: \"target\" is the name of a key"), "{broken}");
-        assert!(refused(&cluster, &["submit", "a/b", "-f", path(&file("1"))]).contains("'/' cannot be in the name"));
+        assert!(
+            refused(&cluster, &["submit", "a/b", "-f", path(&file("1"))]).contains("'/' is not allowed in the name")
+        );
         assert!(refused(&cluster, &["submit", "a", "-f", path(&file(""))]).contains("has no tasks"));
         assert!(refused(&cluster, &["submit", "a", "--from-keys", "/none/"]).contains("no key begins with"));
         let many = "1\n".repeat(50_000);
@@ -279,7 +281,7 @@ fn a_schedule_makes_one_job_for_the_times_that_it_missed() {
     run(async {
         let cluster = Cluster::start(1).await;
         let wrong = refused(&cluster, &["schedule", "s", "--cron", "61 * * * *", "-f", path(&file("1"))]);
-        assert!(wrong.contains("\"61\" is no minute"), "{wrong}");
+        assert!(wrong.contains("\"61\" is not a valid minute"), "{wrong}");
         let shown = done(&cluster, &["schedule", "s", "--cron", "* * * * *", "-f", path(&file("1\n2"))]);
         assert_eq!(shown.lines().count(), 6, "{shown}");
         // As if the last planned time that was dealt with were long ago: nobody waits for a minute here.

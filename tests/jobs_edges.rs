@@ -133,8 +133,8 @@ fn a_worker_waits_for_a_schedule_and_gets_every_missed_time() {
         for (flags, reason) in [
             ("--zone Asia/Tokyo", "--cron"),
             ("--from-keys m/", "--cron"),
-            ("--cron @daily --from-keys=", "name a prefix"),
-            ("--cron @daily --from-keys sinew-jobs/", "name a prefix"),
+            ("--cron @daily --from-keys=", "give a non-empty prefix"),
+            ("--cron @daily --from-keys sinew-jobs/", "give a non-empty prefix"),
             ("--cron @daily --from-keys m/ --after nope", "there is no job"),
             ("--cron @daily --from-keys m/ --after other --overlap wait", "use --after-any"),
             ("--cron @daily --from-keys m/ --missed all --overlap skip", "wait or allow"),

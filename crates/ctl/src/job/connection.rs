@@ -18,7 +18,7 @@ use bytes::Bytes;
 use connect::client::describe;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings};
-use jobs::{Answer, txn};
+use jobs::{StoreResponse, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -69,15 +69,15 @@ impl Connection {
         self.last_error.lock().clone()
     }
 
-    fn failed(&self, reason: String) -> Answer {
+    fn failed(&self, reason: String) -> StoreResponse {
         *self.last_error.lock() = reason;
         *self.open.lock() = None;
         self.client.skip_endpoint();
-        Answer::Unknown
+        StoreResponse::Unknown
     }
 
     /// Sends a transaction once.
-    pub(super) async fn send(&self, txn: &Txn) -> Answer {
+    pub(super) async fn send(&self, txn: &Txn) -> StoreResponse {
         let open = match self.open().await {
             Ok(open) => open,
             Err(Failure::Request(reason) | Failure::Usage(reason)) => return self.failed(reason),
@@ -90,9 +90,9 @@ impl Connection {
             Ok(response) => {
                 let response = response.into_inner();
                 let revision = response.header.as_ref().map_or(0, |header| header.revision);
-                Answer::Done(Revision(revision), convert::result(response))
+                StoreResponse::Done(Revision(revision), convert::result(response))
             }
-            Err(status) if is_permanent(&status) => Answer::Refused(describe(&status)),
+            Err(status) if is_permanent(&status) => StoreResponse::Refused(describe(&status)),
             Err(status) => self.failed(self.client.explain(status)),
         }
     }
@@ -102,10 +102,12 @@ impl Connection {
         let deadline = Instant::now() + self.timeout;
         loop {
             match self.send(txn).await {
-                Answer::Done(revision, result) => return Ok((revision, result)),
-                Answer::Refused(reason) => return Err(Failure::Request(reason)),
-                Answer::Unknown if Instant::now() >= deadline => return Err(Failure::Request(self.last_error())),
-                Answer::Unknown => sleep(RETRY_BACKOFF).await,
+                StoreResponse::Done(revision, result) => return Ok((revision, result)),
+                StoreResponse::Refused(reason) => return Err(Failure::Request(reason)),
+                StoreResponse::Unknown if Instant::now() >= deadline => {
+                    return Err(Failure::Request(self.last_error()));
+                }
+                StoreResponse::Unknown => sleep(RETRY_BACKOFF).await,
             }
         }
     }

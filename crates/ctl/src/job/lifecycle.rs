@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::Prng;
 use connect::Failure;
-use jobs::{Answer, JobState, Known, keeper, keys};
+use jobs::{JobRecord, JobState, StoreResponse, keys, reaper};
 use mvcc::Op;
 use tokio::time::sleep;
 
@@ -15,32 +15,32 @@ use super::connection::Connection;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reads a job, and synchronizes [`now_ms`] with the cluster.
-pub(super) async fn job(connection: &Connection, name: &str) -> Result<Known, Failure> {
+pub(super) async fn job(connection: &Connection, name: &str) -> Result<JobRecord, Failure> {
     let found = connection.get(keys::job(name)).await?;
     cluster_time::synchronize(connection).await?;
     let Some(found) = found else {
         return Err(Failure::Request(format!("there is no job {name:?}; list the jobs with `sinew job list`")));
     };
-    Known::read(&found).map_err(|damaged| Failure::Request(damaged.to_string()))
+    JobRecord::read(&found).map_err(|damaged| Failure::Request(damaged.to_string()))
 }
 
 /// Runs one round of maintenance for a job. Returns whether there was anything to do.
-pub(super) async fn round(connection: &Connection, known: &Known, prng: &mut Prng) -> Result<bool, Failure> {
+pub(super) async fn round(connection: &Connection, known: &JobRecord, prng: &mut Prng) -> Result<bool, Failure> {
     cluster_time::synchronize(connection).await?;
-    if !keeper::may_need(known, now_ms()) {
+    if !reaper::may_need_work(known, now_ms()) {
         return Ok(false);
     }
-    let (_, result) = connection.send_with_retry(&keeper::look(known, prng)).await?;
+    let (_, result) = connection.send_with_retry(&reaper::scan(known, prng)).await?;
     let jobs = match known.job.state {
         JobState::Waiting | JobState::Ended => all_jobs(connection).await?,
-        _ => keeper::Jobs::new(),
+        _ => reaper::Jobs::new(),
     };
-    let steps = keeper::steps(known, &jobs, result, now_ms(), prng);
+    let steps = reaper::steps(known, &jobs, result, now_ms(), prng);
     let steps = steps.map_err(|damaged| Failure::Request(damaged.to_string()))?;
     let is_busy = !steps.is_empty();
     for step in steps {
         // If the outcome of a step is unknown, the next round determines whether it is still needed.
-        if let Answer::Refused(reason) = connection.send(&step).await {
+        if let StoreResponse::Refused(reason) = connection.send(&step).await {
             return Err(Failure::Request(reason));
         }
     }
@@ -48,9 +48,9 @@ pub(super) async fn round(connection: &Connection, known: &Known, prng: &mut Prn
 }
 
 /// All jobs.
-pub(super) async fn all_jobs(connection: &Connection) -> Result<keeper::Jobs, Failure> {
+pub(super) async fn all_jobs(connection: &Connection) -> Result<reaper::Jobs, Failure> {
     let mut kvs = Vec::new();
-    let request = mvcc::RangeRequest { limit: 1000, ..keeper::list() };
+    let request = mvcc::RangeRequest { limit: 1000, ..reaper::list() };
     connection
         .pages(request, |kv| {
             kvs.push(kv);
@@ -58,7 +58,7 @@ pub(super) async fn all_jobs(connection: &Connection) -> Result<keeper::Jobs, Fa
         })
         .await?;
     // A corrupt job is skipped here, and reported when it is requested by name.
-    Ok(keeper::listed(&kvs).0)
+    Ok(reaper::listed(&kvs).0)
 }
 
 /// Runs maintenance rounds until the job reaches a matching state or is removed.
@@ -66,11 +66,11 @@ pub(super) async fn until(
     connection: &Connection,
     name: &str,
     is_reached: impl Fn(JobState) -> bool,
-) -> Result<Option<Known>, Failure> {
+) -> Result<Option<JobRecord>, Failure> {
     let mut prng = Prng::new(now_ms());
     loop {
         let Some(found) = connection.get(keys::job(name)).await? else { return Ok(None) };
-        let known = Known::read(&found).map_err(|damaged| Failure::Request(damaged.to_string()))?;
+        let known = JobRecord::read(&found).map_err(|damaged| Failure::Request(damaged.to_string()))?;
         if is_reached(known.job.state) {
             return Ok(Some(known));
         }
@@ -84,17 +84,17 @@ pub(super) async fn until(
 pub(super) async fn change(
     connection: &Connection,
     name: &str,
-    step: impl Fn(&Known) -> Result<mvcc::Txn, Failure>,
+    step: impl Fn(&JobRecord) -> Result<mvcc::Txn, Failure>,
 ) -> Result<(), Failure> {
     loop {
         let known = job(connection, name).await?;
         let txn = step(&known)?;
         debug_assert!(txn.success.iter().any(|op| matches!(op, Op::Put(_))), "a change writes the definition");
         match connection.send(&txn).await {
-            Answer::Done(_, result) if result.succeeded => return Ok(()),
-            Answer::Done(..) => {}
-            Answer::Refused(reason) => return Err(Failure::Request(reason)),
-            Answer::Unknown => {
+            StoreResponse::Done(_, result) if result.succeeded => return Ok(()),
+            StoreResponse::Done(..) => {}
+            StoreResponse::Refused(reason) => return Err(Failure::Request(reason)),
+            StoreResponse::Unknown => {
                 return Err(Failure::Request(format!(
                     "{}; it is unknown whether the job was changed; check with `sinew job status {name}`",
                     connection.last_error()
@@ -109,14 +109,14 @@ pub(super) async fn change_if(
     connection: &Connection,
     name: &str,
     state: JobState,
-    step: impl Fn(&Known) -> mvcc::Txn,
+    step: impl Fn(&JobRecord) -> mvcc::Txn,
 ) -> Result<(), Failure> {
     loop {
         let known = job(connection, name).await?;
         if known.job.state != state {
             return Ok(());
         }
-        if let Answer::Refused(reason) = connection.send(&step(&known)).await {
+        if let StoreResponse::Refused(reason) = connection.send(&step(&known)).await {
             return Err(Failure::Request(reason));
         }
     }

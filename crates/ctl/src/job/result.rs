@@ -4,7 +4,7 @@ use base::Revision;
 use clap::Args;
 use connect::{Failure, Format, Settings};
 use jobs::keys::{Entry, Group};
-use jobs::record::{Committed, Damaged, Past, decode, split_body};
+use jobs::record::{Committed, Damaged, TaskHistory, decode, split_body};
 use jobs::{Task, txn};
 use mvcc::{KeyValue, RangeRequest};
 
@@ -39,7 +39,7 @@ pub(super) async fn run(arguments: &ResultArgs, settings: &Settings, streams: &m
     let known = lifecycle::job(&connection, &arguments.job).await?;
     let mut revision = Revision(0);
     // Lanes partition the tasks in order.
-    for place in known.places() {
+    for place in known.lane_keys() {
         revision = lane(&connection, &place, revision, arguments.failed, settings, streams).await?;
     }
     Ok(streams.out.flush()?)
@@ -48,7 +48,7 @@ pub(super) async fn run(arguments: &ResultArgs, settings: &Settings, streams: &m
 /// Prints the results of one lane at `revision`, or at the latest revision if that is 0. Returns the revision used.
 async fn lane(
     connection: &Connection,
-    place: &jobs::Place,
+    place: &jobs::LaneKeys,
     revision: Revision,
     failed: bool,
     settings: &Settings,
@@ -66,7 +66,7 @@ async fn lane(
             let Some(Entry::State(_, index)) = place.read(&kv.key) else { continue };
             let label = tasks.get(at).map_or_else(String::new, |task| label(task, index));
             if failed {
-                let past: Past = readable(decode(kv))?;
+                let past: TaskHistory = readable(decode(kv))?;
                 if is_json {
                     let line = serde_json::json!({"task": index, "about": label, "error": past.error,
                         "errors": past.errors, "losses": past.losses});
@@ -95,7 +95,7 @@ async fn lane(
 }
 
 /// The tasks that these states belong to.
-async fn tasks(connection: &Connection, place: &jobs::Place, kvs: &[KeyValue]) -> Result<Vec<Task>, Failure> {
+async fn tasks(connection: &Connection, place: &jobs::LaneKeys, kvs: &[KeyValue]) -> Result<Vec<Task>, Failure> {
     let mut tasks = Vec::new();
     for part in kvs.chunks(100) {
         let keys = part.iter().filter_map(|kv| match place.read(&kv.key) {
@@ -105,7 +105,7 @@ async fn tasks(connection: &Connection, place: &jobs::Place, kvs: &[KeyValue]) -
         let (_, result) = connection.send_with_retry(&txn::always(keys.collect())).await?;
         for response in result.responses {
             let mvcc::OpResult::Range(range) = response.result else { continue };
-            let task = range.kvs.first().map(|kv| Task::decode(kv, &Past::default())).transpose();
+            let task = range.kvs.first().map(|kv| Task::decode(kv, &TaskHistory::default())).transpose();
             tasks.push(readable(task)?.unwrap_or_default());
         }
     }

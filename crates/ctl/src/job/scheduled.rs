@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use connect::Failure;
 use connect::client::describe;
-use jobs::{Known, keys, schedule};
+use jobs::{JobRecord, keys, schedule};
 use tokio::time::sleep;
 
 use super::connection::{Connection, is_denied};
@@ -25,7 +25,7 @@ pub(super) async fn next(
     connection: &Connection,
     name: &str,
     streams: &mut Streams<'_>,
-) -> Result<Vec<Known>, Failure> {
+) -> Result<Vec<JobRecord>, Failure> {
     loop {
         match wait(connection, name).await {
             Err(Failure::Request(reason)) if !is_denied(&reason) => writeln!(streams.err, "{reason}; trying again")?,
@@ -35,7 +35,7 @@ pub(super) async fn next(
     }
 }
 
-async fn wait(connection: &Connection, name: &str) -> Result<Vec<Known>, Failure> {
+async fn wait(connection: &Connection, name: &str) -> Result<Vec<JobRecord>, Failure> {
     // A read replaces a broken connection and a stale token; a watch does not.
     connection.get(keys::schedule(name)).await?;
     let mut changes = connection.watch(keys::definitions()).await?;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use connect::{Failure, Format, Settings, grouped};
 use jobs::keys::{Group, State};
-use jobs::record::{Past, decode};
-use jobs::{Counts, JobState, Known, Task, count, cron, keys, txn};
+use jobs::record::{TaskHistory, decode};
+use jobs::{Counts, JobRecord, JobState, Task, count, cron, keys, txn};
 use mvcc::OpResult;
 use tokio::time::{Instant, sleep};
 
@@ -36,16 +36,16 @@ pub(crate) struct StatusArgs {
 }
 
 /// Reads a job and its task counts at one revision.
-async fn read_counts(connection: &Connection, name: &str) -> Result<(Known, Counts), Failure> {
+async fn read_counts(connection: &Connection, name: &str) -> Result<(JobRecord, Counts), Failure> {
     let known = lifecycle::job(connection, name).await?;
-    let mut request = count::request(&known);
+    let mut request = count::request(&known.lane_keys());
     request.success.push(txn::get(keys::job(name)));
     let (_, mut result) = connection.send_with_retry(&request).await?;
     let last = result.responses.pop().map(|response| response.result);
     let Some(OpResult::Range(range)) = last else {
         return Err(Failure::Request("the response contains no job definition".to_owned()));
     };
-    match range.kvs.first().map(Known::read) {
+    match range.kvs.first().map(JobRecord::read) {
         Some(Ok(known)) => Ok((known, count::read(&result))),
         Some(Err(damaged)) => Err(Failure::Request(damaged.to_string())),
         None => Err(Failure::Request(format!("the job {name:?} was removed"))),
@@ -95,7 +95,7 @@ fn clear(streams: &mut Streams<'_>, lines: usize) -> Result<(), Failure> {
 }
 
 /// The progress line: a bar, the percentage, the rate and the remaining time.
-fn progress(known: &Known, counts: Counts, rate: Option<f64>) -> String {
+fn progress(known: &JobRecord, counts: Counts, rate: Option<f64>) -> String {
     let total = counts.total().max(1);
     let full = usize::try_from(counts.ended() * BAR_WIDTH as u64 / total).unwrap_or(BAR_WIDTH).min(BAR_WIDTH);
     let bar = format!("{}{}", "#".repeat(full), ".".repeat(BAR_WIDTH - full));
@@ -143,7 +143,7 @@ fn short_duration(duration: Duration) -> String {
 }
 
 /// The summary of a job that has ended.
-async fn summary(connection: &Connection, known: &Known, counts: Counts) -> Result<String, Failure> {
+async fn summary(connection: &Connection, known: &JobRecord, counts: Counts) -> Result<String, Failure> {
     let Counts { committed, failed, cancelled, .. } = counts;
     let name = &known.name;
     let mut text = format!(
@@ -174,12 +174,12 @@ async fn summary(connection: &Connection, known: &Known, counts: Counts) -> Resu
 }
 
 /// The errors of failed tasks, most frequent first, each with a count and an example task.
-async fn reasons(connection: &Connection, known: &Known) -> Result<Vec<(String, (u64, String))>, Failure> {
+async fn reasons(connection: &Connection, known: &JobRecord) -> Result<Vec<(String, (u64, String))>, Failure> {
     let mut reasons = BTreeMap::<String, (u64, u32)>::new();
-    for place in known.places() {
+    for place in known.lane_keys() {
         let (_, page) = connection.range(txn::first_of(place.group(Group::Failed), FAILED_SCANNED_MAX)).await?;
         for kv in &page.kvs {
-            let past: Past = decode(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?;
+            let past: TaskHistory = decode(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?;
             let Some(keys::Entry::State(State::Failed, index)) = place.read(&kv.key) else { continue };
             let line = past.error.lines().next().unwrap_or_default().to_owned();
             reasons.entry(line).or_insert((0, index)).0 += 1;
@@ -190,8 +190,8 @@ async fn reasons(connection: &Connection, known: &Known) -> Result<Vec<(String, 
     reasons.truncate(REASONS_MAX);
     let mut shown = Vec::new();
     for (reason, (count, index)) in reasons {
-        let task = connection.get(known.place_of(index).task(index)).await?;
-        let task = task.and_then(|kv| Task::decode(&kv, &Past::default()).ok()).unwrap_or_default();
+        let task = connection.get(known.lane_of(index).task(index)).await?;
+        let task = task.and_then(|kv| Task::decode(&kv, &TaskHistory::default()).ok()).unwrap_or_default();
         shown.push((printable(&reason), (count, printable(&label(&task, index)))));
     }
     Ok(shown)
@@ -207,7 +207,7 @@ pub(super) fn label(task: &Task, index: u32) -> String {
     if text.is_empty() { format!("task {index:08x}") } else { text }
 }
 
-fn json(known: &Known, counts: Counts) -> String {
+fn json(known: &JobRecord, counts: Counts) -> String {
     let text = serde_json::json!({
         "job": known.name,
         "state": known.job.state,
@@ -224,7 +224,7 @@ pub(super) async fn list(settings: &Settings, streams: &mut Streams<'_>) -> Resu
     let connection = Connection::new(settings);
     let jobs = lifecycle::all_jobs(&connection).await?;
     for known in jobs.values() {
-        let request = count::request(known);
+        let request = count::request(&known.lane_keys());
         let counts = match known.job.report.filter(|_| known.job.state == JobState::Ended) {
             Some(counts) => counts,
             None => count::read(&connection.send_with_retry(&request).await?.1),

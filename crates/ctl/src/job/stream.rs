@@ -12,8 +12,8 @@ use api::sinew::v1::work_request::Is as RequestKind;
 use api::sinew::v1::work_response::Is as ResponseKind;
 use base::Revision;
 use connect::Failure;
-use jobs::record::{Holder, Past, Slots};
-use jobs::{End, Known, Place, Run, Task};
+use jobs::record::{Holder, Slots, TaskHistory};
+use jobs::{End, JobRecord, LaneKeys, Run, Task};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -45,7 +45,7 @@ type Finished = mpsc::UnboundedReceiver<(u32, Revision, End)>;
 
 struct Worker<'a> {
     connection: &'a Connection,
-    jobs: &'a [Known],
+    jobs: &'a [JobRecord],
     parallel: u64,
     tasks: std::sync::mpsc::Sender<Assignment>,
     runs: Runs,
@@ -63,7 +63,7 @@ impl Drop for Worker<'_> {
 /// Works until the jobs end or a stop signal arrives. Returns `None` if the server has no job service.
 pub(super) async fn run(
     connection: &Connection,
-    jobs: &[Known],
+    jobs: &[JobRecord],
     options: &RunOptions,
     parallel: u64,
     tally: &mut Tally,
@@ -201,7 +201,7 @@ impl Worker<'_> {
                 };
                 let (stop, timeout) = (Arc::<Stop>::default(), Duration::from_millis(known.job.rules.timeout_ms));
                 self.runs.insert(key, Running { stop: Arc::clone(&stop), since: Instant::now(), timeout, end: None });
-                let assignment = assignment(known.place_of(key.0), key, task, stop);
+                let assignment = assignment(known.lane_of(key.0), key, task, stop);
                 self.tasks.send(assignment).expect("the worker threads outlive the sender");
             }
             ResponseKind::Outcome(outcome) => {
@@ -270,8 +270,8 @@ fn report(sender: &RequestSender, key: (u32, Revision), end: &End) {
     );
 }
 
-fn assignment(place: Place, (index, token): (u32, Revision), task: pb::Task, stop: Arc<Stop>) -> Assignment {
-    let past = Past { errors: task.tries, ..Past::default() };
+fn assignment(place: LaneKeys, (index, token): (u32, Revision), task: pb::Task, stop: Arc<Stop>) -> Assignment {
+    let past = TaskHistory { errors: task.tries, ..TaskHistory::default() };
     let holder = Holder { session: String::new(), since_ms: 0, slots: Slots::default(), past };
     let target = (!task.target.is_empty()).then_some(task.target);
     let value = target.is_some().then_some((task.value, Revision(task.value_revision)));

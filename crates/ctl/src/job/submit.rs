@@ -7,7 +7,7 @@ use api::etcdserverpb::StatusResponse;
 use clap::Args;
 use connect::{Failure, Format, Settings};
 use jobs::job::{List, Loaded};
-use jobs::{Answer, Job, JobState, Known, Place, Rules, Task, job, keys, lanes};
+use jobs::{Job, JobRecord, JobState, LaneKeys, Rules, StoreResponse, Task, job, keys, lanes};
 
 use super::connection::Connection;
 use super::definition_flags::{RulesArgs, SourceArgs, tasks_from_keys};
@@ -107,11 +107,11 @@ pub(super) async fn check(connection: &Connection, rules: &Rules, list: &List) -
     let StatusResponse { db_size, db_size_quota, .. } = connection.client.status().await?;
     // Older versions of etcd do not report their quota.
     let [stored, quota] = [db_size, db_size_quota].map(|bytes| u64::try_from(bytes).unwrap_or(0));
-    list.check_room(0, stored, quota).map_err(Failure::Request)
+    list.check_space(0, stored, quota).map_err(Failure::Request)
 }
 
 /// Creates the job, or finds the one that an earlier attempt created.
-async fn create(connection: &Connection, name: &str, job: &Job) -> Result<Known, Failure> {
+async fn create(connection: &Connection, name: &str, job: &Job) -> Result<JobRecord, Failure> {
     connection.send_with_retry(&job::create(name, job)).await?;
     let known = lifecycle::job(connection, name).await?;
     let has_lanes = (&known.job.lane, &known.job.more_lanes) == (&job.lane, &job.more_lanes);
@@ -128,19 +128,21 @@ async fn create(connection: &Connection, name: &str, job: &Job) -> Result<Known,
 }
 
 /// Writes the missing tasks and starts the job.
-pub(super) async fn load(connection: &Connection, known: &Known, tasks: &[Task]) -> Result<(), Failure> {
+pub(super) async fn load(connection: &Connection, known: &JobRecord, tasks: &[Task]) -> Result<(), Failure> {
     for (place, range) in known.lanes() {
         let mut at = loaded(connection, &place, range.start).await?;
         while let Some(rest) = tasks.get(at.next as usize..range.end as usize).filter(|rest| !rest.is_empty()) {
             let chunk = &rest[..job::chunk(rest)];
             match connection.send(&job::load(&place, &at, chunk, None)).await {
-                Answer::Done(revision, result) if result.succeeded => {
+                StoreResponse::Done(revision, result) if result.succeeded => {
                     at.next += u32::try_from(chunk.len()).expect("a chunk is small");
                     at.changed = revision;
                 }
-                Answer::Refused(reason) => return Err(Failure::Request(reason)),
+                StoreResponse::Refused(reason) => return Err(Failure::Request(reason)),
                 // Another client is loading the same job, or the response was lost.
-                Answer::Done(..) | Answer::Unknown => at = loaded(connection, &place, range.start).await?,
+                StoreResponse::Done(..) | StoreResponse::Unknown => {
+                    at = loaded(connection, &place, range.start).await?
+                }
             }
         }
     }
@@ -148,7 +150,7 @@ pub(super) async fn load(connection: &Connection, known: &Known, tasks: &[Task])
 }
 
 /// Reads the loading progress of a lane.
-async fn loaded(connection: &Connection, place: &Place, from: u32) -> Result<Loaded, Failure> {
+async fn loaded(connection: &Connection, place: &LaneKeys, from: u32) -> Result<Loaded, Failure> {
     let found = connection.get(place.load()).await?;
     Loaded::read(found.as_ref(), from).map_err(|damaged| Failure::Request(damaged.to_string()))
 }

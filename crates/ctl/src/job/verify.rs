@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::Args;
 use connect::{Failure, Format, Settings, grouped};
 use jobs::keys::{Entry, Group, State};
-use jobs::record::{Holder, Past, decode};
+use jobs::record::{Holder, TaskHistory, decode};
 use jobs::{Task, txn, verify};
 use mvcc::{KeyValue, RangeRequest};
 
@@ -39,7 +39,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
     let first = RangeRequest { key: jobs::keys::job(&arguments.job), ..RangeRequest::default() };
     let (revision, found) = connection.range(first).await?;
     let known = match found.kvs.first() {
-        Some(kv) => jobs::Known::read(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?,
+        Some(kv) => jobs::JobRecord::read(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?,
         None => lifecycle::job(&connection, &arguments.job).await?,
     };
     if known.job.state == jobs::JobState::Loading {
@@ -63,7 +63,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
     let mut notes = Vec::new();
     if arguments.update {
         let mut later = 0;
-        for place in known.places() {
+        for place in known.lane_keys() {
             let (found, changed) = targets(&connection, &place, revision).await?;
             verdict.problems.extend(found);
             later += changed;
@@ -128,7 +128,7 @@ async fn forgotten(connection: &Connection, lost: &[KeyValue]) -> Result<Vec<Byt
 /// Committed tasks whose target was not written with them, and how many targets were changed later.
 async fn targets(
     connection: &Connection,
-    place: &jobs::Place,
+    place: &jobs::LaneKeys,
     revision: base::Revision,
 ) -> Result<(Vec<String>, u64), Failure> {
     let mut committed = Vec::new();
@@ -145,7 +145,8 @@ async fn targets(
     let (mut problems, mut later) = (Vec::new(), 0);
     for (index, written) in committed {
         let Some(task) = connection.get(place.task(index)).await? else { continue };
-        let task = Task::decode(&task, &Past::default()).map_err(|damaged| Failure::Request(damaged.to_string()))?;
+        let task =
+            Task::decode(&task, &TaskHistory::default()).map_err(|damaged| Failure::Request(damaged.to_string()))?;
         let Some(target) = task.target else { continue };
         let read = RangeRequest { key: Bytes::from(target.clone()), revision, ..RangeRequest::default() };
         let changed = connection.range(read).await?.1.kvs.first().map(|kv| kv.mod_revision);

@@ -1,6 +1,6 @@
 //! `job work`: runs a command for each task, concurrently with any number of other workers.
 //!
-//! Invariant: [`Crews`] makes all decisions. This module executes its effects and reports the results to it, through a
+//! Invariant: [`PoolSet`] makes all decisions. This module executes its effects and reports the results to it, through a
 //! single event queue.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use base::{LeaseId, Prng, Revision};
 use clap::Args;
 use connect::{Failure, Settings};
-use jobs::{Answer, Crews, Effect, End, Known, Outcome, Place, Run, Why, crews, keys, txn};
+use jobs::{Effect, End, JobRecord, LaneKeys, Outcome, PoolSet, Run, StopReason, StoreResponse, keys, pool_set, txn};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -29,7 +29,7 @@ const POLL_INTERVAL_MS: u64 = 5_000;
 /// How long a stopping worker tries to release its tasks.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum of `--parallel`.
-const PARALLEL_MAX: u64 = crews::ROOM_MAX as u64;
+const PARALLEL_MAX: u64 = pool_set::CAPACITY_MAX as u64;
 
 /// Arguments of `job work`.
 #[derive(Debug, Args)]
@@ -84,8 +84,8 @@ pub(crate) struct WorkArgs {
 
 /// An input of the event loop. A `usize` is the index of the worker pool that it concerns.
 enum Event {
-    Polled(usize, Answer),
-    Written(usize, u64, Answer),
+    Polled(usize, StoreResponse),
+    Written(usize, u64, StoreResponse),
     Opened(usize, Result<Box<Session>, Failure>),
     SessionEnded(usize, String),
     /// A task is ready to start, with the value of its target.
@@ -96,14 +96,14 @@ enum Event {
 
 /// A task that a worker holds.
 struct Running {
-    place: Place,
+    place: LaneKeys,
     stop: Arc<Stop>,
     since: Instant,
     timeout: Duration,
 }
 
 struct Work {
-    crews: Crews,
+    crews: PoolSet,
     connection: Connection,
     ttl: i64,
     events: mpsc::UnboundedSender<Event>,
@@ -161,7 +161,7 @@ pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut
 
 /// Works until these jobs end or a stop signal arrives.
 async fn work_for(
-    jobs: &[Known],
+    jobs: &[JobRecord],
     arguments: &WorkArgs,
     connection: &Connection,
     options: &RunOptions,
@@ -181,15 +181,15 @@ async fn work_for(
 }
 
 /// Reads the jobs in a comma-separated list, without duplicates.
-async fn find(connection: &Connection, names: &str) -> Result<Vec<Known>, Failure> {
-    let mut jobs: Vec<Known> = Vec::new();
+async fn find(connection: &Connection, names: &str) -> Result<Vec<JobRecord>, Failure> {
+    let mut jobs: Vec<JobRecord> = Vec::new();
     for name in names.split(',') {
         let known = lifecycle::job(connection, name).await?;
         if jobs.iter().all(|other| other.name != known.name) {
             jobs.push(known);
         }
     }
-    let (count, most) = (jobs.iter().map(|known| known.places().len()).sum::<usize>(), crews::CREWS_MAX);
+    let (count, most) = (jobs.iter().map(|known| known.lane_keys().len()).sum::<usize>(), pool_set::POOLS_MAX);
     match count <= most {
         true => Ok(jobs),
         false => {
@@ -202,7 +202,7 @@ async fn find(connection: &Connection, names: &str) -> Result<Vec<Known>, Failur
 async fn by_transactions(
     arguments: &WorkArgs,
     connection: Connection,
-    jobs: &[Known],
+    jobs: &[JobRecord],
     options: &RunOptions,
     tally: &mut Tally,
     streams: &mut Streams<'_>,
@@ -213,11 +213,11 @@ async fn by_transactions(
         // The receiver is dropped only when the process is about to exit.
         let _ = finished.send(Event::Finished(index, token, end));
     })?;
-    let mut crews = Crews::new(jobs, seed(), POLL_INTERVAL_MS);
-    crews.ready(usize::try_from(arguments.parallel).unwrap_or(1));
+    let mut crews = PoolSet::new(jobs, seed(), POLL_INTERVAL_MS);
+    crews.add_workers(usize::try_from(arguments.parallel).unwrap_or(1));
     let hint = Arc::new(Notify::new());
     let maintain =
-        |known: &Known| tokio::spawn(maintain_job(connection.clone(), known.name.clone(), Arc::clone(&hint)));
+        |known: &JobRecord| tokio::spawn(maintain_job(connection.clone(), known.name.clone(), Arc::clone(&hint)));
     let maintainers: Vec<_> = jobs.iter().map(maintain).collect();
     let mut work = Work {
         crews,
@@ -280,7 +280,7 @@ impl Work {
                 writeln!(streams.err, "{warning}")?;
             }
             if let Some(reason) = self.ended.take() {
-                let names: BTreeSet<_> = self.crews.places().map(Place::job).collect();
+                let names: BTreeSet<_> = self.crews.lane_keys().map(LaneKeys::job).collect();
                 writeln!(streams.err, "{}: {reason}", names.into_iter().collect::<Vec<_>>().join(", "))?;
                 return Ok(());
             }
@@ -314,8 +314,8 @@ impl Work {
         }
     }
 
-    fn report_outage(&mut self, response: &Answer) {
-        if !matches!(response, Answer::Unknown) {
+    fn report_outage(&mut self, response: &StoreResponse) {
+        if !matches!(response, StoreResponse::Unknown) {
             return self.reported.clear();
         }
         let reason = self.connection.last_error();
@@ -329,9 +329,9 @@ impl Work {
             self.report_outage(response);
         }
         match event {
-            Event::Polled(pool, response) => self.crews.at(pool).looked(response, now_ms()),
-            Event::Written(pool, number, response) => self.crews.at(pool).answered(number, response, now_ms()),
-            Event::Woken(pool) => self.crews.at(pool).woken(),
+            Event::Polled(pool, response) => self.crews.at(pool).on_scan(response, now_ms()),
+            Event::Written(pool, number, response) => self.crews.at(pool).on_response(number, response, now_ms()),
+            Event::Woken(pool) => self.crews.at(pool).wake(),
             Event::Opened(pool, Ok(session)) => {
                 let id = format!("{:x}", session.lease);
                 self.sessions.insert(pool, id.clone());
@@ -364,7 +364,7 @@ impl Work {
                     self.results.insert((index, token));
                 }
                 self.crews.finished(index, token, end);
-                self.crews.ready(1);
+                self.crews.add_workers(1);
             }
         }
     }
@@ -391,12 +391,12 @@ impl Work {
     fn execute(&mut self, pool: usize, effect: Effect) {
         let connection = self.connection.clone();
         match effect {
-            Effect::Look(txn) => self.spawn(async move { Event::Polled(pool, connection.send(&txn).await) }),
+            Effect::Scan(txn) => self.spawn(async move { Event::Polled(pool, connection.send(&txn).await) }),
             Effect::Write(number, txn) => {
                 self.spawn(async move { Event::Written(pool, number, connection.send(&txn).await) });
             }
             Effect::OpenSession => {
-                let (place, ttl) = (self.crews.at(pool).place().clone(), self.ttl);
+                let (place, ttl) = (self.crews.at(pool).lane().clone(), self.ttl);
                 self.spawn(
                     async move { Event::Opened(pool, open_session(&connection, &place, ttl).await.map(Box::new)) },
                 );
@@ -407,7 +407,7 @@ impl Work {
             }
             Effect::Start(run) => {
                 let timeout = Duration::from_millis(self.crews.job(pool).job.rules.timeout_ms);
-                let place = self.crews.at(pool).place().clone();
+                let place = self.crews.at(pool).lane().clone();
                 let running = Running { place, stop: Arc::default(), since: Instant::now(), timeout };
                 self.running.insert((run.index, run.token), running);
                 if run.task.target.is_none() {
@@ -419,12 +419,12 @@ impl Work {
                 });
             }
             Effect::Stop(index, token, why) => {
-                self.tally.lost += u64::from(why == Why::Lost);
+                self.tally.lost += u64::from(why == StopReason::Lost);
                 if let Some(running) = self.running.get(&(index, token)) {
-                    running.stop.now(if why == Why::Closing { End::interrupted() } else { End::Released });
+                    running.stop.now(if why == StopReason::Closing { End::interrupted() } else { End::Released });
                 }
             }
-            Effect::Told(index, token, outcome) => match outcome {
+            Effect::Reported(index, token, outcome) => match outcome {
                 Outcome::Done(_) => self.tally.committed += u64::from(self.results.remove(&(index, token))),
                 Outcome::Lost => {
                     self.results.remove(&(index, token));
@@ -435,8 +435,8 @@ impl Work {
                     self.tally.failed += 1;
                 }
             },
-            Effect::Complain(text) => self.warnings.push(text),
-            Effect::GiveUp(reason) => self.fatal_error = Some(reason),
+            Effect::Warn(text) => self.warnings.push(text),
+            Effect::Abort(reason) => self.fatal_error = Some(reason),
             Effect::Ended(reason) => self.ended = Some(reason),
         }
     }
@@ -459,7 +459,7 @@ impl Work {
     /// Watches for changes only while idle. Otherwise busy workers would receive each other's writes.
     fn watch_when_idle(&mut self) {
         for pool in 0..self.crews.count() {
-            if !self.crews.is_hungry(pool) {
+            if !self.crews.is_starved(pool) {
                 if let Some(watch) = self.watches.remove(&pool) {
                     watch.abort();
                 }
@@ -467,7 +467,7 @@ impl Work {
                 // The last task may have just finished.
                 self.hint.notify_one();
                 let (connection, events, all) =
-                    (self.connection.clone(), self.events.clone(), self.crews.at(pool).place().all());
+                    (self.connection.clone(), self.events.clone(), self.crews.at(pool).lane().all());
                 self.watches.insert(pool, tokio::spawn(listen(connection, pool, all, events)));
             }
         }
@@ -503,7 +503,7 @@ async fn target(connection: &Connection, run: &Run) -> Result<Option<(bytes::Byt
     Ok(Some(found.map_or_else(Default::default, |kv| (kv.value, kv.mod_revision))))
 }
 
-async fn open_session(connection: &Connection, place: &Place, ttl: i64) -> Result<Session, Failure> {
+async fn open_session(connection: &Connection, place: &LaneKeys, ttl: i64) -> Result<Session, Failure> {
     let (lease, ttl) = connection.grant(ttl).await?;
     let session = Session::of(&connection.client, lease, ttl);
     let key = place.session(&format!("{:x}", session.lease));

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use connect::Failure;
-use jobs::{End, Place, Run, txn};
+use jobs::{End, LaneKeys, Run, txn};
 use parking_lot::Mutex;
 use rustix::io::ioctl_fionread;
 use rustix::process::Pid;
@@ -84,7 +84,7 @@ impl RunOptions {
 /// One task for a worker.
 pub(super) struct Assignment {
     /// The lane that the task belongs to.
-    pub(super) place: Place,
+    pub(super) place: LaneKeys,
     pub(super) run: Box<Run>,
     /// The value of the target, with its revision.
     pub(super) target: Option<(Bytes, base::Revision)>,

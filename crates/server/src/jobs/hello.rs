@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::sinew::v1 as pb;
 use base::Revision;
-use jobs::crews::CREWS_MAX;
 use jobs::keys::{Entry, State};
+use jobs::pool_set::POOLS_MAX;
 use jobs::record::{Committed, split_body};
-use jobs::{Known, Place, Run, keys, schedule, txn};
+use jobs::{JobRecord, LaneKeys, Run, keys, schedule, txn};
 use mvcc::{KeyValue, OpOutcome, OpResult};
 
 use super::client::Client;
@@ -23,7 +23,7 @@ const READ_RUNS_MAX: usize = 32;
 
 /// What has become of a run.
 pub(super) enum Fate {
-    Running(Place, Box<Run>),
+    Running(LaneKeys, Box<Run>),
     Committed,
     Lost,
 }
@@ -32,7 +32,7 @@ pub(super) enum Fate {
 pub(super) type Fates = BTreeMap<(u32, Revision), Fate>;
 
 /// The jobs of these names, or those of the schedule of this name.
-pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<Known>, Error> {
+pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<JobRecord>, Error> {
     let mut jobs = Vec::new();
     for name in names.split(',').collect::<BTreeSet<_>>() {
         match find(client, name).await {
@@ -42,14 +42,14 @@ pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<Known>, Err
             found => jobs.push(found?),
         }
     }
-    if jobs.iter().map(|known| known.places().len()).sum::<usize>() > CREWS_MAX {
-        return Err(Error::invalid(format!("a worker works for at most {CREWS_MAX} jobs, or their lanes")));
+    if jobs.iter().map(|known| known.lane_keys().len()).sum::<usize>() > POOLS_MAX {
+        return Err(Error::invalid(format!("a worker works for at most {POOLS_MAX} jobs, or their lanes")));
     }
     Ok(jobs)
 }
 
 /// Waits until a schedule has unfinished jobs; none if there is no such schedule.
-async fn scheduled(client: &Client, name: &str) -> Result<Option<Vec<Known>>, Error> {
+async fn scheduled(client: &Client, name: &str) -> Result<Option<Vec<JobRecord>>, Error> {
     let wait = client.wait_for(On::Prefix(keys::definitions()))?;
     while get(client, keys::schedule(name)).await?.is_some() {
         let jobs = schedule::unfinished(name, &range(client, schedule::jobs_of(name)).await?);
@@ -62,7 +62,7 @@ async fn scheduled(client: &Client, name: &str) -> Result<Option<Vec<Known>>, Er
 }
 
 /// What has become of these runs, each of one of the jobs.
-pub(super) async fn fates(client: &Client, jobs: &[Known], held: &[pb::Run]) -> Result<Fates, Error> {
+pub(super) async fn fates(client: &Client, jobs: &[JobRecord], held: &[pb::Run]) -> Result<Fates, Error> {
     let mut fates: Fates = held.iter().map(|run| ((run.task, Revision(run.token)), Fate::Lost)).collect();
     for known in jobs {
         for runs in held.chunks(READ_RUNS_MAX) {
@@ -75,9 +75,9 @@ pub(super) async fn fates(client: &Client, jobs: &[Known], held: &[pb::Run]) -> 
 }
 
 /// The stored runs of the same tasks as `runs`, whatever their tokens.
-async fn read(client: &Client, known: &Known, runs: &[pb::Run]) -> Result<Fates, Error> {
+async fn read(client: &Client, known: &JobRecord, runs: &[pb::Run]) -> Result<Fates, Error> {
     let reads = |run: &pb::Run| {
-        [State::Running, State::Committed].map(|state| txn::get(known.place_of(run.task).state(&state, run.task)))
+        [State::Running, State::Committed].map(|state| txn::get(known.lane_of(run.task).state(&state, run.task)))
     };
     let (_, result) = client.txn(txn::always(runs.iter().flat_map(reads).collect())).await?;
     let fate = |response: OpOutcome| match response.result {
@@ -88,11 +88,13 @@ async fn read(client: &Client, known: &Known, runs: &[pb::Run]) -> Result<Fates,
 }
 
 /// The run that a state key is about, and its fate.
-fn fate_in(known: &Known, kv: &KeyValue) -> Option<((u32, Revision), Fate)> {
-    let Entry::State(state, index) = known.places().iter().find_map(|place| place.read(&kv.key))? else { return None };
+fn fate_in(known: &JobRecord, kv: &KeyValue) -> Option<((u32, Revision), Fate)> {
+    let Entry::State(state, index) = known.lane_keys().iter().find_map(|place| place.read(&kv.key))? else {
+        return None;
+    };
     if state == State::Running {
         let run = Run::read(index, kv).ok()?;
-        return Some(((index, run.token), Fate::Running(known.place_of(index), Box::new(run))));
+        return Some(((index, run.token), Fate::Running(known.lane_of(index), Box::new(run))));
     }
     let (head, _) = split_body::<Committed>(kv).ok()?;
     Some(((index, Revision(head.token)), Fate::Committed))

@@ -8,7 +8,7 @@
 //! service ── the gRPC methods
 //!   submit, responses ── submission of tasks; progress and results
 //!   hello ── the jobs and runs that a worker names when it connects
-//!   worker_pool ── the workers of one job on one client thread: carries out the effects of `jobs::Crew`
+//!   worker_pool ── the workers of one job on one client thread: carries out the effects of `jobs::WorkerPool`
 //!   session ── the lease under which a crew holds its tasks, while it has any
 //! reaper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
 //!   member_clocks ── the time that most members agree on
@@ -29,24 +29,24 @@ pub(crate) use service::JobsService;
 
 use base::Revision;
 use bytes::Bytes;
-use jobs::{Answer, Damaged, Known, keys, txn};
+use jobs::{Damaged, JobRecord, StoreResponse, keys, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, Reject, Txn, TxnResult};
 
 use crate::errors::{self, Denial, Error};
 use client::Client;
 
 /// Sends a transaction once.
-async fn send(client: &Client, txn: Txn) -> Answer {
+async fn send(client: &Client, txn: Txn) -> StoreResponse {
     answer_of(client.txn(txn).await)
 }
 
-fn answer_of(told: Result<(Revision, TxnResult), Error>) -> Answer {
+fn answer_of(told: Result<(Revision, TxnResult), Error>) -> StoreResponse {
     match told {
-        Ok((revision, result)) => Answer::Done(revision, result),
-        Err(status) if is_lasting(&status) => Answer::Refused(status.to_string()),
+        Ok((revision, result)) => StoreResponse::Done(revision, result),
+        Err(status) if is_lasting(&status) => StoreResponse::Refused(status.to_string()),
         Err(status) => {
             tracing::debug!(%status, "a step of a job was not answered");
-            Answer::Unknown
+            StoreResponse::Unknown
         }
     }
 }
@@ -61,8 +61,8 @@ fn is_lasting(error: &Error) -> bool {
 }
 
 /// A job by its name.
-async fn find(client: &Client, name: &str) -> Result<Known, Error> {
-    match get(client, keys::job(name)).await?.as_ref().map(Known::read) {
+async fn find(client: &Client, name: &str) -> Result<JobRecord, Error> {
+    match get(client, keys::job(name)).await?.as_ref().map(JobRecord::read) {
         Some(Ok(known)) => Ok(known),
         Some(Err(damaged)) => Err(data_loss(&damaged)),
         None => Err(Error::not_found(format!("there is no job {name:?}"))),

@@ -14,7 +14,7 @@ use base::{Prng, Revision};
 use bytes::Bytes;
 use jobs::job::{List, Loaded};
 use jobs::schedule::Planned;
-use jobs::{Answer, Clock, JobState, Known, Place, Task, input, job, keeper, keys, schedule, txn};
+use jobs::{Clock, JobRecord, JobState, LaneKeys, StoreResponse, Task, input, job, keys, reaper, schedule, txn};
 use mvcc::{KeyValue, RangeRequest, Right, Span, User};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -90,12 +90,12 @@ async fn round(client: &Client, clocks: &mut MemberClocks, prng: &mut Prng) -> R
     let Some(time) = clocks.current().await else {
         return Ok(vec!["too few members say what time it is, so jobs wait".to_owned()]);
     };
-    let (jobs, damaged) = keeper::listed(&local(client, keys::jobs()).await?);
-    let mut problems: Vec<String> = damaged.iter().map(ToString::to_string).chain(time.complaint()).collect();
+    let (jobs, damaged) = reaper::listed(&local(client, keys::jobs()).await?);
+    let mut problems: Vec<String> = damaged.iter().map(ToString::to_string).chain(time.skew_warning()).collect();
     for known in jobs.values() {
         let kept = match (known.job.state, &known.job.schedule) {
             (JobState::Loading, Some(name)) => load(client, known, name, time).await,
-            _ if keeper::may_need(known, now(time)) => keep(client, known.clone(), &jobs, time, prng).await,
+            _ if reaper::may_need_work(known, now(time)) => keep(client, known.clone(), &jobs, time, prng).await,
             _ => Ok(()),
         };
         problems.extend(kept.err().map(|error| format!("job {}: {error}", known.name)));
@@ -111,30 +111,30 @@ async fn round(client: &Client, clocks: &mut MemberClocks, prng: &mut Prng) -> R
 /// Takes steps for one job as long as there are any.
 async fn keep(
     client: &Client,
-    mut known: Known,
-    jobs: &keeper::Jobs,
+    mut known: JobRecord,
+    jobs: &reaper::Jobs,
     time: Clock,
     prng: &mut Prng,
 ) -> Result<(), Error> {
     for _ in 0..IN_A_ROW {
-        let (_, result) = client.txn(keeper::look(&known, prng)).await?;
-        let steps = keeper::steps(&known, jobs, result, now(time), prng);
+        let (_, result) = client.txn(reaper::scan(&known, prng)).await?;
+        let steps = reaper::steps(&known, jobs, result, now(time), prng);
         let steps = steps.map_err(|damaged| data_loss(&damaged))?;
         if steps.is_empty() {
             break;
         }
         for step in steps {
-            if let Answer::Refused(reason) = send(client, step).await {
+            if let StoreResponse::Refused(reason) = send(client, step).await {
                 return Err(Error::internal(reason));
             }
         }
         let Some(found) = get(client, keys::job(&known.name)).await? else { break };
         let state = known.job.state;
-        known = Known::read(&found).map_err(|damaged| data_loss(&damaged))?;
+        known = JobRecord::read(&found).map_err(|damaged| data_loss(&damaged))?;
         if known.job.state != state {
             info!(job = known.name, state = %known.job.state, "a job has gone on");
         }
-        if !keeper::may_need(&known, now(time)) {
+        if !reaper::may_need_work(&known, now(time)) {
             break;
         }
     }
@@ -142,12 +142,12 @@ async fn keep(
 }
 
 /// Creates a schedule's next job if it is due.
-async fn fire(client: &Client, planned: &Planned, jobs: &keeper::Jobs, time: Clock) -> Result<(), String> {
+async fn fire(client: &Client, planned: &Planned, jobs: &reaper::Jobs, time: Clock) -> Result<(), String> {
     let running = planned.running.as_ref().and_then(|name| jobs.get(name));
     let step = planned.tick(running, now(time));
     let step = step.map_err(|error| format!("schedule {}: {error}", planned.name))?;
     if let Some(step) = step
-        && let Answer::Refused(reason) = send(client, step).await
+        && let StoreResponse::Refused(reason) = send(client, step).await
     {
         return Err(format!("schedule {}: {reason}", planned.name));
     }
@@ -155,7 +155,7 @@ async fn fire(client: &Client, planned: &Planned, jobs: &keeper::Jobs, time: Clo
 }
 
 /// Writes the tasks of a job that a schedule has made, from where an earlier leader stopped.
-async fn load(client: &Client, known: &Known, schedule: &str, time: Clock) -> Result<(), Error> {
+async fn load(client: &Client, known: &JobRecord, schedule: &str, time: Clock) -> Result<(), Error> {
     let Some(found) = get(client, keys::job(&known.name)).await? else { return Ok(()) };
     let (tasks, list) = match admitted(client, known, schedule, found.create_revision).await {
         // A job that stayed loading would hold up its schedule, and say why only in the log.
@@ -165,24 +165,29 @@ async fn load(client: &Client, known: &Known, schedule: &str, time: Clock) -> Re
         admitted => admitted?,
     };
     // The job was created before its tasks were counted, so it has one lane.
-    for place in known.places() {
+    for place in known.lane_keys() {
         write(client, &place, &tasks).await?;
     }
     let job = known.job.clone().with(&list);
-    let known = Known { job, changed: found.mod_revision, ..known.clone() };
+    let known = JobRecord { job, changed: found.mod_revision, ..known.clone() };
     info!(job = known.name, tasks = tasks.len(), "a schedule has made a job");
     match send(client, job::loaded(&known, now(time))).await {
-        Answer::Refused(reason) => Err(Error::internal(reason)),
-        Answer::Done(..) | Answer::Unknown => Ok(()),
+        StoreResponse::Refused(reason) => Err(Error::internal(reason)),
+        StoreResponse::Done(..) | StoreResponse::Unknown => Ok(()),
     }
 }
 
 /// The tasks of a scheduled job, or [`Denial::Precondition`] if permissions or the quota forbid them.
-async fn admitted(client: &Client, known: &Known, schedule: &str, at: Revision) -> Result<(Vec<Task>, List), Error> {
+async fn admitted(
+    client: &Client,
+    known: &JobRecord,
+    schedule: &str,
+    at: Revision,
+) -> Result<(Vec<Task>, List), Error> {
     let tasks = tasks(client, schedule, at).await?;
     let list = List::of(&tasks);
-    if get(client, known.place_of(0).load()).await?.is_none() {
-        list.check_room(0, client.stored_bytes(), client.quota_bytes()).map_err(Error::precondition)?;
+    if get(client, known.lane_of(0).load()).await?.is_none() {
+        list.check_space(0, client.stored_bytes(), client.quota_bytes()).map_err(Error::precondition)?;
     }
     Ok((tasks, list))
 }
@@ -200,15 +205,15 @@ fn check_listing(client: &Client, prefix: &str) -> Result<(), String> {
 }
 
 /// Writes the tasks of a lane that are not there yet.
-async fn write(client: &Client, place: &Place, tasks: &[Task]) -> Result<(), Error> {
+async fn write(client: &Client, place: &LaneKeys, tasks: &[Task]) -> Result<(), Error> {
     loop {
         let loaded = Loaded::read(get(client, place.load()).await?.as_ref(), 0);
         let loaded = loaded.map_err(|damaged| data_loss(&damaged))?;
         let Some(rest) = tasks.get(loaded.next as usize..).filter(|rest| !rest.is_empty()) else { return Ok(()) };
         match send(client, job::load(place, &loaded, &rest[..job::chunk(rest)], None)).await {
-            Answer::Refused(reason) => return Err(Error::internal(reason)),
-            Answer::Unknown => return Err(Error::unavailable("the tasks could not be written yet")),
-            Answer::Done(..) => {}
+            StoreResponse::Refused(reason) => return Err(Error::internal(reason)),
+            StoreResponse::Unknown => return Err(Error::unavailable("the tasks could not be written yet")),
+            StoreResponse::Done(..) => {}
         }
     }
 }

@@ -5,8 +5,8 @@
 use api::sinew::v1 as pb;
 use base::Revision;
 use jobs::keys::{Entry, Group};
-use jobs::record::{Committed, Past, decode, split_body};
-use jobs::{Counts, JobState, Known, Place, Task, count, keeper, keys, txn};
+use jobs::record::{Committed, TaskHistory, decode, split_body};
+use jobs::{Counts, JobRecord, JobState, LaneKeys, Task, count, keys, reaper, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult};
 use tokio::sync::mpsc;
 
@@ -23,12 +23,12 @@ pub(super) const RESULTS_MAX: usize = 2 * PAGE;
 /// The progress of a job.
 pub(super) async fn progress(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
     let known = find(client, name).await?;
-    let mut reads = count::request(&known);
+    let mut reads = count::request(&known.lane_keys());
     reads.success.push(txn::get(keys::job(&known.name)));
     let (revision, mut result) = client.txn(reads).await?;
     let last = result.responses.pop().map(|response| response.result);
     let known = match last {
-        Some(OpResult::Range(range)) => range.kvs.first().and_then(|kv| Known::read(kv).ok()).unwrap_or(known),
+        Some(OpResult::Range(range)) => range.kvs.first().and_then(|kv| JobRecord::read(kv).ok()).unwrap_or(known),
         _ => known,
     };
     Ok(told(&known, revision, count::read(&result)))
@@ -46,8 +46,8 @@ pub(super) async fn end(client: &Client, name: &str) -> Result<pb::ProgressRespo
 
 /// The progress of all jobs.
 pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, Error> {
-    let (revision, definitions) = range(client, keeper::list()).await?;
-    let (jobs, damaged) = keeper::listed(&definitions.kvs);
+    let (revision, definitions) = range(client, reaper::list()).await?;
+    let (jobs, damaged) = reaper::listed(&definitions.kvs);
     if let Some(damaged) = damaged.first() {
         return Err(data_loss(damaged));
     }
@@ -67,7 +67,7 @@ pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, E
     Ok(all)
 }
 
-fn told(known: &Known, revision: Revision, counts: Counts) -> pb::ProgressResponse {
+fn told(known: &JobRecord, revision: Revision, counts: Counts) -> pb::ProgressResponse {
     pb::ProgressResponse {
         revision: revision.0,
         state: state(known),
@@ -85,7 +85,7 @@ fn told(known: &Known, revision: Revision, counts: Counts) -> pb::ProgressRespon
 }
 
 /// The state of a job as it is stored.
-pub(super) fn state(known: &Known) -> String {
+pub(super) fn state(known: &JobRecord) -> String {
     let text = serde_json::to_value(known.job.state).ok().and_then(|state| Some(state.as_str()?.to_owned()));
     text.expect("a state is written as a text")
 }
@@ -101,13 +101,13 @@ async fn range(client: &Client, request: RangeRequest) -> Result<(Revision, Rang
 /// Streams the results of a job's tasks, or their errors if `failed`, while the client listens.
 pub(super) async fn send_results(
     client: &Client,
-    known: &Known,
+    known: &JobRecord,
     failed: bool,
     results: &mpsc::Sender<Result<pb::ResultsResponse, tonic::Status>>,
 ) -> Result<(), Error> {
     let mut revision = Revision(0);
     // Reading lane by lane yields the tasks in order.
-    for place in known.places() {
+    for place in known.lane_keys() {
         let group = if failed { Group::Failed } else { Group::Committed };
         let mut request = RangeRequest { revision, ..txn::first_of(place.group(group), PAGE) };
         loop {
@@ -130,7 +130,7 @@ pub(super) async fn send_results(
 
 async fn page_of_results(
     client: &Client,
-    place: &Place,
+    place: &LaneKeys,
     kvs: Vec<KeyValue>,
     failed: bool,
 ) -> Result<Vec<pb::ResultsResponse>, Error> {
@@ -148,7 +148,7 @@ async fn page_of_results(
     let mut results = Vec::with_capacity(found.len());
     for ((index, kv), response) in found.into_iter().zip(tasks.responses) {
         let task = match response.result {
-            OpResult::Range(range) => range.kvs.first().map(|kv| Task::decode(kv, &Past::default())),
+            OpResult::Range(range) => range.kvs.first().map(|kv| Task::decode(kv, &TaskHistory::default())),
             OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
         };
         let task = task.transpose().map_err(|damaged| data_loss(&damaged))?.unwrap_or_default();
@@ -159,7 +159,7 @@ async fn page_of_results(
             ..Default::default()
         };
         if failed {
-            told.error = decode::<Past>(&kv).map_err(|damaged| data_loss(&damaged))?.error;
+            told.error = decode::<TaskHistory>(&kv).map_err(|damaged| data_loss(&damaged))?.error;
         } else {
             told.result = split_body::<Committed>(&kv).map_err(|damaged| data_loss(&damaged))?.1;
         }

@@ -9,9 +9,9 @@ use api::etcdserverpb as etcd;
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is;
 use base::Revision;
-use jobs::crews::ROOM_MAX;
+use jobs::pool_set::CAPACITY_MAX;
 use jobs::task::RESULT_BYTES_MAX;
-use jobs::{Changes, Control, End, Known};
+use jobs::{Changes, Control, End, JobRecord};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,9 +30,9 @@ use crate::request::{Authorizer, RequestPath};
 use crate::state::MemberState;
 
 /// Runs that one worker may name: those under way, and as many whose report was not answered.
-const HELD_MAX: usize = 2 * ROOM_MAX;
+const HELD_MAX: usize = 2 * CAPACITY_MAX;
 /// Messages that wait for one worker: a task, its outcome and a stop for each.
-const ANSWERS_MAX: usize = 3 * ROOM_MAX;
+const ANSWERS_MAX: usize = 3 * CAPACITY_MAX;
 
 /// The crews of one client thread, by user and the create revisions of their jobs.
 type Crews = Mutex<BTreeMap<(Option<String>, Vec<(String, Revision)>), mpsc::UnboundedSender<Event>>>;
@@ -69,7 +69,7 @@ impl JobsService {
     }
 
     /// The crew for these jobs, which is started if there is none.
-    fn crew(&self, client: &Arc<Client>, jobs: &[Known]) -> Result<mpsc::UnboundedSender<Event>, Status> {
+    fn crew(&self, client: &Arc<Client>, jobs: &[JobRecord]) -> Result<mpsc::UnboundedSender<Event>, Status> {
         let user = client.user()?;
         let mut crews = self.crews.locked();
         crews.retain(|_, crew| !crew.is_closed());
@@ -200,8 +200,10 @@ async fn listen(
         let event = match request.is {
             Some(Is::Ready(pb::Ready { more })) => {
                 let more = more as usize;
-                if more > ROOM_MAX {
-                    return Err(Status::invalid_argument(format!("a worker has room for at most {ROOM_MAX} tasks")));
+                if more > CAPACITY_MAX {
+                    return Err(Status::invalid_argument(format!(
+                        "a worker has room for at most {CAPACITY_MAX} tasks"
+                    )));
                 }
                 Event::Ready(id, more)
             }

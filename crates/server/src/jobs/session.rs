@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::LeaseId;
-use jobs::{Place, txn};
+use jobs::{LaneKeys, txn};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +15,7 @@ use crate::errors::Error;
 const TTL_S: i64 = 10;
 
 /// Makes a lease with the key of a session.
-pub(super) async fn open(client: &Client, place: &Place) -> Result<String, Error> {
+pub(super) async fn open(client: &Client, place: &LaneKeys) -> Result<String, Error> {
     let id = client.grant(TTL_S).await?;
     let name = format!("{:x}", id.0);
     let member = format!("{:x}", client.member().0);

@@ -5,9 +5,10 @@
 
 use api::sinew::v1 as pb;
 use base::Revision;
+use jobs::Lane;
 use jobs::job::{List, Loaded, TASKS_MAX};
-use jobs::lanes::{LANES_MAX, Lane, spread};
-use jobs::{Answer, Job, JobState, Known, Rules, Task, input, job, keys};
+use jobs::lanes::{LANES_MAX, spread};
+use jobs::{Job, JobRecord, JobState, Rules, StoreResponse, Task, input, job, keys};
 use tonic::Streaming;
 
 use super::client::Client;
@@ -22,7 +23,7 @@ const TASK_BYTES_MAX: usize = 1_000_000;
 struct Submission<'a> {
     client: &'a Client,
     /// The job as it is stored, or as it will be created.
-    known: Known,
+    known: JobRecord,
     is_made: bool,
     /// The size of the store when the call began.
     stored_bytes: u64,
@@ -117,8 +118,8 @@ impl<'a> Submission<'a> {
         let job = Job { tasks: definition.tasks, ..Job::new(lanes(definition)?, rules, now_ms) };
         let found = get(client, keys::job(name)).await?;
         let known = match &found {
-            Some(kv) => Known::read(kv).map_err(|damaged| data_loss(&damaged))?,
-            None => Known { name: name.clone(), job: job.clone(), changed: Revision(0), created: Revision(0) },
+            Some(kv) => JobRecord::read(kv).map_err(|damaged| data_loss(&damaged))?,
+            None => JobRecord { name: name.clone(), job: job.clone(), changed: Revision(0), created: Revision(0) },
         };
         if !known.job.has_rules_of(&job) {
             return Err(Error::exists(format!("there is a job {name:?} with other rules: remove it first")));
@@ -162,7 +163,7 @@ impl<'a> Submission<'a> {
         Ok(())
     }
 
-    async fn loaded(&self, place: &jobs::Place, from: u32) -> Result<Loaded, Error> {
+    async fn loaded(&self, place: &jobs::LaneKeys, from: u32) -> Result<Loaded, Error> {
         Loaded::read(get(self.client, place.load()).await?.as_ref(), from).map_err(|damaged| data_loss(&damaged))
     }
 
@@ -232,7 +233,7 @@ impl<'a> Submission<'a> {
             return Ok(());
         }
         let quota = self.client.quota_bytes();
-        self.list.check_room(self.known.job.tasks, self.stored_bytes, quota).map_err(Error::exhausted)?;
+        self.list.check_space(self.known.job.tasks, self.stored_bytes, quota).map_err(Error::exhausted)?;
         while job::chunk(&self.waiting) < self.waiting.len() {
             self.write().await?;
         }
@@ -243,7 +244,7 @@ impl<'a> Submission<'a> {
     async fn write(&mut self) -> Result<(), Error> {
         self.make().await?;
         let next = self.written.count();
-        let place = self.known.place_of(next);
+        let place = self.known.lane_of(next);
         let lanes = &self.known.job.more_lanes;
         let room = lanes.iter().find(|lane| lane.from > next).map_or(usize::MAX, |lane| (lane.from - next) as usize);
         if lanes.iter().any(|lane| lane.from == next) {
@@ -256,13 +257,17 @@ impl<'a> Submission<'a> {
         let loaded = Loaded { next, changed: self.changed, fingerprint: None };
         let fingerprint = self.written.fingerprint();
         match send(self.client, job::load(&place, &loaded, &tasks, Some(&fingerprint))).await {
-            Answer::Done(revision, result) if result.succeeded => {
+            StoreResponse::Done(revision, result) if result.succeeded => {
                 self.changed = revision;
                 Ok(())
             }
-            Answer::Done(..) => Err(Error::conflict("somebody else submits the same job, or removed it: try again")),
-            Answer::Refused(reason) => Err(Error::precondition(reason)),
-            Answer::Unknown => Err(Error::unavailable("the tasks could not be written yet: the same call goes on")),
+            StoreResponse::Done(..) => {
+                Err(Error::conflict("somebody else submits the same job, or removed it: try again"))
+            }
+            StoreResponse::Refused(reason) => Err(Error::precondition(reason)),
+            StoreResponse::Unknown => {
+                Err(Error::unavailable("the tasks could not be written yet: the same call goes on"))
+            }
         }
     }
 
@@ -272,13 +277,13 @@ impl<'a> Submission<'a> {
             return Ok(());
         }
         match send(self.client, job::create(&self.known.name, &self.known.job)).await {
-            Answer::Done(revision, result) if result.succeeded => {
+            StoreResponse::Done(revision, result) if result.succeeded => {
                 (self.known.changed, self.is_made) = (revision, true);
                 Ok(())
             }
-            Answer::Done(..) => Err(Error::conflict("somebody else submits a job of this name: try again")),
-            Answer::Refused(reason) => Err(Error::precondition(reason)),
-            Answer::Unknown => Err(Error::unavailable("the job could not be made yet: try again")),
+            StoreResponse::Done(..) => Err(Error::conflict("somebody else submits a job of this name: try again")),
+            StoreResponse::Refused(reason) => Err(Error::precondition(reason)),
+            StoreResponse::Unknown => Err(Error::unavailable("the job could not be made yet: try again")),
         }
     }
 
@@ -286,10 +291,14 @@ impl<'a> Submission<'a> {
     async fn finish(&mut self) -> Result<(), Error> {
         self.known.job = self.known.job.clone().with(&self.list);
         match send(self.client, job::loaded(&self.known, unix_ms())).await {
-            Answer::Done(_, result) if result.succeeded => Ok(()),
-            Answer::Done(..) => Err(Error::conflict("somebody else submits the same job, or removed it: try again")),
-            Answer::Refused(reason) => Err(Error::precondition(reason)),
-            Answer::Unknown => Err(Error::unavailable("whether the job has begun is not known: the same call tells")),
+            StoreResponse::Done(_, result) if result.succeeded => Ok(()),
+            StoreResponse::Done(..) => {
+                Err(Error::conflict("somebody else submits the same job, or removed it: try again"))
+            }
+            StoreResponse::Refused(reason) => Err(Error::precondition(reason)),
+            StoreResponse::Unknown => {
+                Err(Error::unavailable("whether the job has begun is not known: the same call tells"))
+            }
         }
     }
 }

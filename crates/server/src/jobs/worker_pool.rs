@@ -12,7 +12,7 @@ use api::sinew::v1 as pb;
 use api::sinew::v1::work_response::Is;
 use base::Revision;
 use bytes::Bytes;
-use jobs::{Answer, Crews, Effect, End, Known, Outcome, Run, Why, keys};
+use jobs::{Effect, End, JobRecord, Outcome, PoolSet, Run, StopReason, StoreResponse, keys};
 use mvcc::{RangeRequest, Reject, Txn};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -52,8 +52,8 @@ pub(super) enum Event {
     /// A task of a crew can begin, with the value of its target.
     Begin(u64, usize, Box<Run>, Option<(Bytes, Revision)>),
     /// This and the following variants are inputs for the crew with the given index.
-    Looked(usize, Answer),
-    Answered(usize, u64, Answer),
+    Looked(usize, StoreResponse),
+    Answered(usize, u64, StoreResponse),
     Opened(usize, Result<String, Error>),
     SessionEnded(usize, String),
     Woken(usize),
@@ -71,7 +71,7 @@ struct Worker {
 pub(super) struct WorkerPoolHost {
     /// The client of the newest worker, which has the newest token.
     client: watch::Sender<Arc<Client>>,
-    crews: Crews,
+    crews: PoolSet,
     events: mpsc::UnboundedSender<Event>,
     workers: BTreeMap<u64, Worker>,
     /// Whether any worker has joined yet; the host starts just before its first worker joins.
@@ -94,9 +94,9 @@ impl Drop for WorkerPoolHost {
 }
 
 impl WorkerPoolHost {
-    pub(super) fn new(client: Arc<Client>, jobs: &[Known], events: mpsc::UnboundedSender<Event>) -> Self {
+    pub(super) fn new(client: Arc<Client>, jobs: &[JobRecord], events: mpsc::UnboundedSender<Event>) -> Self {
         let seed = unix_ms() ^ u64::from_le_bytes(client.next_lease_id().0.to_le_bytes());
-        let crews = Crews::new(jobs, seed, PATIENCE_MS);
+        let crews = PoolSet::new(jobs, seed, PATIENCE_MS);
         Self {
             client: watch::Sender::new(client),
             crews,
@@ -155,7 +155,7 @@ impl WorkerPoolHost {
 
     /// Subscribes to changes of the jobs, and of the slots that other jobs in their lanes free.
     fn listen(&mut self) {
-        let signs = self.crews.places().enumerate().flat_map(|(crew, place)| {
+        let signs = self.crews.lane_keys().enumerate().flat_map(|(crew, place)| {
             let signs = [On::Prefix(place.all()), On::Key(keys::job(place.job())), On::Prefix(place.key_slots())];
             signs.map(|sign| (crew, sign))
         });
@@ -188,7 +188,7 @@ impl WorkerPoolHost {
                 if let Some(worker) = self.workers.get_mut(&id) {
                     worker.room += more;
                     worker.is_silent = false;
-                    self.crews.ready(more);
+                    self.crews.add_workers(more);
                 }
             }
             Event::Finished(id, index, token, end) => self.on_finished(id, (index, token), end),
@@ -200,7 +200,7 @@ impl WorkerPoolHost {
             Event::SignedOut => self.given_up = Some(Status::unavailable("the token has expired: sign in again")),
             Event::Left(id) => {
                 if let Some(worker) = self.workers.remove(&id) {
-                    self.crews.left(worker.room);
+                    self.crews.remove_workers(worker.room);
                 }
                 let until = unix_ms() + RETURN_MS;
                 let left: BTreeSet<_> = self.runs.iter().filter(|(_, of)| **of == id).map(|(run, _)| *run).collect();
@@ -210,8 +210,8 @@ impl WorkerPoolHost {
                 }
             }
             Event::Begin(id, crew, run, target) => self.begin(id, crew, &run, target),
-            Event::Looked(crew, answer) => self.crews.at(crew).looked(answer, unix_ms()),
-            Event::Answered(crew, number, answer) => self.crews.at(crew).answered(number, answer, unix_ms()),
+            Event::Looked(crew, answer) => self.crews.at(crew).on_scan(answer, unix_ms()),
+            Event::Answered(crew, number, answer) => self.crews.at(crew).on_response(number, answer, unix_ms()),
             Event::Opened(crew, Ok(id)) => {
                 self.sessions.insert(crew, id.clone());
                 self.crews.at(crew).session_opened(&id);
@@ -227,7 +227,7 @@ impl WorkerPoolHost {
                 self.crews.at(crew).session_lost(unix_ms());
             }
             Event::SessionEnded(..) => {}
-            Event::Woken(crew) => self.crews.at(crew).woken(),
+            Event::Woken(crew) => self.crews.at(crew).wake(),
         }
         self.background.retain(|task| !task.is_finished());
     }
@@ -281,8 +281,8 @@ impl WorkerPoolHost {
     fn welcome(&mut self, id: u64, (index, token): (u32, Revision), fate: Fate) {
         let goes_on = match fate {
             Fate::Running(place, run) => {
-                let crew = self.crews.places().position(|other| *other == place);
-                crew.is_some_and(|crew| self.crews.at(crew).bring(*run))
+                let crew = self.crews.lane_keys().position(|other| *other == place);
+                crew.is_some_and(|crew| self.crews.at(crew).adopt(*run))
             }
             Fate::Committed => {
                 if let Some(worker) = self.workers.get_mut(&id) {
@@ -312,10 +312,10 @@ impl WorkerPoolHost {
     fn carry_out(&mut self, crew: usize, effect: Effect) {
         let client = self.client();
         match effect {
-            Effect::Look(txn) => self.ask(txn, move |answer| Event::Looked(crew, answer)),
+            Effect::Scan(txn) => self.ask(txn, move |answer| Event::Looked(crew, answer)),
             Effect::Write(number, txn) => self.ask(txn, move |answer| Event::Answered(crew, number, answer)),
             Effect::OpenSession => {
-                let place = self.crews.at(crew).place().clone();
+                let place = self.crews.at(crew).lane().clone();
                 self.spawn(async move { Event::Opened(crew, session::open(&client, &place).await) });
             }
             Effect::CloseSession(id) => {
@@ -325,23 +325,23 @@ impl WorkerPoolHost {
             Effect::Start(run) => self.start(crew, run),
             Effect::Stop(index, token, why) => {
                 if let Some(id) = self.runs.remove(&(index, token)) {
-                    self.workers.entry(id).and_modify(|worker| worker.is_silent |= why == Why::Late);
+                    self.workers.entry(id).and_modify(|worker| worker.is_silent |= why == StopReason::Late);
                     self.tell(id, Is::Stop(pb::Run { task: index, token: token.0 }));
                 }
                 self.crews.finished(index, token, End::Released);
             }
-            Effect::Told(index, token, told) => {
+            Effect::Reported(index, token, told) => {
                 let counts = matches!(told, Outcome::Done(_));
                 if let Some(id) = self.runs.remove(&(index, token)) {
                     self.tell(id, outcome(index, token, counts));
                 }
             }
-            Effect::Complain(text) => tracing::warn!(job = self.crews.job(crew).name, text, "a job has a problem"),
-            Effect::GiveUp(reason) => self.given_up = Some(Status::failed_precondition(reason)),
+            Effect::Warn(text) => tracing::warn!(job = self.crews.job(crew).name, text, "a job has a problem"),
+            Effect::Abort(reason) => self.given_up = Some(Status::failed_precondition(reason)),
             Effect::Ended(reason) => {
                 let workers = std::mem::take(&mut self.workers);
                 for worker in workers.into_values() {
-                    self.crews.left(worker.room);
+                    self.crews.remove_workers(worker.room);
                     let answer = pb::WorkResponse { is: Some(Is::Ended(reason.clone())) };
                     // A worker whose queue is full sees only the end of the stream.
                     let _ = worker.answers.try_send(Ok(answer));
@@ -397,7 +397,7 @@ impl WorkerPoolHost {
         }
     }
 
-    fn ask(&self, txn: Txn, heard: impl FnOnce(Answer) -> Event + Send + 'static) {
+    fn ask(&self, txn: Txn, heard: impl FnOnce(StoreResponse) -> Event + Send + 'static) {
         let client = self.client();
         self.spawn(async move {
             match client.txn(txn).await {

@@ -241,7 +241,7 @@ async fn close(ended: Ended, writer: &mut WriteHalf<Socket>) -> String {
 /// Whether this message shows that its sender reads from its outbound connection. Older peers close the connection when
 /// they receive a message on it.
 fn reads_outbound(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Understands(level) if *level >= ClusterVersion::HEARS_ANSWERS)
+    matches!(message, PeerMessage::Understands(level) if *level >= ClusterVersion::BIDIRECTIONAL_CONNECTIONS)
 }
 
 /// Sends on an inbound connection whenever the peer is otherwise unreachable. Returns why the connection closed.

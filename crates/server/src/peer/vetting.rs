@@ -134,7 +134,7 @@ fn check_hello(shared: &Shared, hello: &Hello) -> Option<String> {
     if hello.partitioning != shared.own.partitioning {
         let text = |agreement: &Option<String>| {
             let agreement = agreement.as_deref().unwrap_or("1");
-            agreement.parse::<Partitioning>().map_or_else(|_| agreement.to_owned(), |has| has.in_words())
+            agreement.parse::<Partitioning>().map_or_else(|_| agreement.to_owned(), |has| has.describe())
         };
         return Some(format!(
             "different partitions: {} has {}, {} has {}; all members of a new cluster need the same --partitions and \

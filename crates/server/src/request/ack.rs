@@ -71,7 +71,7 @@ impl Acks {
 
     /// Refuses a write that could not be confirmed. Only members that are not known to respond are asked.
     pub(super) async fn require_all_members(&self) -> Result<(), Error> {
-        if !reaches_version(&self.member_list, ClusterVersion::QUESTIONS_AT_PEER_PORTS).await {
+        if !reaches_version(&self.member_list, ClusterVersion::PEER_PORT_REQUESTS).await {
             return Err(self.metrics.refusals.counted(Reason::MemberMissing, errors::acks_not_supported()));
         }
         let missing = self.unconfirmed(Revision(0), |link| !link.is_responsive.load(Ordering::Acquire)).await;

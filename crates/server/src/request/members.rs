@@ -200,7 +200,7 @@ fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
 /// Refuses `https://` URLs while some member's version lacks peer TLS and so could not connect to them.
 fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Error> {
     let needs_tls = urls.iter().any(|url| Place::of(url).is_some_and(|place| place.is_secure()));
-    if needs_tls && member_list.level() < ClusterVersion::QUESTIONS_AT_PEER_PORTS {
+    if needs_tls && member_list.level() < ClusterVersion::PEER_PORT_REQUESTS {
         return Err(precondition("https:// peer URLs need all members upgraded first"));
     }
     Ok(())

@@ -77,7 +77,7 @@ impl Peers {
     pub(crate) async fn connect(&self, id: NodeId) -> Result<OtherMember, String> {
         let urls = self.member_list.client_urls(id);
         let mut failed = urls.join(",");
-        if self.member_list.level() >= ClusterVersion::QUESTIONS_AT_PEER_PORTS {
+        if self.member_list.level() >= ClusterVersion::PEER_PORT_REQUESTS {
             let (cluster, member) = (self.member_list.cluster(), self.member_list.member(id));
             let peer_urls = member.ok_or("it is no member any more")?.peer_urls;
             match Line::open(&self.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {

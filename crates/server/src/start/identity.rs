@@ -83,8 +83,8 @@ fn refuse_other_partitions(config: &Config, has: &Partitioning) -> Result<(), St
         Some(told) => Err(StartError::Config(format!(
             "--partitions and --partition-rule say {}, but the cluster was made with {}: leave both out; rules that were \
              added later stay. If it was just restored from a snapshot, restore it again with these flags instead",
-            told.in_words(),
-            has.in_words()
+            told.describe(),
+            has.describe()
         ))),
     }
 }

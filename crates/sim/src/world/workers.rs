@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, LeaseId, NodeId, Prng, Revision};
 use bytes::Bytes;
-use jobs::crew::Answer;
-use jobs::{Changes, Crews, Effect, End, Job, JobState, Known, Rules, Task, job, keeper, keys, lanes, txn, verify};
+use jobs::worker_pool::StoreResponse;
+use jobs::{
+    Changes, Effect, End, Job, JobRecord, JobState, PoolSet, Rules, Task, job, keys, lanes, reaper, txn, verify,
+};
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
 
 use super::clients::{Call, Caller};
@@ -76,7 +78,7 @@ enum Purpose {
     /// One step of a submission.
     Submit,
     /// How far each lane is loaded.
-    Loaded(Box<Known>),
+    Loaded(Box<JobRecord>),
     Find,
     Scan(usize),
     Write(usize, u64),
@@ -85,7 +87,7 @@ enum Purpose {
     Renew(usize, LeaseId, u64),
     /// A reaper reads the job, and then the data for its steps.
     ReaperFind,
-    ReaperScan(Box<Known>),
+    ReaperScan(Box<JobRecord>),
     /// The reply is ignored.
     Ignore,
 }
@@ -101,7 +103,7 @@ struct Waiting {
 #[derive(Default)]
 struct Process {
     life: u64,
-    pools: Option<Crews>,
+    pools: Option<PoolSet>,
     paused_until: u64,
     is_over: bool,
 }
@@ -121,7 +123,7 @@ impl Work {
         Self { plan, prng: stream(seed, 60), processes, waiting: BTreeMap::new(), next_lease: 900_000_000 }
     }
 
-    fn pools(&mut self, process: usize, life: u64) -> Option<&mut Crews> {
+    fn pools(&mut self, process: usize, life: u64) -> Option<&mut PoolSet> {
         let process = &mut self.processes[process];
         process.pools.as_mut().filter(|_| process.life == life)
     }
@@ -139,7 +141,7 @@ fn submission(tasks: u32) -> Txn {
 }
 
 /// The next step of a submission, continuing from wherever any submitter has stopped.
-fn next_submission(known: &Known, loaded: &TxnResult, now_ms: u64) -> Txn {
+fn next_submission(known: &JobRecord, loaded: &TxnResult, now_ms: u64) -> Txn {
     for ((place, range), response) in known.lanes().into_iter().zip(&loaded.responses) {
         let OpResult::Range(found) = &response.result else { unreachable!("the transaction has only reads") };
         let loaded = job::Loaded::read(found.kvs.first(), range.start).expect("written by a submitter");
@@ -196,7 +198,7 @@ impl World<'_> {
             JobStep::Worked { process, life, run, end } => {
                 let Some(pools) = work.pools(process, life) else { return };
                 pools.finished(run.0, run.1, *end);
-                pools.ready(1);
+                pools.add_workers(1);
                 self.poll_pools(process, life);
             }
             JobStep::Renew { process, life, pool, lease, renewed_at } => {
@@ -296,12 +298,12 @@ impl World<'_> {
             }
             Purpose::Find => match found(&reply) {
                 Some(known) if known.job.state == JobState::Loading => {
-                    let reads = txn::always(known.places().iter().map(|place| txn::get(place.load())).collect());
+                    let reads = txn::always(known.lane_keys().iter().map(|place| txn::get(place.load())).collect());
                     self.send_for_job(process, Purpose::Loaded(Box::new(known)), ClientRequest::ReadTxn(reads));
                 }
                 Some(known) => {
-                    let mut pools = Crews::new(&[known], work.prng.next_u64(), 1000);
-                    pools.ready(WORKERS);
+                    let mut pools = PoolSet::new(&[known], work.prng.next_u64(), 1000);
+                    pools.add_workers(WORKERS);
                     work.processes[process].pools = Some(pools);
                     self.poll_pools(process, life);
                 }
@@ -309,12 +311,12 @@ impl World<'_> {
             },
             Purpose::Scan(pool) => {
                 let Some(pools) = work.pools(process, life) else { return };
-                pools.at(pool).looked(answer(reply), now_ms);
+                pools.at(pool).on_scan(answer(reply), now_ms);
                 self.poll_pools(process, life);
             }
             Purpose::Write(pool, number) => {
                 let Some(pools) = work.pools(process, life) else { return };
-                pools.at(pool).answered(number, answer(reply), now_ms);
+                pools.at(pool).on_response(number, answer(reply), now_ms);
                 self.poll_pools(process, life);
             }
             Purpose::Grant(..) | Purpose::Open(..) => self.open_session(process, life, purpose, &reply),
@@ -328,13 +330,13 @@ impl World<'_> {
                 self.schedule.after(1_000_000, SimEvent::Job(step));
             }
             Purpose::ReaperFind => {
-                let Some(known) = found(&reply).filter(|known| keeper::may_need(known, now_ms)) else { return };
-                let look = keeper::look(&known, &mut work.prng);
+                let Some(known) = found(&reply).filter(|known| reaper::may_need_work(known, now_ms)) else { return };
+                let look = reaper::scan(&known, &mut work.prng);
                 self.send_for_job(process, Purpose::ReaperScan(Box::new(known)), ClientRequest::ReadTxn(look));
             }
             Purpose::ReaperScan(known) => {
                 let Some((_, result)) = done(&reply) else { return };
-                let steps = keeper::steps(&known, &keeper::Jobs::new(), result, now_ms, &mut work.prng);
+                let steps = reaper::steps(&known, &reaper::Jobs::new(), result, now_ms, &mut work.prng);
                 let steps = steps.map_err(|damaged| damaged.to_string());
                 for step in self.check(FailureKind::Jobs, steps).into_iter().flatten() {
                     self.send_for_job(process, Purpose::Ignore, ClientRequest::Write(Command::Txn(step)));
@@ -351,7 +353,7 @@ impl World<'_> {
             matches!(reply, ClientReply::Outcome(outcome) if !matches!(outcome.result, OutcomeResult::Rejected(_)));
         match purpose {
             Purpose::Grant(pool, lease) if is_done => {
-                let key = pools.at(pool).place().session(&format!("{:x}", lease.0));
+                let key = pools.at(pool).lane().session(&format!("{:x}", lease.0));
                 let put = txn::always(vec![txn::put_leased(key, Bytes::new(), lease)]);
                 self.send_for_job(process, Purpose::Open(pool, lease), ClientRequest::Write(Command::Txn(put)));
             }
@@ -406,7 +408,7 @@ impl World<'_> {
     fn execute_for_job(&mut self, process: usize, life: u64, pool: usize, effect: Effect) {
         let Some(work) = &mut self.jobs else { return };
         match effect {
-            Effect::Look(look) => self.send_for_job(process, Purpose::Scan(pool), ClientRequest::ReadTxn(look)),
+            Effect::Scan(look) => self.send_for_job(process, Purpose::Scan(pool), ClientRequest::ReadTxn(look)),
             Effect::Write(number, mut txn) => {
                 if work.plan.ignores_tokens {
                     forget_tokens(&mut txn);
@@ -442,8 +444,8 @@ impl World<'_> {
                 let (run, end) = ((index, token), Box::new(End::Released));
                 self.schedule.after(1, SimEvent::Job(JobStep::Worked { process, life, run, end }));
             }
-            Effect::Told(..) => self.counters.count(Counter::TaskReports),
-            Effect::Complain(text) | Effect::GiveUp(text) => self.fail(FailureKind::Jobs, text),
+            Effect::Reported(..) => self.counters.count(Counter::TaskReports),
+            Effect::Warn(text) | Effect::Abort(text) => self.fail(FailureKind::Jobs, text),
             Effect::Ended(_) => work.processes[process].is_over = true,
         }
     }
@@ -493,7 +495,7 @@ impl World<'_> {
         let tasks = work.plan.tasks;
         let read = |request: &RangeRequest| self.read_for_job(request);
         let definition = read(&RangeRequest { key: keys::job(NAME), ..RangeRequest::default() });
-        let result = match definition.first().map(Known::read) {
+        let result = match definition.first().map(JobRecord::read) {
             Some(Ok(known)) => {
                 let mut check = verify::Check::new(known.clone());
                 check.ranges().iter().flat_map(|(range, _)| read(range)).for_each(|kv| check.see(&kv));
@@ -541,15 +543,15 @@ fn done(reply: &ClientReply) -> Option<(Revision, TxnResult)> {
     }
 }
 
-fn answer(reply: ClientReply) -> Answer {
-    done(&reply).map_or(Answer::Unknown, |(revision, result)| Answer::Done(revision, result))
+fn answer(reply: ClientReply) -> StoreResponse {
+    done(&reply).map_or(StoreResponse::Unknown, |(revision, result)| StoreResponse::Done(revision, result))
 }
 
 /// The job that was read.
-fn found(reply: &ClientReply) -> Option<Known> {
+fn found(reply: &ClientReply) -> Option<JobRecord> {
     let (_, result) = done(reply)?;
     match &result.responses.first()?.result {
-        OpResult::Range(range) => Known::read(range.kvs.first()?).ok(),
+        OpResult::Range(range) => JobRecord::read(range.kvs.first()?).ok(),
         _ => None,
     }
 }

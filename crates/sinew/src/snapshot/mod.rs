@@ -99,7 +99,7 @@ fn restore(arguments: &Restore<'_>, streams: &mut Streams<'_>) -> Result<(), Fai
         config.data_dir.display()
     )?;
     if made.map.has_several() || origin.layout.map().has_several() || may_have_had_partitions {
-        writeln!(streams.err, "The new cluster has {}", made.in_words())?;
+        writeln!(streams.err, "The new cluster has {}", made.describe())?;
     }
     if may_have_had_partitions {
         writeln!(streams.err, "{OLDER_FILE}")?;
