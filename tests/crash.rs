@@ -154,7 +154,7 @@ fn a_node_that_lost_its_data_is_not_taken_back_as_its_old_self() {
         cluster.kill(wiped);
         std::fs::remove_dir_all(&cluster.nodes[wiped].data_dir).expect("the data can be removed");
         cluster.restart(wiped);
-        while !cluster.output(wiped).contains("has lost the data it had") {
+        while !cluster.output(wiped).contains("has lost its data") {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         // The other two are a majority without it.

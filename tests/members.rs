@@ -241,7 +241,7 @@ fn a_machine_without_its_data_does_not_come_back_as_its_old_self() {
         command.args(&cluster.nodes[1].flags);
         let ended = tokio::task::spawn_blocking(|| run_to_end(command)).await.expect("a thread");
         assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
-        assert!(ended.output.contains("has started before, from other data"), "{}", ended.output);
+        assert!(ended.output.contains("has started before with a different data directory"), "{}", ended.output);
         assert!(ended.output.contains("member remove"), "{}", ended.output);
         // Somebody who was not added is told how.
         let port = free_ports(2);

@@ -106,7 +106,7 @@ fn every_port_refuses_every_wrong_certificate_by_name() {
             for (name, reason) in WRONG {
                 assert!(!is_answered(&certificates, name, port, protocol, words).await, "{who}: {name}");
                 let named = |line: &str| {
-                    line.contains("a connection is refused")
+                    line.contains("refused a connection")
                         && line.contains(who)
                         && line.contains(&format!("its certificate {name} (serial"))
                         && line.contains(reason)

@@ -162,7 +162,7 @@ fn clients_need_a_valid_certificate_and_both_sides_are_told_what_is_wrong() {
         .await;
         for expected in [
             "expired (serial",
-            "this port speaks TLS",
+            "plaintext to a TLS port",
             "it expired on",
             "no authority that is trusted",
             "revocation list",

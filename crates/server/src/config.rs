@@ -112,12 +112,12 @@ pub struct Listen {
     /// The IP address and port.
     pub address: SocketAddr,
     /// Whether the address serves plaintext, TLS or both.
-    pub speaks: Speaks,
+    pub tls_mode: TlsMode,
 }
 
 /// Whether the address serves plaintext, TLS or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Speaks {
+pub enum TlsMode {
     /// Plaintext: `http://`.
     Plain,
     /// TLS: `https://`.

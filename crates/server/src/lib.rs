@@ -19,7 +19,7 @@
 //! | [`config`] | the checked settings of a member |
 //! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
 //! | [`errors`] | request errors, and their gRPC statuses with etcd's codes and messages |
-//! | [`clock`], [`mutex`] | the time; locking that ignores poisoning |
+//! | [`clock`] | the time and random seeds |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). What each thread
 //! does is described in [`host`] and ARCHITECTURE.md.
@@ -37,7 +37,6 @@ mod host;
 mod http;
 mod jobs;
 mod metrics;
-mod mutex;
 mod peer;
 mod request;
 mod shared;
@@ -48,9 +47,9 @@ mod watch;
 
 pub use access::{AccessConfig, AuditLog, CertificateName, TokenKind};
 pub use config::{
-    API_VERSION, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, SLOW_REQUEST, Speaks,
+    API_VERSION, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, SLOW_REQUEST, TlsMode,
 };
-pub use shared::peer_url::mean_the_same;
+pub use shared::peer_url::same_peer_urls;
 pub use shared::readiness::Readiness;
 pub use start::identity::knows_its_cluster;
 pub use start::recover::{Recovered, recover};

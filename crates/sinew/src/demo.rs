@@ -13,7 +13,7 @@ use connect::{Failure, private_files, rlimit};
 use ctl::PartitionFlags;
 use kernel::Protocol;
 use placement::Partitioning;
-use server::{ClientPing, ClusterState, Config, InitialMember, Listen, Speaks};
+use server::{ClientPing, ClusterState, Config, InitialMember, Listen, TlsMode};
 use storage::disk::create_directories;
 use txn::CommitProtocol;
 
@@ -221,8 +221,8 @@ fn configs(
     partitioning: Option<&Partitioning>,
     certificates: Option<&Made>,
 ) -> Vec<Config> {
-    let speaks = if certificates.is_some() { Speaks::Tls } else { Speaks::Plain };
-    let listen = |port: u16| vec![Listen { address: (Ipv4Addr::LOCALHOST, port).into(), speaks }];
+    let tls_mode = if certificates.is_some() { TlsMode::Tls } else { TlsMode::Plain };
+    let listen = |port: u16| vec![Listen { address: (Ipv4Addr::LOCALHOST, port).into(), tls_mode }];
     let url = |port: u16| url(port, certificates.is_some());
     // The members share the descriptor limit of one process.
     let descriptors_max = rlimit::descriptors() / ports.len() as u64;

@@ -7,18 +7,18 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use mvcc::{Auth, Identity, Secret};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::errors::{self, Error};
-use crate::mutex::Locked;
 
 /// Hashes made at a time, per node.
 const AT_A_TIME: usize = 2;
@@ -105,7 +105,7 @@ impl Passwords {
         let stored = auth.user(&user).and_then(|user| user.password.clone()).filter(|hash| !hash.0.is_empty());
         let attempt =
             stored.as_ref().map(|hash| digest::digest(&digest::SHA256, &[&hash.0[..], password.as_bytes()].concat()));
-        let verified = *mine.queue.verified.locked();
+        let verified = *mine.queue.verified.lock();
         if attempt.zip(verified).is_some_and(|(attempt, verified)| attempt.as_ref() == verified.as_ref()) {
             mine.record(true);
             heard(true);
@@ -120,7 +120,7 @@ impl Passwords {
                 place.record(is_right);
                 mine.record(is_right);
                 if is_right {
-                    *mine.queue.verified.locked() = attempt;
+                    *mine.queue.verified.lock() = attempt;
                 }
                 heard(is_right);
             }
@@ -177,7 +177,7 @@ impl Passwords {
     /// Waits for a turn, which ends when it is dropped.
     async fn turn(&self, key: QueueKey) -> Result<Turn, Error> {
         let queue = {
-            let mut turns = self.turns.locked();
+            let mut turns = self.turns.lock();
             turns.retain(|_, queue| Arc::strong_count(queue) > 1);
             let empty = || Queue {
                 gate: Arc::new(Semaphore::new(1)),
@@ -246,7 +246,7 @@ mod tests {
             assert_eq!(answer.is_ok(), is_right, "{user} {password}: {answer:?}");
         }
         assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await.is_err(), "the rest would not count");
-        assert!(passwords.turns.lock().expect("no panic").len() <= 2, "turns are forgotten");
+        assert!(passwords.turns.lock().len() <= 2, "turns are forgotten");
     }
 
     #[tokio::test]
@@ -262,7 +262,7 @@ mod tests {
                 passwords.check(&auth, "alice".to_owned(), "wrong".to_owned(), None, heard).await
             })
         };
-        while passwords.turns.lock().expect("no panic").is_empty() {
+        while passwords.turns.lock().is_empty() {
             tokio::task::yield_now().await;
         }
         guess.abort();

@@ -4,13 +4,12 @@
 //! be seen. So a reader that checks permissions, reads, and then finds [`AuthState::generation`] unchanged, has seen
 //! nothing that was forbidden at the time of the read.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use base::Index;
 use mvcc::Auth;
-
-use crate::mutex::Locked;
+use parking_lot::Mutex;
 
 /// The users and roles in force.
 #[derive(Debug, Default)]
@@ -25,7 +24,7 @@ pub(crate) struct AuthState {
 impl AuthState {
     /// Publishes the applied users and roles; returns whether they changed.
     pub(crate) fn publish(&self, auth: &Arc<Auth>) -> bool {
-        let mut known = self.auth.locked();
+        let mut known = self.auth.lock();
         if Arc::ptr_eq(&known, auth) || *known == *auth {
             return false;
         }
@@ -57,7 +56,7 @@ impl AuthState {
 
     /// Users and roles, with their generation.
     pub(crate) fn get(&self) -> (u64, Arc<Auth>) {
-        let known = self.auth.locked();
+        let known = self.auth.lock();
         (self.generation(), Arc::clone(&known))
     }
 }

@@ -10,7 +10,7 @@
 //! time of the last use, in memory, so after a restart a member accepts only tokens issued within the time to live.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
@@ -19,11 +19,11 @@ use base::{Instant, Reader};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use mvcc::{Auth, Identity};
+use parking_lot::Mutex;
 
 use super::audit::AuditLog;
 use super::token_keys::TokenKeys;
 use crate::clock;
-use crate::mutex::Locked;
 
 const VERSION: u8 = 1;
 
@@ -160,7 +160,7 @@ impl SimpleTokens {
             return None;
         }
         let is_young = today_s.saturating_sub(made_s) < self.ttl.as_secs().max(1);
-        self.uses.locked().note(signature, is_young, self.ttl, now)?;
+        self.uses.lock().note(signature, is_young, self.ttl, now)?;
         // The token only identifies the user; permissions are checked at the current auth revision.
         Some(Identity { revision: auth.revision(), ..identity })
     }

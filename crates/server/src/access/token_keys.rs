@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -87,17 +88,17 @@ impl TokenKeys {
 
     /// Signs and verifies with the keys in use.
     pub(super) fn current(&self) -> Arc<Jwt> {
-        Arc::clone(&self.state.read().unwrap_or_else(PoisonError::into_inner).current)
+        Arc::clone(&self.state.read().current)
     }
 
     /// Reads the files again; whether there are new keys, or `None` if nothing has changed. This blocks.
     fn refresh(&self) -> Option<Result<(), String>> {
         let read = contents(self.private.as_ref(), self.public.as_ref());
-        if self.state.read().unwrap_or_else(PoisonError::into_inner).read == read {
+        if self.state.read().read == read {
             return None;
         }
         let new = read.clone().and_then(|(private, public)| Jwt::new(&self.method, self.ttl, private, public));
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         state.read = read;
         Some(new.map(|new| state.current = Arc::new(new)))
     }

@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use crate::host::maintenance::Maintenance;
 use crate::request::{Context, RequestPath, Writer};
-use crate::shared::disk_space::{DiskSpace, Room};
+use crate::shared::disk_space::{DiskSpace, SpaceLevel};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
@@ -63,13 +63,13 @@ impl Memory {
 }
 
 /// What the disk and the quota lead to together. `taken` is what is stored; `None` if that is not known yet.
-fn step(disk: Room, taken: Option<u64>, quota: Option<u64>, is_up: bool, warned: bool) -> AlarmAction {
+fn step(disk: SpaceLevel, taken: Option<u64>, quota: Option<u64>, is_up: bool, warned: bool) -> AlarmAction {
     match (disk, quota, taken) {
-        (Room::Low | Room::Short, ..) if is_up => AlarmAction::Nothing,
-        (Room::Low | Room::Short, ..) => AlarmAction::Raise,
-        (Room::Ample, None, _) if is_up => AlarmAction::Clear,
-        (Room::Ample, None, _) | (Room::Ample, _, None) => AlarmAction::Nothing,
-        (Room::Ample, Some(quota), Some(taken)) => step_of_quota(taken, quota, is_up, warned),
+        (SpaceLevel::Low | SpaceLevel::Short, ..) if is_up => AlarmAction::Nothing,
+        (SpaceLevel::Low | SpaceLevel::Short, ..) => AlarmAction::Raise,
+        (SpaceLevel::Ample, None, _) if is_up => AlarmAction::Clear,
+        (SpaceLevel::Ample, None, _) | (SpaceLevel::Ample, _, None) => AlarmAction::Nothing,
+        (SpaceLevel::Ample, Some(quota), Some(taken)) => step_of_quota(taken, quota, is_up, warned),
     }
 }
 
@@ -146,10 +146,10 @@ impl QuotaAlarm {
         }
     }
 
-    async fn change(&self, alarm: Alarm, raise: bool, disk: Room) {
+    async fn change(&self, alarm: Alarm, raise: bool, disk: SpaceLevel) {
         let Alarm { member: NodeId(member), .. } = alarm;
         match self.writer.write(&Context::MEMBER, &Command::Alarm(AlarmChange { alarm, raise })).await {
-            Ok(_) if raise && disk > Room::Ample => warn!(
+            Ok(_) if raise && disk > SpaceLevel::Ample => warn!(
                 member = %format_args!("{member:x}"),
                 "disk nearly full: all members refuse writes until there is room again"
             ),
@@ -193,7 +193,7 @@ mod tests {
             (900, true, true, AlarmAction::Clear),
         ];
         for (taken, is_up, warned, expected) in table {
-            let found = step(Room::Ample, Some(taken), Some(1000), is_up, warned);
+            let found = step(SpaceLevel::Ample, Some(taken), Some(1000), is_up, warned);
             assert_eq!(found, expected, "{taken} {is_up} {warned}");
         }
         assert_eq!(step_of_quota(u64::MAX - 1, u64::MAX, false, false), AlarmAction::Warn);
@@ -203,18 +203,18 @@ mod tests {
     fn a_full_disk_raises_the_alarm_whatever_the_quota_says() {
         for quota in [None, Some(1000)] {
             for (disk, taken, is_up, expected) in [
-                (Room::Low, Some(0), false, AlarmAction::Raise),
-                (Room::Low, None, false, AlarmAction::Raise),
-                (Room::Short, Some(0), false, AlarmAction::Raise),
-                (Room::Short, Some(0), true, AlarmAction::Nothing),
-                (Room::Ample, Some(0), true, AlarmAction::Clear),
-                (Room::Ample, Some(0), false, AlarmAction::Nothing),
+                (SpaceLevel::Low, Some(0), false, AlarmAction::Raise),
+                (SpaceLevel::Low, None, false, AlarmAction::Raise),
+                (SpaceLevel::Short, Some(0), false, AlarmAction::Raise),
+                (SpaceLevel::Short, Some(0), true, AlarmAction::Nothing),
+                (SpaceLevel::Ample, Some(0), true, AlarmAction::Clear),
+                (SpaceLevel::Ample, Some(0), false, AlarmAction::Nothing),
             ] {
                 assert_eq!(step(disk, taken, quota, is_up, false), expected, "{disk:?} {taken:?} {quota:?} {is_up}");
             }
         }
         assert_eq!(
-            step(Room::Ample, None, Some(1000), true, false),
+            step(SpaceLevel::Ample, None, Some(1000), true, false),
             AlarmAction::Nothing,
             "what is stored is not known yet"
         );

@@ -45,7 +45,7 @@ impl StepBack {
                 () = tokio::time::sleep(PATIENCE) => {}
                 _ = stop.changed() => return,
             }
-            let waits = !self.disk.can_promise();
+            let waits = !self.disk.log_has_space();
             let leads = self.node_status.look(|status| status.leader == Some(me) && status.membership.nodes.len() > 1);
             if waits && waited && leads {
                 warn!("the log has no room on its disk: another member is asked to lead");

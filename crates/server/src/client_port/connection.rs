@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client_port::authority::AnyAuthority;
 use crate::config::ClientPing;
-use crate::shared::port::Dialect;
+use crate::shared::port::PortProtocol;
 
 /// A connection must finish its first request's headers in this time.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +47,8 @@ pub(crate) fn io(stream: Socket) -> impl AsyncRead + AsyncWrite + Unpin {
 }
 
 /// The protocols of the client port.
-pub(crate) const CLIENTS: Dialect = Dialect { who: "clients", protocols: &[b"h2", b"http/1.1"], is_tls, wants_tls };
+pub(crate) const CLIENTS: PortProtocol =
+    PortProtocol { who: "clients", protocols: &[b"h2", b"http/1.1"], is_tls, wants_tls };
 
 /// Whether the first bytes begin a TLS handshake; plain HTTP begins with a letter.
 pub(crate) fn is_tls(first: &[u8]) -> bool {

@@ -495,7 +495,7 @@ async fn connection(
 mod tests {
     use std::net::SocketAddr;
 
-    use crate::config::{Listen, Speaks};
+    use crate::config::{Listen, TlsMode};
 
     #[tokio::test]
     async fn the_committed_descriptors_are_valid() {
@@ -506,7 +506,7 @@ mod tests {
     fn clients_are_told_the_port_that_the_system_picked() {
         let address = |text: &str| text.parse::<SocketAddr>().expect("an address");
         let asked = ["127.0.0.1:2379", "127.0.0.1:0"];
-        let asked = asked.map(|text| Listen { address: address(text), speaks: Speaks::Plain });
+        let asked = asked.map(|text| Listen { address: address(text), tls_mode: TlsMode::Plain });
         let bound = [address("127.0.0.1:2379"), address("127.0.0.1:40001")];
         let urls = ["http://127.0.0.1:0", "http://one.example:2379", "http://one.example:0"].map(String::from);
         let expected = ["http://127.0.0.1:40001", "http://one.example:2379", "http://one.example:40001"];

@@ -19,7 +19,7 @@ use tracing::{debug, warn};
 
 use crate::client_port::connection;
 use crate::http::Endpoints;
-use crate::shared::port::{Dialect, Port};
+use crate::shared::port::{Port, PortProtocol};
 
 /// Connections at a time, per port; more wait until one ends.
 const CONNECTIONS_MAX: usize = 256;
@@ -29,7 +29,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The protocols of the health and metrics ports.
-const PROBES: Dialect = Dialect { who: "health and metrics", protocols: &[b"http/1.1"], ..connection::CLIENTS };
+const PROBES: PortProtocol =
+    PortProtocol { who: "health and metrics", protocols: &[b"http/1.1"], ..connection::CLIENTS };
 
 /// Accepts and serves until `stop` changes.
 pub(crate) async fn serve(

@@ -17,7 +17,7 @@ use crate::request::{
     run_to_completion,
 };
 use crate::shared::member_list::MemberList;
-use crate::shared::node_status::{NodeStatus, is_on_its_way};
+use crate::shared::node_status::{NodeStatus, is_becoming_voter};
 use crate::state::MemberState;
 
 const ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
@@ -137,7 +137,7 @@ impl ClusterService {
             name: member.name,
             peer_urls: member.peer_urls,
             client_urls: self.member_list.client_urls(member.id),
-            is_learner: is_on_its_way(&status, member.id),
+            is_learner: is_becoming_voter(&status, member.id),
         };
         // A node that does not know the group yet shows the members from its configuration.
         let all = status.membership.nodes.is_empty();

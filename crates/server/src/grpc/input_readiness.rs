@@ -5,11 +5,11 @@
 //!
 //! Invariant: a task that was told that there is no input is woken when some arrives.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 
-use crate::mutex::Locked;
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 struct Shared {
@@ -22,7 +22,7 @@ impl Wake for Shared {
     fn wake(self: Arc<Self>) {
         self.woken.store(true, Ordering::SeqCst);
         // A panic cannot leave a waker half replaced.
-        let task = self.task.locked().clone();
+        let task = self.task.lock().clone();
         task.wake();
     }
 }
@@ -51,7 +51,7 @@ impl InputReadiness {
     pub(super) fn may_have_input(&mut self, task: &Waker) -> bool {
         if !self.task.will_wake(task) {
             self.task.clone_from(task);
-            self.shared.task.locked().clone_from(task);
+            self.shared.task.lock().clone_from(task);
         }
         // After the task is registered: a wake in between sets the flag or finds the new task.
         self.may_be_ready |= self.shared.woken.swap(false, Ordering::SeqCst);

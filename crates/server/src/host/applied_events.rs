@@ -1,11 +1,8 @@
 //! Queues `Applied` events for the node thread, and wakes that thread only if it is waiting for them.
 
-use std::sync::Mutex;
-
 use node::Event;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
-
-use crate::mutex::Locked;
 
 #[derive(Default)]
 struct Queue {
@@ -27,7 +24,7 @@ impl AppliedEvents {
 
     /// Queues events for the node's next turn, and starts that turn only if the node is waiting for them.
     pub(crate) fn push(&self, events: impl IntoIterator<Item = Event>) {
-        let mut queue = self.queue.locked();
+        let mut queue = self.queue.lock();
         queue.events.extend(events);
         let is_awaited = queue.is_awaited;
         drop(queue);
@@ -38,19 +35,19 @@ impl AppliedEvents {
 
     /// Queues events and starts a turn immediately.
     pub(crate) fn push_and_wake(&self, events: impl IntoIterator<Item = Event>) {
-        self.queue.locked().events.extend(events);
+        self.queue.lock().events.extend(events);
         self.wake();
     }
 
     /// Moves all events to `into`.
     pub(crate) fn take(&self, into: &mut Vec<Event>) {
-        into.append(&mut self.queue.locked().events);
+        into.append(&mut self.queue.lock().events);
     }
 
     /// Ends a turn of the node. If the node waits for applied events, those that came during the turn move to `into`,
     /// and the next ones wake it.
     pub(crate) fn end_turn(&self, node_waits: bool, into: &mut Vec<Event>) {
-        let mut queue = self.queue.locked();
+        let mut queue = self.queue.lock();
         queue.is_awaited = node_waits;
         if node_waits {
             into.append(&mut queue.events);

@@ -2,13 +2,14 @@
 //! thread does this; the node thread may run a command that costs little, see [`ApplyDispatcher`].
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision, limits};
 use kernel::Mark;
 use mvcc::{AddedRules, Auth, Command, Machine};
 use node::{CommittedCommand, Event, SnapshotId};
+use parking_lot::{Mutex, MutexGuard};
 use storage::{Built, DataDir, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::info;
@@ -17,7 +18,6 @@ use crate::access::state::AuthState;
 use crate::host::applied_events::AppliedEvents;
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
-use crate::mutex::Locked;
 use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::member_list::MemberList;
@@ -116,13 +116,13 @@ impl Applier {
 
     /// Runs the commands of each group in one atomic batch and answers the clients that wait for them.
     pub(crate) fn apply(&self, round: Vec<Decided>, outbox: &mut Outbox) -> Result<(), Fault> {
-        self.apply_on(&mut self.machines.locked(), round, outbox)
+        self.apply_on(&mut self.machines.lock(), round, outbox)
     }
 
     /// Makes a received snapshot the group's state.
     pub(crate) fn install(&self, group: GroupId, id: SnapshotId, built: Built) -> Result<(), Fault> {
         let store = self.dependencies.stores.of(group)?;
-        let mut machines = self.machines.locked();
+        let mut machines = self.machines.lock();
         self.dependencies.stores.engine().install(built)?;
         let machine = Machine::open(&**store)?;
         self.publish_auth(group, machine.auth(), position(&machine)?);
@@ -343,11 +343,7 @@ impl ApplyDispatcher {
     /// Runs that command, unless this thread would have to wait for something; then the apply thread gets it.
     pub(crate) fn run_small(&mut self, outbox: &mut Outbox) -> Result<(), Fault> {
         let Some(decided) = self.order.small.take() else { return Ok(()) };
-        let machines = match self.applier.machines.try_lock() {
-            Ok(machines) => Some(machines),
-            Err(TryLockError::Poisoned(machines)) => Some(machines.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        };
+        let machines = self.applier.machines.try_lock();
         match machines {
             Some(mut machines) if self.applier.pressure() == Pressure::None => {
                 self.applier.apply_on(&mut machines, [decided], outbox)

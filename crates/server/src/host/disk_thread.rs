@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::host::log::Log;
-use crate::shared::disk_space::{DiskSpace, Room, fits_reserve, low_bytes, reserve_bytes, room};
+use crate::shared::disk_space::{DiskSpace, SpaceLevel, fits_reserve, low_bytes, reserve_bytes, room};
 
 /// The interval between checks of the disks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,7 +71,7 @@ impl DiskThread {
     fn check_space(&mut self) -> Result<Duration, Fault> {
         let before = self.space.room();
         let reserved = if self.has_no_reserve { u64::MAX } else { self.reserve.bytes() };
-        let (mut now, mut pause) = (Room::Ample, POLL_INTERVAL);
+        let (mut now, mut pause) = (SpaceLevel::Ample, POLL_INTERVAL);
         let mut fullest = None;
         for path in &self.paths {
             let space = match FreeSpace::at(path) {
@@ -90,12 +90,12 @@ impl DiskThread {
                 pause = FAST_POLL_INTERVAL;
             }
         }
-        if !self.log.can_grow()? && now == Room::Ample {
+        if !self.log.can_grow()? && now == SpaceLevel::Ample {
             // The log may be on a separate disk.
             let space = FreeSpace::at(&self.log_path).ok().flatten();
-            (now, fullest) = (Room::Low, space.map(|space| (&self.log_path, space)).or(fullest));
+            (now, fullest) = (SpaceLevel::Low, space.map(|space| (&self.log_path, space)).or(fullest));
         }
-        if now > Room::Ample {
+        if now > SpaceLevel::Ample {
             self.log.trim()?;
         }
         self.space.measured(now);
@@ -115,7 +115,7 @@ impl DiskThread {
         {
             debug!(%fault, "cannot resize the reserve file");
         }
-        if self.space.can_promise() {
+        if self.space.log_has_space() {
             return Ok(());
         }
         match self.reserve.make_room_for_log() {
@@ -129,11 +129,11 @@ impl DiskThread {
     }
 
     /// Releases the reserve when space is nearly exhausted, and allocates it again when there is enough.
-    fn adjust_reserve(&mut self, now: Room, space: FreeSpace) {
+    fn adjust_reserve(&mut self, now: SpaceLevel, space: FreeSpace) {
         let wanted = reserve_bytes(space.total_bytes);
         let changed = match now {
-            Room::Short if !self.has_no_reserve => self.reserve.keep_last(wanted),
-            Room::Ample if !self.has_no_reserve && self.reserve.bytes() < wanted && fits_reserve(space) => {
+            SpaceLevel::Short if !self.has_no_reserve => self.reserve.keep_last(wanted),
+            SpaceLevel::Ample if !self.has_no_reserve && self.reserve.bytes() < wanted && fits_reserve(space) => {
                 self.reserve.take(wanted).map(|taken| self.has_no_reserve = !taken)
             }
             _ => Ok(()),
@@ -144,17 +144,21 @@ impl DiskThread {
     }
 }
 
-fn report(before: Room, now: Room, path: &std::path::Path, space: FreeSpace) {
+fn report(before: SpaceLevel, now: SpaceLevel, path: &std::path::Path, space: FreeSpace) {
     let (path, free_mib) = (path.display(), space.free_bytes >> 20);
     let needed_mib = low_bytes(space.total_bytes) >> 20;
     match (before, now) {
-        (Room::Ample, Room::Low | Room::Short) => warn!(
+        (SpaceLevel::Ample, SpaceLevel::Low | SpaceLevel::Short) => warn!(
             place = %path, free_mib, needed_mib,
             "no space left for more data on the disk: writes that need space are rejected until space is available; \
              free space on this disk or enlarge it, or delete keys and compact history"
         ),
-        (Room::Low, Room::Short) => warn!(place = %path, free_mib, "the disk is full: releasing the reserved space"),
-        (Room::Low | Room::Short, Room::Ample) => info!(place = %path, free_mib, "disk space is available again"),
+        (SpaceLevel::Low, SpaceLevel::Short) => {
+            warn!(place = %path, free_mib, "the disk is full: releasing the reserved space")
+        }
+        (SpaceLevel::Low | SpaceLevel::Short, SpaceLevel::Ample) => {
+            info!(place = %path, free_mib, "disk space is available again")
+        }
         _ => {}
     }
 }

@@ -7,18 +7,18 @@
 //!
 //! Invariant: batches reach the log in LSN order, whichever thread writes them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Lsn, Synced};
 use kernel::Record;
+use parking_lot::{Mutex, MutexGuard};
 use storage::Wal;
 
 use crate::metrics::Metrics;
 use crate::metrics::disks::SLOW_SYNC;
-use crate::mutex::Locked;
 
 /// One turn's records of all groups.
 pub(crate) struct Batch {
@@ -97,17 +97,17 @@ impl Log {
 
     /// Makes the batches durable, with one write and one flush.
     pub(crate) fn write(&self, batches: &[Batch]) -> Result<Synced<Lsn>, Fault> {
-        self.write_to(&mut self.open.locked(), batches)
+        self.write_to(&mut self.open.lock(), batches)
     }
 
     /// Whether the log has or can allocate space for these batches. False only if the disk is full.
     pub(crate) fn has_space_for(&self, batches: &[Batch]) -> Result<bool, Fault> {
-        self.open.locked().wal.make_room(batches.iter().map(Batch::bytes_max).sum())
+        self.open.lock().wal.make_room(batches.iter().map(Batch::bytes_max).sum())
     }
 
     /// Frees old segments while batches wait for space. This uses a little of the space that the log sets aside for it.
     pub(crate) fn reclaim_segments(&self) -> Result<(), Fault> {
-        let mut open = self.open.locked();
+        let mut open = self.open.lock();
         open.wal.maintain()?;
         if open.wal.stats().staged_bytes > 0 && open.wal.has_room_for_staged() {
             open.wal.sync()?;
@@ -117,12 +117,12 @@ impl Log {
 
     /// Frees disk space that the log does not need soon.
     pub(crate) fn trim(&self) -> Result<(), Fault> {
-        self.open.locked().wal.trim()
+        self.open.lock().wal.trim()
     }
 
     /// Whether the log can grow. Retries the allocation if it failed before.
     pub(crate) fn can_grow(&self) -> Result<bool, Fault> {
-        let mut open = self.open.locked();
+        let mut open = self.open.lock();
         if open.wal.is_full() {
             open.wal.maintain()?;
         }
@@ -131,7 +131,7 @@ impl Log {
 
     /// Does one step of maintenance; returns whether there is more to do.
     pub(crate) fn maintain(&self) -> Result<bool, Fault> {
-        self.open.locked().wal.maintain()
+        self.open.lock().wal.maintain()
     }
 
     pub(crate) fn flushes(&self) -> u64 {
@@ -182,11 +182,7 @@ impl LogWriter {
 
     /// Makes the batches durable now and returns the proof, or leaves them to the log thread and returns `None`.
     pub(crate) fn write(&mut self, batches: Vec<Batch>) -> Result<Option<Synced<Lsn>>, Fault> {
-        let open = match self.log.open.try_lock() {
-            Ok(open) => Some(open),
-            Err(TryLockError::Poisoned(open)) => Some(open.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        };
+        let open = self.log.open.try_lock();
         if let Some(open) = &open {
             self.is_fast = open.latency.is_fast();
         }
@@ -262,7 +258,7 @@ mod tests {
             writer.write(batch(lsn)).expect("the disk is fine").map(|synced| synced.get().0)
         };
         assert_eq!(write(&mut writer, 1), Some(1), "the log is not in use");
-        let busy = log.open.locked();
+        let busy = log.open.lock();
         assert_eq!(write(&mut writer, 2), None);
         drop(busy);
         // The log is free again, but the log thread has not written what it was given.

@@ -1,12 +1,13 @@
 //! Maintenance of the engine in the background: flushes, compactions, removal of compacted history.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision};
 use mvcc::{Engine, Space};
 use node::Event;
+use parking_lot::{Condvar, Mutex};
 use placement::Reach;
 use storage::disk::is_full;
 use storage::{LsmEngine, Pressure};
@@ -14,8 +15,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
 use crate::metrics::Metrics;
-use crate::metrics::disks::{Places, SLOW_FLUSH};
-use crate::mutex::Locked;
+use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
 use crate::shared::quota::Sizes;
 use crate::store::Stores;
 
@@ -66,20 +66,20 @@ impl Maintenance {
 
     /// Wakes the maintenance thread, since there is something to flush.
     pub(crate) fn wake(&self) {
-        self.wanted.locked().look = true;
+        self.wanted.lock().look = true;
         self.changed.notify_one();
     }
 
     /// Flushes everything written so far, so that the next start finds it before it replays the log.
     pub(crate) fn flush(&self) {
-        let mut wanted = self.wanted.locked();
+        let mut wanted = self.wanted.lock();
         (wanted.flush, wanted.look) = (true, true);
         self.changed.notify_one();
     }
 
     /// The compaction floor is at `floor` now.
     pub(crate) fn compacted(&self, floor: Revision) {
-        let mut wanted = self.wanted.locked();
+        let mut wanted = self.wanted.lock();
         if floor > wanted.floor {
             wanted.floor = floor;
             wanted.look = true;
@@ -89,7 +89,7 @@ impl Maintenance {
 
     /// Ends the maintenance and compaction threads.
     pub(crate) fn stop(&self) {
-        self.wanted.locked().stop = true;
+        self.wanted.lock().stop = true;
         self.changed.notify_one();
     }
 
@@ -107,7 +107,7 @@ impl Maintenance {
     /// Asks for a full compaction, which frees the space of deleted and replaced rows. Returns a number for
     /// [`Self::made_room`].
     pub(crate) fn make_room(&self) -> u64 {
-        let mut wanted = self.wanted.locked();
+        let mut wanted = self.wanted.lock();
         wanted.full += 1;
         wanted.full
     }
@@ -119,9 +119,9 @@ impl Maintenance {
 
     /// Waits for a reason to look; false when it is time to stop.
     fn wait(&self) -> bool {
-        let mut wanted = self.wanted.locked();
+        let mut wanted = self.wanted.lock();
         if !wanted.look && !wanted.stop {
-            wanted = self.changed.wait_timeout(wanted, INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut wanted, INTERVAL);
         }
         wanted.look = false;
         !wanted.stop
@@ -133,7 +133,7 @@ pub(crate) fn run(
     maintenance: &Maintenance,
     stores: &Stores,
     node: &UnboundedSender<Vec<Event>>,
-    (metrics, places): &(Arc<Metrics>, Places),
+    (metrics, places): &(Arc<Metrics>, DiskPaths),
 ) -> Result<(), Fault> {
     let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
     // Measure before the first write, so that the quota holds for it, too.
@@ -141,7 +141,7 @@ pub(crate) fn run(
     measure(maintenance, engine);
     metrics.disks.measure(places);
     while maintenance.wait() {
-        let everything = std::mem::take(&mut maintenance.wanted.locked().flush);
+        let everything = std::mem::take(&mut maintenance.wanted.lock().flush);
         let begun = Instant::now();
         if everything {
             if_it_fits(engine.flush_all())?;
@@ -208,8 +208,8 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
         tracing::debug!(%error, "compaction runs at normal priority");
     }
     let mut again = Again::default();
-    while !maintenance.wanted.locked().stop {
-        let asked = maintenance.wanted.locked().full;
+    while !maintenance.wanted.lock().stop {
+        let asked = maintenance.wanted.lock().full;
         let makes_room = asked > *maintenance.compacted_fully.borrow() || again.is_due();
         if makes_room {
             again.tried(if_it_fits(engine.compact_fully().map(|()| true))?);
@@ -248,7 +248,7 @@ fn sweep_one(maintenance: &Maintenance, engine: &LsmEngine, store: &dyn Engine) 
         if piece.done {
             return Ok(Some(floor));
         }
-        if maintenance.wanted.locked().stop {
+        if maintenance.wanted.lock().stop {
             return Ok(None);
         }
         if_it_fits(engine.flush_sealed())?;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use api::etcdserverpb as etcd;
 use api::sinew::v1 as pb;
@@ -12,6 +12,7 @@ use base::Revision;
 use jobs::pool_set::CAPACITY_MAX;
 use jobs::task::RESULT_BYTES_MAX;
 use jobs::{Changes, Control, End, JobRecord};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,7 +26,6 @@ use super::{find, hello, responses};
 use crate::clock::{self, unix_ms};
 use crate::errors::Error;
 use crate::grpc::convert;
-use crate::mutex::Locked;
 use crate::request::{Authorizer, RequestPath};
 use crate::state::MemberState;
 
@@ -71,7 +71,7 @@ impl JobsService {
     /// The crew for these jobs, which is started if there is none.
     fn crew(&self, client: &Arc<Client>, jobs: &[JobRecord]) -> Result<mpsc::UnboundedSender<Event>, Status> {
         let user = client.user()?;
-        let mut crews = self.crews.locked();
+        let mut crews = self.crews.lock();
         crews.retain(|_, crew| !crew.is_closed());
         let names: Vec<_> = jobs.iter().map(|known| (known.name.clone(), known.created)).collect();
         let crew = crews.entry((user, names)).or_insert_with(|| {

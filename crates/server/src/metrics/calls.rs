@@ -5,13 +5,13 @@
 //! `/metrics` sums them.
 
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tonic::Code;
 
 use crate::metrics::{Counter, Histogram, header};
-use crate::mutex::Locked;
 
 /// Which side sends more than one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -182,13 +182,13 @@ impl AllCalls {
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
         });
-        self.0.locked().push(Arc::clone(&calls));
+        self.0.lock().push(Arc::clone(&calls));
         calls
     }
 
     /// Writes the sums, as etcd does: every method from the start, outcomes once they have occurred.
     pub(crate) fn write(&self, out: &mut String) {
-        let threads = self.0.locked();
+        let threads = self.0.lock();
         let mut family = |name: &str, help: &str, counter: &dyn Fn(&MethodCalls) -> &Counter| {
             header(out, name, "counter", help);
             for (at, method) in METHODS.iter().enumerate() {

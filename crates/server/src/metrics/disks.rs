@@ -32,14 +32,14 @@ pub(crate) struct Disks {
 
 /// A path on each disk.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct DiskPaths {
     pub(crate) data: PathBuf,
     pub(crate) log: PathBuf,
 }
 
 impl Disks {
     /// Measures size and free space. Must not run on a latency-sensitive thread: it may block on a hung disk.
-    pub(crate) fn measure(&self, places: &Places) {
+    pub(crate) fn measure(&self, places: &DiskPaths) {
         for (disk, place) in [(&self.data, &places.data), (&self.log, &places.log)] {
             // On an error keep the last figures; the thread that writes there gets the error itself.
             let Ok(found) = rustix::fs::statvfs(place) else { continue };
@@ -75,7 +75,7 @@ impl Disks {
     }
 }
 
-impl Places {
+impl DiskPaths {
     /// The paths of a data directory; its log may be a link to another disk.
     pub(crate) fn of(data_dir: &Path) -> Self {
         Self { data: data_dir.to_owned(), log: data_dir.join("wal") }
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn space_is_measured_and_only_slow_flushes_are_counted() {
         let disks = Disks::default();
-        disks.measure(&Places::of(&std::env::temp_dir()));
+        disks.measure(&DiskPaths::of(&std::env::temp_dir()));
         disks.waited(SLOW_SYNC, SLOW_SYNC, || String::from("the log"));
         disks.waited(SLOW_SYNC, SLOW_FLUSH, || panic!("it is not slow"));
         let mut out = String::new();

@@ -1,9 +1,8 @@
 //! Rate-limits repeated log lines.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::mutex::Locked;
+use parking_lot::Mutex;
 
 /// Lines of one kind in a second.
 const LINES_PER_SECOND: u32 = 5;
@@ -22,7 +21,7 @@ struct Lines {
 impl LineLimit {
     /// Returns the number of lines suppressed since the last one, or `None` if this line must be suppressed.
     pub(crate) fn take(&self, now: Instant) -> Option<u64> {
-        let mut lines = self.0.locked();
+        let mut lines = self.0.lock();
         if lines.second.is_none_or(|second| now.saturating_duration_since(second) >= Duration::from_secs(1)) {
             (lines.second, lines.written) = (Some(now), 0);
         }

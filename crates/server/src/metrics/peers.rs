@@ -3,13 +3,13 @@
 //! Invariant: only the node thread updates them. `/metrics` shows every node that has been a member since startup.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use base::NodeId;
+use parking_lot::Mutex;
 
 use crate::metrics::{Counter, Histogram, header, line};
-use crate::mutex::Locked;
 
 /// Traffic between this member and another one.
 #[derive(Debug, Default)]
@@ -42,12 +42,12 @@ pub(crate) struct Traffic(Mutex<BTreeMap<NodeId, Arc<Link>>>);
 impl Traffic {
     /// The counters of one member, created on first use.
     pub(crate) fn with(&self, id: NodeId) -> Arc<Link> {
-        Arc::clone(self.0.locked().entry(id).or_default())
+        Arc::clone(self.0.lock().entry(id).or_default())
     }
 
     /// Writes the metrics, with `me` as the local member.
     pub(crate) fn write(&self, out: &mut String, me: NodeId) {
-        let links = self.0.locked();
+        let links = self.0.lock();
         let mut family = |name: &str, kind: &str, help: &str, value: &dyn Fn(&Link) -> u64, label: &str| {
             header(out, name, kind, help);
             for (id, link) in &*links {

@@ -3,9 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base::NodeId;
+use parking_lot::Mutex;
 use storage::{KnownPeers, Starts};
 use tokio::sync::mpsc;
 

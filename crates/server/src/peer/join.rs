@@ -20,7 +20,7 @@ use crate::peer::frame;
 use crate::peer::socket::NO_CERTIFICATES;
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::Member;
-use crate::shared::peer_url::{self, Place};
+use crate::shared::peer_url::{self, PeerUrl};
 
 /// Every request begins with this: "SINEWJ" and the version of the format.
 const MAGIC: &[u8; 7] = b"SINEWJ\x01";
@@ -242,7 +242,7 @@ fn with_alternative_urls(config: &Config, request: &JoinRequest) -> Option<JoinR
     let listed = config.initial_cluster.iter().filter(|member| member.name == config.name);
     let listed = listed.flat_map(|member| member.peer_urls.clone());
     let mut peer_urls = request.peer_urls.clone();
-    for url in peer_url::by_number(&request.peer_urls).into_iter().chain(listed) {
+    for url in peer_url::with_ip_addresses(&request.peer_urls).into_iter().chain(listed) {
         if !peer_urls.contains(&url) {
             peer_urls.push(url);
         }
@@ -269,7 +269,7 @@ fn agreed(answered: &BTreeMap<String, Joined>) -> Option<Joined> {
 }
 
 fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Result<JoinAnswer, String> {
-    let place = Place::of(url).ok_or("invalid peer URL")?;
+    let place = PeerUrl::of(url).ok_or("invalid peer URL")?;
     let addresses = place.authority().to_socket_addrs().map_err(|error| error.to_string())?;
     let mut failed = String::from("the host name resolves to no address");
     for address in addresses {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tracing::{debug, warn};
 
-use crate::mutex::Locked;
 use crate::peer::context::Shared;
 use crate::peer::introduction::{self, HostMessage};
 
@@ -22,7 +21,7 @@ pub(super) async fn keep_renewing(shared: Rc<Shared>) {
         // Off this thread, which never waits for the disk.
         let starts = Arc::clone(&shared.starts);
         let renew = move || {
-            let mut starts = starts.locked();
+            let mut starts = starts.lock();
             starts.renew(introduction::start_id()).map(|()| starts.own().clone())
         };
         let latest = match tokio::task::spawn_blocking(renew).await {

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use crate::peer::frame;
 use crate::peer::hello::Welcome;
 use crate::shared::certificates::Certificates;
-use crate::shared::peer_url::Place;
-use crate::shared::port::Dialect;
+use crate::shared::peer_url::PeerUrl;
+use crate::shared::port::PortProtocol;
 
 /// A connection is closed if the other end acknowledges nothing for this long.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ pub(crate) const NO_CERTIFICATES: &str = "this node has no certificates for TLS 
                                           --peer-trusted-ca-file, --peer-cert-file and --peer-key-file";
 
 /// The protocol of the peer port.
-pub(crate) const PEERS: Dialect = Dialect { who: "members", protocols: &[], is_tls, wants_tls };
+pub(crate) const PEERS: PortProtocol = PortProtocol { who: "members", protocols: &[], is_tls, wants_tls };
 
 /// Whether the first bytes begin a TLS handshake. A frame's length may begin like a TLS record, but no first frame is
 /// long enough to match three bytes.
@@ -51,7 +51,7 @@ fn wants_tls(_first: &[u8]) -> Vec<u8> {
 /// Connects to the member at this URL, with TLS if the URL says so.
 pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socket, String> {
     let text = |error: std::io::Error| error.to_string();
-    let place = Place::of(url).ok_or("invalid peer URL")?;
+    let place = PeerUrl::of(url).ok_or("invalid peer URL")?;
     let stream = TcpStream::connect(place.authority()).await.map_err(text)?;
     set_keepalive(&stream).map_err(text)?;
     if !place.is_secure() {

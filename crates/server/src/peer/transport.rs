@@ -7,12 +7,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterVersion, Fault, GroupId, NodeId};
 use bytes::BytesMut;
 use node::{Event, PeerMessage};
+use parking_lot::Mutex;
 use storage::starts::Start;
 use tls::Socket;
 use tokio::io::{ReadHalf, WriteHalf};

@@ -15,7 +15,6 @@ use storage::starts::{self, LatestStarts, Start};
 use tls::Socket;
 use tracing::{debug, info, warn};
 
-use crate::mutex::Locked;
 use crate::peer::context::Shared;
 use crate::peer::frame;
 use crate::peer::hello::Hello;
@@ -186,8 +185,8 @@ async fn find_by_url(shared: &Shared, urls: &[String]) -> Option<Member> {
     // Off this thread, which never waits for a name server.
     let urls = urls.to_vec();
     let look_up = move || {
-        let wanted = peer_url::by_number(&urls);
-        members.into_iter().find(|member| peer_url::overlap(&peer_url::by_number(&member.peer_urls), &wanted))
+        let wanted = peer_url::with_ip_addresses(&urls);
+        members.into_iter().find(|member| peer_url::overlap(&peer_url::with_ip_addresses(&member.peer_urls), &wanted))
     };
     tokio::time::timeout(QUERY_TIMEOUT, tokio::task::spawn_blocking(look_up)).await.ok()?.ok()?
 }
@@ -241,7 +240,7 @@ pub(crate) async fn check_incarnation(shared: &Shared, hello: &Hello) -> Result<
         None => {
             // Off this thread, which never waits for the disk; once per member.
             let known = Arc::clone(&shared.known);
-            let note = move || known.locked().note(node, incarnation);
+            let note = move || known.lock().note(node, incarnation);
             let noted = tokio::task::spawn_blocking(note).await.map_err(|error| Refusal::Unknown(error.to_string()))?;
             let noted = noted.map_err(|fault| Refusal::Unknown(format!("cannot record the member: {fault}")))?;
             shared.noted.borrow_mut().insert(node, noted);
@@ -268,7 +267,7 @@ pub(crate) async fn compare_starts(
 ) -> Result<Option<Start>, String> {
     // Off this thread, which never waits for the disk; once per connection.
     let starts = Arc::clone(&shared.starts);
-    let meet = move || starts.locked().meet(node, &latest);
+    let meet = move || starts.lock().meet(node, &latest);
     let met = tokio::task::spawn_blocking(meet).await.map_err(|error| error.to_string())?;
     met.map_err(|fault| format!("cannot record the peer's latest start: {fault}"))
 }
@@ -278,7 +277,7 @@ pub(crate) async fn compare_starts(
 pub(crate) async fn stop_if_stale(shared: &Shared, told_by: &str, start_id: u64) {
     let starts = Arc::clone(&shared.starts);
     let note = move || {
-        let mut starts = starts.locked();
+        let mut starts = starts.lock();
         let is_outdated = starts.lacks(start_id)?;
         Ok(is_outdated.then(|| starts.place()))
     };

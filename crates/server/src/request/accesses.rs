@@ -18,7 +18,7 @@ pub(crate) struct KeyAccess<'a> {
 impl KeyAccess<'_> {
     /// Adds this access to the hot-prefix statistics.
     pub(super) fn count(self, heat: &ThreadHeat) {
-        let now = call_timing::about_now();
+        let now = call_timing::approximate_now();
         match self.kind {
             AccessKind::Read => heat.read(self.key, now),
             AccessKind::Write(value_bytes) => heat.written(self.key, value_bytes, now),

@@ -6,13 +6,14 @@
 //! Invariant: an applied write is never reported as not applied, whichever member fails to confirm it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse};
 use base::{ClusterVersion, NodeId, Revision};
 use node::consistency::Consistency;
+use parking_lot::Mutex;
 use placement::Reach;
 
 use super::other_member::OtherMember;
@@ -21,7 +22,6 @@ use super::{Peers, Shared, Views, reaches_version};
 use crate::errors::{self, Error};
 use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
-use crate::mutex::Locked;
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
@@ -118,7 +118,7 @@ impl Acks {
     /// The links to the current members.
     fn links(&self) -> BTreeMap<NodeId, Arc<Link>> {
         let members = self.node_status.look(|status| status.membership.nodes.clone());
-        let mut links = self.links.0.locked();
+        let mut links = self.links.0.lock();
         *links = members.into_values().map(|id| (id, links.get(&id).cloned().unwrap_or_default())).collect();
         links.clone()
     }

@@ -5,18 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::Fault;
 use bytes::Bytes;
 use mvcc::{RangeRequest, View};
+use parking_lot::Mutex;
 use placement::Reach;
 
 use super::views::Recency;
 use super::{BlockingReads, Shared, Views};
 use crate::errors::Error;
-use crate::mutex::Locked;
 use crate::shared::clients::{Caller, Clients};
 use crate::shared::hot_prefixes::{Heat, HotPrefixes, prefix_of};
 use crate::state::MemberState;
@@ -103,7 +103,7 @@ impl Inspector {
     }
 
     async fn stored(&self) -> Result<Arc<Stored>, Error> {
-        let last = || self.last_stored.0.locked();
+        let last = || self.last_stored.0.lock();
         let known = last().clone();
         let before = match known {
             Some((at, stored)) if at.elapsed() < ESTIMATE_TTL => return Ok(stored),

@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::{NodeStatus, learns, votes};
-use crate::shared::peer_url::{self, Place};
+use crate::shared::peer_url::{self, PeerUrl};
 use crate::state::MemberState;
 
 /// How long a change may take to be decided.
@@ -189,17 +189,17 @@ fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
     let is_bare = |url: &str| {
         url.trim().split_once("://").is_some_and(|(_, rest)| !rest.trim_end_matches('/').contains(['/', '?', '@', '#']))
     };
-    let place = |url: &String| Place::of(url).filter(|place| is_bare(url) && place.is_reachable());
-    let places: Option<BTreeSet<Place>> = urls.iter().map(place).collect();
+    let place = |url: &String| PeerUrl::of(url).filter(|place| is_bare(url) && place.is_reachable());
+    let places: Option<BTreeSet<PeerUrl>> = urls.iter().map(place).collect();
     match places.filter(|places| !places.is_empty() && places.len() == urls.len()) {
-        Some(places) => Ok(places.iter().map(Place::to_string).collect()),
+        Some(places) => Ok(places.iter().map(PeerUrl::to_string).collect()),
         None => Err(Error::invalid("etcdserver: given member URLs are invalid")),
     }
 }
 
 /// Refuses `https://` URLs while some member's version lacks peer TLS and so could not connect to them.
 fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Error> {
-    let needs_tls = urls.iter().any(|url| Place::of(url).is_some_and(|place| place.is_secure()));
+    let needs_tls = urls.iter().any(|url| PeerUrl::of(url).is_some_and(|place| place.is_secure()));
     if needs_tls && member_list.level() < ClusterVersion::PEER_PORT_REQUESTS {
         return Err(precondition("https:// peer URLs need all members upgraded first"));
     }

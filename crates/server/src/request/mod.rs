@@ -157,7 +157,7 @@ pub(crate) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
     // The task fails only when the node stops, and then its progress is unknown.
-    tokio::spawn(call_timing::taken_along(work)).await.unwrap_or_else(|_| Err(errors::stopped_while_deciding()))
+    tokio::spawn(call_timing::propagate(work)).await.unwrap_or_else(|_| Err(errors::stopped_while_deciding()))
 }
 
 /// Whether the cluster has this version, or reaches it within [`VERSION_TIMEOUT`].

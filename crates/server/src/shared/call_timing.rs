@@ -71,7 +71,7 @@ pub(crate) async fn follow<F: Future>(timing: Arc<CallTiming>, work: F) -> F::Ou
 }
 
 /// Attaches the current call's timing to `work`, so that it still applies in a spawned task.
-pub(crate) fn taken_along<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub(crate) fn propagate<F: Future>(work: F) -> impl Future<Output = F::Output> {
     let timing = TIMING.try_with(Arc::clone).ok();
     async move {
         match timing {
@@ -118,7 +118,7 @@ pub(crate) fn received(message: &Bytes) {
 }
 
 /// An approximate current time that saves a clock read: the start of the call, or now outside a timed call.
-pub(crate) fn about_now() -> Instant {
+pub(crate) fn approximate_now() -> Instant {
     TIMING.try_with(|timing| timing.begun).unwrap_or_else(|_| Instant::now())
 }
 
@@ -140,13 +140,13 @@ mod tests {
             received(&Bytes::from_static(b"message"));
             // On a task of its own.
             let deciding = waits(Stage::Deciding, tokio::time::sleep(3 * STEP));
-            tokio::spawn(taken_along(deciding)).await.expect("no panic");
+            tokio::spawn(propagate(deciding)).await.expect("no panic");
             applied(STEP);
             // The apply thread may have begun to count before this call did.
             assert!(took(&timing, Stage::Deciding) && timing.spent_ms(Stage::Applying) == 20);
             applied(Duration::from_secs(3600));
             assert!(!took(&timing, Stage::Deciding) && took(&timing, Stage::Applying));
-            assert_eq!(about_now(), timing.begun);
+            assert_eq!(approximate_now(), timing.begun);
         })
         .await;
         timing.passed(Stage::Sending);

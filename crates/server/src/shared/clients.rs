@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
-use crate::mutex::Locked;
+use parking_lot::Mutex;
+
 use crate::shared::sliding::Sliding;
 
 /// The id of a client connection; never reused.
@@ -23,7 +24,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Counts the start of a call.
     pub(crate) fn calls(&self, now: Instant) {
-        *self.calls.locked().at(now) += 1;
+        *self.calls.lock().at(now) += 1;
     }
 }
 
@@ -48,7 +49,7 @@ struct Open {
 impl Clients {
     /// Registers a connection until the returned guard is dropped.
     pub(crate) fn connected(&self, address: SocketAddr) -> Connected<'_> {
-        let mut open = self.0.locked();
+        let mut open = self.0.lock();
         let id = ConnectionId(open.next);
         open.next += 1;
         let connection = Arc::new(Connection { id, address, calls: Mutex::new(Sliding::new(Instant::now())) });
@@ -58,15 +59,15 @@ impl Clients {
 
     /// How many connections are open.
     pub(crate) fn count(&self) -> usize {
-        self.0.locked().connections.len()
+        self.0.lock().connections.len()
     }
 
     /// The totals per client address. `watches` is the number of watches on each connection.
     pub(crate) fn callers(&self, now: Instant, watches: &BTreeMap<ConnectionId, usize>) -> BTreeMap<IpAddr, Caller> {
         let mut callers = BTreeMap::<IpAddr, Caller>::new();
-        for connection in self.0.locked().connections.values() {
+        for connection in self.0.lock().connections.values() {
             let caller = callers.entry(connection.address.ip()).or_default();
-            let rates = connection.calls.locked().rates(now).map(|(count, factor)| *count as f64 * factor);
+            let rates = connection.calls.lock().rates(now).map(|(count, factor)| *count as f64 * factor);
             caller.connections += 1;
             caller.calls_per_second += rates.iter().sum::<f64>();
             caller.watches += watches.get(&connection.id).map_or(0, |watches| *watches as u64);
@@ -84,7 +85,7 @@ pub(crate) struct Connected<'a> {
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
-        self.clients.0.locked().connections.remove(&self.connection.id);
+        self.clients.0.lock().connections.remove(&self.connection.id);
     }
 }
 

@@ -14,7 +14,7 @@ use storage::FreeSpace;
 
 /// The level of free disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Room {
+pub(crate) enum SpaceLevel {
     Ample,
     /// Enough to free space, not to store more.
     Low,
@@ -49,17 +49,20 @@ pub(crate) fn fits_reserve(space: FreeSpace) -> bool {
 
 /// The level of a disk whose previous level was `before`. Hysteresis prevents flapping: leaving a level takes somewhat
 /// more than its threshold, plus the space for a reserve that was released.
-pub(crate) fn room(before: Room, space: FreeSpace, reserved_bytes: u64) -> Room {
+pub(crate) fn room(before: SpaceLevel, space: FreeSpace, reserved_bytes: u64) -> SpaceLevel {
     let (low, reserve) = (low_bytes(space.total_bytes), reserve_bytes(space.total_bytes));
     let missing = reserve.saturating_sub(reserved_bytes);
-    let bound = |room: Room| match room {
-        Room::Ample => 0,
-        Room::Low if before >= Room::Low => low + low / 4 + missing,
-        Room::Low => low,
-        Room::Short if before >= Room::Short => low / SHORT_PART * 2,
-        Room::Short => low / SHORT_PART,
+    let bound = |room: SpaceLevel| match room {
+        SpaceLevel::Ample => 0,
+        SpaceLevel::Low if before >= SpaceLevel::Low => low + low / 4 + missing,
+        SpaceLevel::Low => low,
+        SpaceLevel::Short if before >= SpaceLevel::Short => low / SHORT_PART * 2,
+        SpaceLevel::Short => low / SHORT_PART,
     };
-    [Room::Short, Room::Low].into_iter().find(|room| space.free_bytes < bound(*room)).unwrap_or(Room::Ample)
+    [SpaceLevel::Short, SpaceLevel::Low]
+        .into_iter()
+        .find(|room| space.free_bytes < bound(*room))
+        .unwrap_or(SpaceLevel::Ample)
 }
 
 /// What the threads of this member know about its disks.
@@ -71,15 +74,15 @@ pub(crate) struct DiskSpace {
 
 impl DiskSpace {
     /// The level of the fullest disk.
-    pub(crate) fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> SpaceLevel {
         match self.room.load(Ordering::Relaxed) {
-            0 => Room::Ample,
-            1 => Room::Low,
-            _ => Room::Short,
+            0 => SpaceLevel::Ample,
+            1 => SpaceLevel::Low,
+            _ => SpaceLevel::Short,
         }
     }
 
-    pub(crate) fn measured(&self, room: Room) {
+    pub(crate) fn measured(&self, room: SpaceLevel) {
         self.room.store(room as u8, Ordering::Relaxed);
     }
 
@@ -89,7 +92,7 @@ impl DiskSpace {
     }
 
     /// Whether the log has space, so that this member can make new votes and entries durable.
-    pub(crate) fn can_promise(&self) -> bool {
+    pub(crate) fn log_has_space(&self) -> bool {
         !self.log_waits.load(Ordering::Relaxed)
     }
 }
@@ -102,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_level_depends_on_free_space_and_the_previous_level() {
-        use Room::{Ample, Low, Short};
+        use SpaceLevel::{Ample, Low, Short};
         // Size of the disk, free and reserved space, all in MiB.
         let table = [
             (100_000, 300, 32, Ample, Ample),
@@ -136,8 +139,8 @@ mod tests {
     #[test]
     fn what_was_measured_is_what_is_read() {
         let space = DiskSpace::default();
-        assert!(space.room() == Room::Ample && space.can_promise());
-        for room in [Room::Low, Room::Short, Room::Ample] {
+        assert!(space.room() == SpaceLevel::Ample && space.log_has_space());
+        for room in [SpaceLevel::Low, SpaceLevel::Short, SpaceLevel::Ample] {
             space.measured(room);
             assert_eq!(space.room(), room);
         }

@@ -1,13 +1,12 @@
 //! Stopping the node: the first fault on any thread stops it, and every waiter receives the reason.
 
-use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use base::Fault;
+use parking_lot::{Condvar, Mutex};
 use storage::DirWatch;
 use tokio::sync::watch;
 use tracing::error;
-
-use crate::mutex::Locked;
 
 /// How the node ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +46,7 @@ impl Failure {
     pub(crate) fn fail(&self, thread: &str, fault: Fault) {
         let lost = self.dir_watch.get().and_then(|dir_watch| dir_watch.verify().err());
         let fault = lost.unwrap_or(fault);
-        let mut end = self.end.locked();
+        let mut end = self.end.lock();
         if *end == End::Running {
             error!(%thread, %fault, "stopping the node");
             *end = End::Failed(fault);
@@ -58,7 +57,7 @@ impl Failure {
 
     /// The node was asked to stop and did.
     pub(crate) fn stopped(&self) {
-        let mut end = self.end.locked();
+        let mut end = self.end.lock();
         if *end == End::Running {
             *end = End::Stopped;
         }
@@ -78,10 +77,10 @@ impl Failure {
 
     /// Blocks until the node ends.
     pub(crate) fn wait(&self) -> Result<(), Fault> {
-        let mut end = self.end.locked();
+        let mut end = self.end.lock();
         loop {
             match &*end {
-                End::Running => end = self.ended.wait(end).unwrap_or_else(PoisonError::into_inner),
+                End::Running => self.ended.wait(&mut end),
                 End::Stopped => return Ok(()),
                 End::Failed(fault) => return Err(fault.clone()),
             }

@@ -9,12 +9,12 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use crate::mutex::Locked;
 use crate::shared::sliding::Sliding;
 
 /// Parts of a key that make its prefix.
@@ -140,14 +140,14 @@ impl ThreadHeat {
     pub(crate) fn read(&self, key: &[u8], now: Instant) {
         let prefix = prefix_of(key);
         let hash = self.hasher.hash_one(prefix);
-        self.inner.locked().counted.at(now).reads.add(prefix, hash, 0);
+        self.inner.lock().counted.at(now).reads.add(prefix, hash, 0);
     }
 
     /// Counts a write of a key, or a delete of a range that begins with it.
     pub(crate) fn written(&self, key: &[u8], value_bytes: usize, now: Instant) {
         let prefix = prefix_of(key);
         let hash = self.hasher.hash_one(prefix);
-        let mut inner = self.inner.locked();
+        let mut inner = self.inner.lock();
         inner.counted.at(now).writes.add(prefix, hash, (key.len() + value_bytes) as u64);
         if value_bytes > inner.largest_from {
             inner.note_large(key, value_bytes);
@@ -177,15 +177,15 @@ impl HotPrefixes {
     pub(crate) fn for_thread(&self) -> Arc<ThreadHeat> {
         let inner = Inner { counted: Sliding::new(Instant::now()), largest: Vec::new(), largest_from: 0 };
         let heat = Arc::new(ThreadHeat { hasher: RandomState::new(), inner: Mutex::new(inner) });
-        self.0.locked().push(Arc::clone(&heat));
+        self.0.lock().push(Arc::clone(&heat));
         heat
     }
 
     /// The rates of recently seen prefixes, and the total rates.
     pub(crate) fn rates(&self, now: Instant) -> (BTreeMap<Vec<u8>, Heat>, Heat) {
         let (mut prefixes, mut all) = (BTreeMap::<Vec<u8>, Heat>::new(), Heat::default());
-        for thread in &*self.0.locked() {
-            for (counted, factor) in thread.inner.locked().counted.rates(now) {
+        for thread in &*self.0.lock() {
+            for (counted, factor) in thread.inner.lock().counted.rates(now) {
                 all.reads += counted.reads.total as f64 * factor;
                 all.writes += counted.writes.total as f64 * factor;
                 for (prefix, count, _) in counted.reads.counted() {
@@ -203,9 +203,9 @@ impl HotPrefixes {
 
     /// Keys whose values were among the largest written since this was last asked.
     pub(crate) fn take_largest(&self) -> Vec<Bytes> {
-        let threads = self.0.locked();
+        let threads = self.0.lock();
         let taken = threads.iter().flat_map(|thread| {
-            let mut inner = thread.inner.locked();
+            let mut inner = thread.inner.lock();
             inner.largest_from = 0;
             std::mem::take(&mut inner.largest)
         });

@@ -5,15 +5,15 @@
 //! away, deregisters it at once.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use mvcc::Change;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::errors::{self, Error};
-use crate::mutex::Locked;
 
 /// Waiting requests of one node.
 const WAITS_MAX: usize = 65_536;
@@ -61,7 +61,7 @@ impl Wait {
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        let mut waiting = self.waits.waiting.locked();
+        let mut waiting = self.waits.waiting.lock();
         let (map, key) = match &self.on {
             On::Key(key) => (&mut waiting.keys, key),
             On::Prefix(prefix) => (&mut waiting.prefixes, prefix),
@@ -85,7 +85,7 @@ impl KeyWaits {
         }
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let notify = Arc::new(Notify::new());
-        let mut waiting = self.waiting.locked();
+        let mut waiting = self.waiting.lock();
         let (map, key) = match &on {
             On::Key(key) => (&mut waiting.keys, key),
             On::Prefix(prefix) => (&mut waiting.prefixes, prefix),
@@ -103,7 +103,7 @@ impl KeyWaits {
 
     /// Wakes the requests that wait for these changes. The changes must be visible to readers.
     pub(crate) fn changed(&self, changes: &[Change]) {
-        let waiting = self.waiting.locked();
+        let waiting = self.waiting.lock();
         for event in changes.iter().flat_map(|change| &change.events) {
             wake(waiting.keys.get(&event.kv.key));
             for (prefix, waiters) in &waiting.prefixes {
@@ -116,7 +116,7 @@ impl KeyWaits {
 
     /// Wakes all requests, when it is not known what has changed.
     pub(crate) fn anything(&self) {
-        let waiting = self.waiting.locked();
+        let waiting = self.waiting.lock();
         for waiters in waiting.keys.values().chain(waiting.prefixes.values()) {
             wake(Some(waiters));
         }
@@ -167,6 +167,6 @@ mod tests {
         let wait = waits.register(On::Key("a".into())).unwrap();
         assert!(waits.any());
         drop(wait);
-        assert!(!waits.any() && waits.waiting.locked().keys.is_empty());
+        assert!(!waits.any() && waits.waiting.lock().keys.is_empty());
     }
 }

@@ -5,16 +5,16 @@
 //! thousand requests cost one wake-up of the node thread, and a thousand answers one of the client thread.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base::{GroupId, Revision};
 use node::{Event, Request, Response, Ticket};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::errors::{self, Error};
-use crate::mutex::Locked;
 
 /// What a handler gets back.
 #[derive(Debug)]
@@ -68,14 +68,14 @@ impl Mailbox {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) & ((1 << SEQUENCE_BITS) - 1);
         let ticket = Ticket((self.number << SEQUENCE_BITS) | sequence);
         let (sender, answer) = oneshot::channel();
-        self.waiting.locked().insert(ticket, sender);
+        self.waiting.lock().insert(ticket, sender);
         OpenTicket { mailbox: Arc::clone(self), ticket, answer }
     }
 
     /// Queues a request for the node; [`Self::hand_over`] sends it.
     pub(crate) fn ask(self: &Arc<Self>, request: Request) -> OpenTicket {
         let open = self.open();
-        let mut asked = self.asked.locked();
+        let mut asked = self.asked.lock();
         asked.push(Event::Request(open.ticket, request));
         if asked.len() == 1 {
             self.any_asked.notify_one();
@@ -97,9 +97,9 @@ impl Mailbox {
             self.any_asked.notified().await;
             // Let all handlers that are ready queue their requests first.
             tokio::task::yield_now().await;
-            let asked = std::mem::take(&mut *self.asked.locked());
+            let asked = std::mem::take(&mut *self.asked.lock());
             if node.send(asked).is_err() {
-                self.waiting.locked().clear();
+                self.waiting.lock().clear();
             }
         }
     }
@@ -107,7 +107,7 @@ impl Mailbox {
     /// Delivers batches until the senders are gone.
     pub(crate) async fn deliver(self: Arc<Self>, mut batches: mpsc::UnboundedReceiver<AnswerBatch>) {
         while let Some(batch) = batches.recv().await {
-            let mut waiting = self.waiting.locked();
+            let mut waiting = self.waiting.lock();
             for (ticket, answer) in batch {
                 if let Some(sender) = waiting.remove(&ticket) {
                     // The handler may have gone away with its client; then nobody wants the answer.
@@ -149,7 +149,7 @@ impl OpenTicket {
 
 impl Drop for OpenTicket {
     fn drop(&mut self) {
-        self.mailbox.waiting.locked().remove(&self.ticket);
+        self.mailbox.waiting.lock().remove(&self.ticket);
     }
 }
 
@@ -194,13 +194,13 @@ mod tests {
         outbox.push(dropped.ticket, Answer::Node(Response::Done));
         outbox.push(kept.ticket, Answer::Node(Response::ReadReady));
         drop(dropped);
-        assert_eq!(mailbox.waiting.locked().len(), 1);
+        assert_eq!(mailbox.waiting.lock().len(), 1);
         outbox.flush();
         drop(outbox);
         let wait = tokio::spawn(kept.answer());
         Arc::clone(&mailbox).deliver(batches).await;
         assert!(matches!(wait.await.unwrap(), Some(Answer::Node(Response::ReadReady))));
-        assert_eq!(mailbox.waiting.locked().len(), 0);
+        assert_eq!(mailbox.waiting.lock().len(), 0);
     }
 
     #[tokio::test]

@@ -5,14 +5,14 @@
 //! later. Membership recorded in the log takes precedence over the flags.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use base::{ClusterId, ClusterVersion, NodeId};
 use mvcc::MemberRecord;
+use parking_lot::Mutex;
 
 use crate::config::{Config, InitialMember};
-use crate::mutex::Locked;
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl MemberList {
         if records.is_empty() {
             return;
         }
-        let mut known = self.known.locked();
+        let mut known = self.known.lock();
         (known.members, known.removed) = Default::default();
         for record in records {
             if record.removed {
@@ -130,7 +130,7 @@ impl MemberList {
 
     /// Adds members that peers reported, before they appear in the log.
     pub(crate) fn meet(&self, members: Vec<Member>) {
-        let mut known = self.known.locked();
+        let mut known = self.known.lock();
         let others =
             members.into_iter().filter(|member| member.id != self.me.id && !known.removed.contains(&member.id));
         let others: Vec<_> = others.map(|member| (member.id, Arc::new(member))).collect();
@@ -168,12 +168,12 @@ impl MemberList {
 
     /// All members, with their names as far as those are known.
     pub(crate) fn members(&self) -> Vec<Member> {
-        let known = self.known.locked();
+        let known = self.known.lock();
         known.members.values().map(|member| known.named(member)).collect()
     }
 
     pub(crate) fn member(&self, id: NodeId) -> Option<Member> {
-        let known = self.known.locked();
+        let known = self.known.lock();
         known.members.get(&id).map(|member| known.named(member))
     }
 
@@ -183,22 +183,22 @@ impl MemberList {
     }
 
     pub(crate) fn contains(&self, id: NodeId) -> bool {
-        self.known.locked().members.contains_key(&id)
+        self.known.lock().members.contains_key(&id)
     }
 
     /// Whether the node `id` was a member and has been removed.
     pub(crate) fn was_removed(&self, id: NodeId) -> bool {
-        self.known.locked().removed.contains(&id)
+        self.known.lock().removed.contains(&id)
     }
 
     /// Records the name and client URLs from a member's handshake.
     pub(crate) fn heard_from(&self, id: NodeId, name: String, client_urls: Vec<String>) {
-        self.known.locked().advertised.insert(id, Advertised { name, client_urls });
+        self.known.lock().advertised.insert(id, Advertised { name, client_urls });
     }
 
     /// The member's client URLs; empty until its first handshake.
     pub(crate) fn client_urls(&self, id: NodeId) -> Vec<String> {
-        self.known.locked().advertised.get(&id).map(|advertised| advertised.client_urls.clone()).unwrap_or_default()
+        self.known.lock().advertised.get(&id).map(|advertised| advertised.client_urls.clone()).unwrap_or_default()
     }
 
     /// An id for a new member. `salt` is random, so that in practice no id is given twice.

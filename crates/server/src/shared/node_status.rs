@@ -1,14 +1,13 @@
 //! The node's status, published by the node thread and read by all other threads.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{GroupId, NodeId};
 use kernel::Status;
 use node::TxnCounts;
+use parking_lot::Mutex;
 
-use crate::mutex::Locked;
 use crate::shared::leadership::Leadership;
 
 /// The latest published status of the meta group.
@@ -46,7 +45,7 @@ impl NodeStatus {
     pub(crate) fn publish(&self, status: Status) {
         self.is_learner.store(learns(&status, self.me), Ordering::Relaxed);
         let is_led = status.leader.is_some();
-        let before = std::mem::replace(&mut *self.status.locked(), status);
+        let before = std::mem::replace(&mut *self.status.lock(), status);
         if before.leader.is_some() != is_led {
             self.leadership.set_known(is_led);
         }
@@ -54,17 +53,17 @@ impl NodeStatus {
 
     /// Publishes the leader of each group.
     pub(crate) fn publish_leaders(&self, leaders: impl Iterator<Item = (GroupId, Option<NodeId>)>) {
-        *self.leaders.locked() = leaders.collect();
+        *self.leaders.lock() = leaders.collect();
     }
 
     /// The leader of each group; empty if there is only one group.
     pub(crate) fn leaders(&self) -> Vec<(GroupId, Option<NodeId>)> {
-        self.leaders.locked().clone()
+        self.leaders.lock().clone()
     }
 
     /// The partitions of which no leader is known.
     pub(crate) fn leaderless(&self) -> BTreeSet<GroupId> {
-        let leaders = self.leaders.locked();
+        let leaders = self.leaders.lock();
         leaders
             .iter()
             .filter(|(group, leader)| *group != GroupId::META && leader.is_none())
@@ -73,32 +72,32 @@ impl NodeStatus {
     }
 
     pub(crate) fn publish_missing(&self, missing: Vec<(GroupId, NodeId)>) {
-        *self.missing.locked() = missing;
+        *self.missing.lock() = missing;
     }
 
     /// The members whose replicas are missing in a group led here.
     pub(crate) fn missing_in(&self, group: GroupId) -> Vec<NodeId> {
-        self.missing.locked().iter().filter(|(found, _)| *found == group).map(|(_, node)| *node).collect()
+        self.missing.lock().iter().filter(|(found, _)| *found == group).map(|(_, node)| *node).collect()
     }
 
     /// The partitions led here that lack a replica.
     pub(crate) fn under_replicated(&self) -> BTreeSet<GroupId> {
-        self.missing.locked().iter().map(|(group, _)| *group).filter(|group| *group != GroupId::META).collect()
+        self.missing.lock().iter().map(|(group, _)| *group).filter(|group| *group != GroupId::META).collect()
     }
 
     /// Like [`Self::under_replicated`], but ignores members that are also missing from the meta group.
     pub(crate) fn under_replicated_alone(&self) -> BTreeSet<GroupId> {
-        let missing = self.missing.locked();
+        let missing = self.missing.lock();
         missing.iter().filter(|(_, node)| !missing.contains(&(GroupId::META, *node))).map(|(group, _)| *group).collect()
     }
 
     pub(crate) fn publish_transactions(&self, counts: Option<TxnCounts>) {
-        *self.transactions.locked() = counts;
+        *self.transactions.lock() = counts;
     }
 
     /// The counts of cross-partition transactions.
     pub(crate) fn transactions(&self) -> Option<TxnCounts> {
-        *self.transactions.locked()
+        *self.transactions.lock()
     }
 
     pub(crate) fn is_learner(&self) -> bool {
@@ -106,12 +105,12 @@ impl NodeStatus {
     }
 
     pub(crate) fn get(&self) -> Status {
-        self.status.locked().clone()
+        self.status.lock().clone()
     }
 
     /// Runs `look` on the status without copying it.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Status) -> T) -> T {
-        look(&self.status.locked())
+        look(&self.status.lock())
     }
 }
 
@@ -129,7 +128,7 @@ pub(crate) fn learns(status: &Status, id: NodeId) -> bool {
 
 /// Whether a member cannot yet replace a voter: it is a learner, or its promotion is under way and still needs a
 /// majority of the old voters.
-pub(crate) fn is_on_its_way(status: &Status, id: NodeId) -> bool {
+pub(crate) fn is_becoming_voter(status: &Status, id: NodeId) -> bool {
     let membership = &status.membership;
     let voted = membership.outgoing.iter().any(|replica| membership.nodes.get(replica) == Some(&id));
     learns(status, id) || (membership.is_joint() && !voted)

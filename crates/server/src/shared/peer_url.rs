@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 /// An `http://host:port` or `https://host:port` URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct PeerUrl {
     /// Lower case; an IPv6 address in brackets.
     host: String,
     port: u16,
@@ -17,7 +17,7 @@ pub(crate) struct Place {
     is_secure: bool,
 }
 
-impl Place {
+impl PeerUrl {
     /// Host and port of a URL; what follows them is ignored.
     pub(crate) fn of(url: &str) -> Option<Self> {
         let url: http::Uri = url.trim().parse().ok()?;
@@ -68,42 +68,42 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for PeerUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}", self.scheme(), self.authority())
     }
 }
 
 /// Parses the URLs, and drops invalid ones and duplicates.
-pub(crate) fn places<'a>(urls: impl IntoIterator<Item = &'a String>) -> BTreeSet<Place> {
-    urls.into_iter().filter_map(|url| Place::of(url)).collect()
+pub(crate) fn places<'a>(urls: impl IntoIterator<Item = &'a String>) -> BTreeSet<PeerUrl> {
+    urls.into_iter().filter_map(|url| PeerUrl::of(url)).collect()
 }
 
 /// Whether the lists have an address in common, with TLS or without. Does not resolve names.
 pub(crate) fn overlap(one: &[String], other: &[String]) -> bool {
-    let addresses = |urls| places(urls).iter().map(Place::authority).collect::<BTreeSet<_>>();
+    let addresses = |urls| places(urls).iter().map(PeerUrl::authority).collect::<BTreeSet<_>>();
     !addresses(one).is_disjoint(&addresses(other))
 }
 
 /// The URLs with host names replaced by IP addresses. Calls the system's resolver, which may take seconds.
-pub(crate) fn by_number(urls: &[String]) -> Vec<String> {
+pub(crate) fn with_ip_addresses(urls: &[String]) -> Vec<String> {
     let urls = places(urls);
-    let by_number = urls
+    let with_ip_addresses = urls
         .iter()
         .flat_map(|parsed| parsed.addresses().into_iter().map(|address| format!("{}://{address}", parsed.scheme())));
-    by_number.collect::<BTreeSet<_>>().into_iter().collect()
+    with_ip_addresses.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Whether both lists denote the same addresses with the same schemes, by host name or by IP address. May call the
 /// system's resolver, which may take seconds.
 #[must_use]
-pub fn mean_the_same(one: &[String], other: &[String]) -> bool {
+pub fn same_peer_urls(one: &[String], other: &[String]) -> bool {
     if places(one) == places(other) {
         return true;
     }
     let resolved = |urls: &[String]| -> Vec<BTreeSet<(bool, SocketAddr)>> {
         let addresses =
-            |parsed: &Place| parsed.addresses().into_iter().map(|address| (parsed.is_secure, address)).collect();
+            |parsed: &PeerUrl| parsed.addresses().into_iter().map(|address| (parsed.is_secure, address)).collect();
         places(urls).iter().map(addresses).collect()
     };
     let (one, other) = (resolved(one), resolved(other));
@@ -131,10 +131,10 @@ mod tests {
             ("http://[0:0::1]:1", "http://[::1]:1"),
             ("HTTPS://Four:2380", "https://four:2380"),
         ] {
-            assert_eq!(Place::of(url).map(|parsed| parsed.to_string()).as_deref(), Some(same), "{url}");
+            assert_eq!(PeerUrl::of(url).map(|parsed| parsed.to_string()).as_deref(), Some(same), "{url}");
         }
         for url in ["http://h", "ftp://h:1", "h:1", "nowhere", "", "unix:///x"] {
-            assert_eq!(Place::of(url), None, "{url}");
+            assert_eq!(PeerUrl::of(url), None, "{url}");
         }
         assert!(overlap(&texts(&["http://a:1", "http://b:1"]), &texts(&["http://B:1/"])));
         assert!(!overlap(&texts(&["http://a:1"]), &texts(&["http://a:2"])));
@@ -143,10 +143,10 @@ mod tests {
 
     #[test]
     fn a_host_name_equals_its_address() {
-        let mean = |one: &[&str], other: &[&str]| mean_the_same(&texts(one), &texts(other));
+        let mean = |one: &[&str], other: &[&str]| same_peer_urls(&texts(one), &texts(other));
         assert!(mean(&["http://nobody.invalid:1"], &["http://NOBODY.invalid:1"]), "without resolving the name");
         assert!(!mean(&["http://127.0.0.1:1"], &["http://127.0.0.1:2"]));
-        let localhost = by_number(&texts(&["http://localhost:1"]));
+        let localhost = with_ip_addresses(&texts(&["http://localhost:1"]));
         assert!(localhost.contains(&"http://127.0.0.1:1".to_owned()), "{localhost:?}");
         assert!(
             mean(&["http://localhost:1"], &["http://127.0.0.1:1"])
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn unspecified_addresses_are_unreachable() {
-        let is_reachable = |url: &str| Place::of(url).is_some_and(|parsed| parsed.is_reachable());
+        let is_reachable = |url: &str| PeerUrl::of(url).is_some_and(|parsed| parsed.is_reachable());
         assert!(is_reachable("http://a:1") && is_reachable("http://[::1]:1"));
         assert!(!is_reachable("http://0.0.0.0:1") && !is_reachable("http://[::]:1") && !is_reachable("http://a:0"));
     }

@@ -5,17 +5,17 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tls::{Socket, Tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, warn};
 
-use crate::config::Speaks;
-use crate::mutex::Locked;
+use crate::config::TlsMode;
 
 /// The maximum number of concurrent handshakes per listening address; further ones wait.
 const HANDSHAKES_MAX: usize = 128;
@@ -33,7 +33,7 @@ const WARNINGS_MAX: usize = 1024;
 const FIRST_BYTES: usize = 4;
 
 /// The protocol-specific parts of accepting a connection.
-pub(crate) struct Dialect {
+pub(crate) struct PortProtocol {
     /// The port's name in log messages.
     pub(crate) who: &'static str,
     /// The protocols offered through ALPN.
@@ -46,7 +46,7 @@ pub(crate) struct Dialect {
 
 /// The TLS settings and handshake limits of one listening address.
 pub(crate) struct Port {
-    pub(crate) speaks: Speaks,
+    pub(crate) tls_mode: TlsMode,
     pub(crate) tls: Option<Arc<Tls>>,
     handshakes: Semaphore,
     /// A semaphore for each client address with handshakes under way or waiting.
@@ -59,9 +59,9 @@ pub(crate) struct Port {
 const NO_TLS_HERE: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTPS request to an HTTP server.\n";
 
 impl Port {
-    pub(crate) fn new(speaks: Speaks, tls: Option<Arc<Tls>>) -> Self {
+    pub(crate) fn new(tls_mode: TlsMode, tls: Option<Arc<Tls>>) -> Self {
         Self {
-            speaks,
+            tls_mode,
             tls,
             handshakes: Semaphore::new(HANDSHAKES_MAX),
             machines: Mutex::default(),
@@ -76,7 +76,7 @@ impl Port {
         stream: TcpStream,
         address: SocketAddr,
         timeout: Duration,
-        dialect: &Dialect,
+        dialect: &PortProtocol,
     ) -> Option<Socket> {
         let mut first = [0; FIRST_BYTES];
         let first = match tokio::time::timeout(timeout, stream.peek(&mut first)).await {
@@ -87,8 +87,8 @@ impl Port {
             }
         };
         let (reason, stream) = match ((dialect.is_tls)(first), &self.tls) {
-            (false, _) if self.speaks != Speaks::Tls => return Some(Socket::Plain(stream)),
-            (true, Some(tls)) if self.speaks != Speaks::Plain => {
+            (false, _) if self.tls_mode != TlsMode::Tls => return Some(Socket::Plain(stream)),
+            (true, Some(tls)) if self.tls_mode != TlsMode::Plain => {
                 match self.handshake(tls, stream, address.ip(), dialect.protocols).await {
                     Ok(socket) => return Some(socket),
                     Err(refused) => refused,
@@ -134,7 +134,7 @@ impl Port {
     /// Acquires one of this machine's handshake permits.
     async fn machine_permit(&self, machine: IpAddr) -> OwnedSemaphorePermit {
         let permits = {
-            let mut machines = self.machines.locked();
+            let mut machines = self.machines.lock();
             // Each waiter and permit holds a reference, so this drops only unused semaphores.
             machines.retain(|_, permits| Arc::strong_count(permits) > 1);
             let permits =
@@ -146,7 +146,7 @@ impl Port {
 
     /// Whether this refusal is due to be logged as a warning.
     fn should_warn(&self, from: IpAddr, reason: &str, now: Instant) -> bool {
-        let mut warned = self.warned.locked();
+        let mut warned = self.warned.lock();
         if warned.len() >= WARNINGS_MAX {
             warned.retain(|_, at| now.duration_since(*at) < WARNING_INTERVAL);
         }
@@ -193,7 +193,7 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_handshakes_delay_only_their_own_machine() {
-        let port = Port::new(Speaks::Tls, None);
+        let port = Port::new(TlsMode::Tls, None);
         let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let mut begun = Vec::new();
         for _ in 0..HANDSHAKES_PER_MACHINE_MAX {
@@ -206,12 +206,12 @@ mod tests {
         assert!(by_now(waiting.as_mut()).await.is_some(), "one has ended");
         begun.clear();
         drop(port.machine_permit(other).await);
-        assert!(port.machines.lock().expect("no panic").len() <= 2, "machines are forgotten");
+        assert!(port.machines.lock().len() <= 2, "machines are forgotten");
     }
 
     #[test]
     fn a_reason_is_logged_once_a_minute() {
-        let port = Port::new(Speaks::Tls, None);
+        let port = Port::new(TlsMode::Tls, None);
         let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);

@@ -3,15 +3,15 @@
 //! Invariant: the replicated state decides what is refused: an active alarm refuses the same commands on every member.
 //! Commands that free space are never refused. [`crate::background::quota_alarm`] raises and clears the alarm.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use base::limits;
 use mvcc::{Alarm, AlarmKind, Command, Reject};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::mutex::Locked;
-use crate::shared::disk_space::{DiskSpace, Room};
+use crate::shared::disk_space::{DiskSpace, SpaceLevel};
 
 /// How much storage the state takes: measured by maintenance, estimated in between.
 #[derive(Debug, Default)]
@@ -98,12 +98,12 @@ impl StorageQuota {
         }
         // The state machine decides about small writes, because it keeps a reserve for them.
         let is_small = bytes <= limits::RESERVED_WRITE_BYTES_MAX;
-        let room = if self.disk.can_promise() { self.disk.room() } else { Room::Short };
+        let room = if self.disk.log_has_space() { self.disk.room() } else { SpaceLevel::Short };
         let is_refused = match room {
-            Room::Ample => self.no_space.load(Ordering::Relaxed) && !is_small,
+            SpaceLevel::Ample => self.no_space.load(Ordering::Relaxed) && !is_small,
             // Before the alarm is up on all members.
-            Room::Low => !is_small,
-            Room::Short => true,
+            SpaceLevel::Low => !is_small,
+            SpaceLevel::Short => true,
         };
         if is_refused || !self.take_reserve(bytes) {
             return Err(Reject::NoSpace);
@@ -126,7 +126,7 @@ impl StorageQuota {
 
     /// Updates the alarms from the replicated state.
     pub(crate) fn alarmed(&self, alarms: &[Alarm]) {
-        let mut known = self.alarms.locked();
+        let mut known = self.alarms.lock();
         if *known != alarms {
             alarms.clone_into(&mut known);
             let is_up = |kind: AlarmKind| alarms.iter().any(|alarm| alarm.kind == kind);
@@ -150,7 +150,7 @@ impl StorageQuota {
 
     /// The active alarms.
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
-        self.alarms.locked().clone()
+        self.alarms.lock().clone()
     }
 }
 
@@ -188,9 +188,9 @@ mod tests {
         assert_eq!(quota.admit(&Command::Compact(mvcc::Compact::default())), Ok(()));
         quota.alarmed(&[]);
         assert_eq!(quota.admit(&put(1)), Ok(()));
-        quota.disk.measured(Room::Low);
+        quota.disk.measured(SpaceLevel::Low);
         assert_eq!((quota.admit(&put(2000)), quota.admit(&put(1))), (Err(Reject::NoSpace), Ok(())));
-        quota.disk.measured(Room::Short);
+        quota.disk.measured(SpaceLevel::Short);
         assert_eq!(quota.admit(&put(1)), Err(Reject::NoSpace));
         assert_eq!(quota.admit(&Command::DeleteRange(mvcc::DeleteRange::default())), Ok(()));
     }

@@ -25,7 +25,7 @@ use crate::host::log_thread;
 use crate::host::maintenance::{self, Maintenance};
 use crate::host::node_thread::NodeThread;
 use crate::metrics::Metrics;
-use crate::metrics::disks::Places;
+use crate::metrics::disks::DiskPaths;
 use crate::peer::call::Asked;
 use crate::peer::context::{Dependencies, OwnData, PeerRecords};
 use crate::peer::inbox::Inbox;
@@ -129,7 +129,7 @@ impl HostThreads<'_> {
         threads.push(self.spawn("compaction", move || maintenance::compact(&maintenance, &compacted))?);
 
         let maintenance = Arc::clone(self.maintenance);
-        let disks = (Arc::clone(self.metrics), Places::of(&config.data_dir));
+        let disks = (Arc::clone(self.metrics), DiskPaths::of(&config.data_dir));
         threads.push(self.spawn("maintenance", move || maintenance::run(&maintenance, &stores, &node_sender, &disks))?);
 
         let node_config = NodeConfig {

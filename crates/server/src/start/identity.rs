@@ -15,7 +15,7 @@ use storage::{DataDir, FirstMembers, Identity, KnownPeers, OsDisk};
 use tracing::{info, warn};
 
 use crate::clock::random;
-use crate::config::{ClusterState, Config, INITIAL_CLUSTER_TOKEN, Speaks};
+use crate::config::{ClusterState, Config, INITIAL_CLUSTER_TOKEN, TlsMode};
 use crate::peer::join;
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::{Member, MemberList, founders};
@@ -188,10 +188,10 @@ pub(crate) fn compare(config: &Config, member_list: &MemberList, identity: &Iden
     }
     let known = members.iter().find(|member| member.id == me).map(|member| &member.peer_urls);
     if let Some(known) =
-        known.filter(|known| members.len() > 1 && !told.is_empty() && !peer_url::mean_the_same(known, told))
+        known.filter(|known| members.len() > 1 && !told.is_empty() && !peer_url::same_peer_urls(known, told))
     {
         let is_secure = |urls: &[String]| urls.iter().any(|url| url.starts_with("https://"));
-        let listens_with_tls = config.listen_peer.iter().all(|listen| listen.speaks == Speaks::Tls);
+        let listens_with_tls = config.listen_peer.iter().all(|listen| listen.tls_mode == TlsMode::Tls);
         // The member was changed to TLS and the flag was not: telling the others the flag's URL would cut it off.
         let is_flag_outdated = listens_with_tls && is_secure(known) && !is_secure(told);
         let (known, told) = (known.join(","), told.join(","));

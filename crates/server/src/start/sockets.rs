@@ -8,7 +8,7 @@ use tls::Tls;
 
 use super::error::StartError;
 use crate::client_port::listener::bind;
-use crate::config::{Listen, Speaks};
+use crate::config::{Listen, TlsMode};
 use crate::shared::port::Port;
 
 /// A listening socket and its TLS settings.
@@ -19,14 +19,14 @@ pub(super) fn listen(
     tls: Option<&Arc<Tls>>,
     who: &'static str,
 ) -> Result<Vec<Bound>, StartError> {
-    let listen = |Listen { address, speaks }: &Listen| {
-        if *speaks != Speaks::Plain && !tls.is_some_and(|tls| tls.serves()) {
+    let listen = |Listen { address, tls_mode }: &Listen| {
+        if *tls_mode != TlsMode::Plain && !tls.is_some_and(|tls| tls.serves()) {
             return Err(StartError::Config(format!(
                 "{address} is to speak TLS for {who}, but there is no certificate"
             )));
         }
         let listener = bind(*address).map_err(|cause| StartError::Listen { address: *address, who, cause })?;
-        Ok((listener, Arc::new(Port::new(*speaks, tls.cloned()))))
+        Ok((listener, Arc::new(Port::new(*tls_mode, tls.cloned()))))
     };
     addresses.iter().map(listen).collect()
 }

@@ -1,13 +1,12 @@
 //! The queue between the apply thread and one hub, shared by both threads.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use base::{GroupId, limits};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use watch_hub::{Source, Step, StepQueue};
-
-use crate::mutex::Locked;
 
 /// A [`StepQueue`] that is filled only while the hub has watches, with what they need.
 #[derive(Debug, Default)]
@@ -30,7 +29,7 @@ impl SharedSteps {
         let wanted = sources.map(bits_of).fold(0, |all, bits| all | bits);
         self.wanted.store(wanted, Ordering::SeqCst);
         if wanted == 0 {
-            *self.queue.locked() = StepQueue::default();
+            *self.queue.lock() = StepQueue::default();
         }
     }
 
@@ -40,16 +39,16 @@ impl SharedSteps {
 
     /// How many steps there are to take.
     pub(crate) fn count(&self) -> usize {
-        self.queue.locked().count()
+        self.queue.lock().count()
     }
 
     pub(crate) fn put(&self, step: &Arc<Step>) {
-        self.queue.locked().push(Arc::clone(step), limits::WATCH_RECENT_BYTES_MAX);
+        self.queue.lock().push(Arc::clone(step), limits::WATCH_RECENT_BYTES_MAX);
         self.arrived.notify_one();
     }
 
     pub(crate) fn take(&self) -> Option<Arc<Step>> {
-        self.queue.locked().pop()
+        self.queue.lock().pop()
     }
 }
 

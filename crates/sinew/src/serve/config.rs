@@ -385,7 +385,7 @@ fn check_own_entry(name: &str, cluster: &Cluster, advertised: &[Url]) -> Result<
             texts(advertised).join(&format!(",{name}="))
         ));
     };
-    if server::mean_the_same(&texts(listed), &texts(advertised)) {
+    if server::same_peer_urls(&texts(listed), &texts(advertised)) {
         return Ok(());
     }
     Err(format!(
@@ -402,7 +402,7 @@ fn texts(urls: &[Url]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use clap::{Args, Command, FromArgMatches};
-    use server::Speaks;
+    use server::TlsMode;
 
     use super::*;
 
@@ -414,7 +414,7 @@ mod tests {
     }
 
     fn plain(address: &str) -> Listen {
-        Listen { address: address.parse().expect("address"), speaks: Speaks::Plain }
+        Listen { address: address.parse().expect("address"), tls_mode: TlsMode::Plain }
     }
 
     fn refused(args: &[&str], expected: &str) {

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
-use server::{Listen, Speaks};
+use server::{Listen, TlsMode};
 
 /// One checked URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,11 +126,11 @@ pub(super) fn listen_addresses(flag: &str, urls: &[Url]) -> Result<Vec<Listen>, 
     for url in urls {
         let addresses = url.resolve().map_err(|reason| format!("--{flag}: {reason}"))?;
         let address = *addresses.first().ok_or_else(|| format!("--{flag}: {url} has no address"))?;
-        let speaks = if url.is_secure { Speaks::Tls } else { Speaks::Plain };
+        let tls_mode = if url.is_secure { TlsMode::Tls } else { TlsMode::Plain };
         match bound.iter_mut().find(|known| known.address == address) {
-            Some(known) if known.speaks != speaks => known.speaks = Speaks::Both,
+            Some(known) if known.tls_mode != tls_mode => known.tls_mode = TlsMode::Both,
             Some(_) => {}
-            None => bound.push(Listen { address, speaks }),
+            None => bound.push(Listen { address, tls_mode }),
         }
     }
     Ok(bound)
@@ -204,9 +204,9 @@ mod tests {
         let url = parse("flag", "http://localhost:2379").expect("fine");
         let addresses = listen_addresses("flag", &[url]).expect("localhost resolves");
         let address = "127.0.0.1:2379".parse().expect("address");
-        assert_eq!(addresses, [Listen { address, speaks: Speaks::Plain }]);
+        assert_eq!(addresses, [Listen { address, tls_mode: TlsMode::Plain }]);
         let both = parse_list("flag", "https://127.0.0.1:2379,http://localhost:2379").expect("fine");
-        assert_eq!(listen_addresses("flag", &both), Ok(vec![Listen { address, speaks: Speaks::Both }]));
+        assert_eq!(listen_addresses("flag", &both), Ok(vec![Listen { address, tls_mode: TlsMode::Both }]));
         assert!(parse("flag", "http://0.0.0.0:1").expect("fine").is_wildcard());
         assert!(parse("flag", "http://[::]:1").expect("fine").is_wildcard());
         assert!(!parse("flag", "http://0.0.0.1:1").expect("fine").is_wildcard());
