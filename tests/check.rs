@@ -46,7 +46,7 @@ fn a_file_is_judged_and_the_exit_code_says_how() {
     let (out, err) = texts(&bad);
     assert_eq!(bad.status.code(), Some(1), "{out}{err}");
     assert!(out.contains("Verdict: impossible"), "{out}");
-    assert!(out.contains("revision 2 was known before it was asked") && out.contains("#2 client 2"), "{out}");
+    assert!(out.contains("revision 2 was known before it was invoked") && out.contains("#2 client 2"), "{out}");
 
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("history.jsonl");
@@ -99,7 +99,7 @@ fn watches_leases_and_locks_that_lie_are_named() {
     assert!(out.contains("\nlock: lock \"l\": \"l/4d\" lost it 1 ms before the end of lease 77"), "{out}");
     let (code, out) = judge(&[&header, PUT, GRANT, HELD, &next, &written]);
     assert_eq!(code, Some(1), "{out}");
-    assert!(out.contains("which was before it, writes under its token at 5"), "{out}");
+    assert!(out.contains("which preceded it, writes under its token at 5"), "{out}");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn what_is_no_history_is_refused_with_line_and_reason() {
         (&[], "the file is empty"),
         (&[HEADER], "holds no operations"),
         (&[HEADER, PUT, "{\"id\":"], "line 3: not an operation"),
-        (&[HEADER, PUT, PUT], "line 3: operation 1 is there twice"),
+        (&[HEADER, PUT, PUT], "line 3: operation 1 appears twice"),
     ];
     for (lines, words) in cases {
         let output = check(lines, &[]);

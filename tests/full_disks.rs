@@ -140,7 +140,7 @@ fn a_member_whose_data_directory_is_deleted_stops_and_says_so() {
         let status = cluster.wait_exit(1).await;
         assert!(!status.success(), "{status}");
         let said = cluster.output(1);
-        assert!(said.contains("deleted, moved or replaced while this member ran"), "{said}");
+        assert!(said.contains("deleted, moved or replaced while this member was running"), "{said}");
         cluster.client(0).put("still/there", "1").await.expect("the others go on");
     });
 }

@@ -13,9 +13,9 @@ use crate::{TIMEOUT, eventually, run};
 const WRONG: [(&str, &str); 6] = [
     ("expired", "it expired on"),
     ("revoked", "it is on the revocation list"),
-    ("sinew", "no authority that is trusted here has signed it"),
-    ("foreign", "no authority that is trusted here has signed it"),
-    ("elsewhere", "its name is not among those allowed here"),
+    ("sinew", "it is not signed by a trusted authority"),
+    ("foreign", "it is not signed by a trusted authority"),
+    ("elsewhere", "its name is not in the allowed list"),
     ("server-only", "it is not meant for this side of a connection"),
 ];
 
@@ -52,7 +52,7 @@ fn make(certificates: &Certificates) {
 /// Connects with this certificate and says `words`; whether there is an answer.
 async fn is_answered(certificates: &Certificates, name: &str, port: u16, protocol: &[&[u8]], words: &[u8]) -> bool {
     let settings = Settings {
-        when_dialling: Some(certificates.pair(name)),
+        client_certificate: Some(certificates.pair(name)),
         trusted: Some(certificates.file("ca.crt")),
         ..Settings::default()
     };

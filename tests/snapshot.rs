@@ -218,10 +218,10 @@ fn a_file_that_is_not_whole_is_never_restored() {
         let mut altered = bytes.clone();
         altered[bytes.len() / 2] ^= 1;
         let wrong = [
-            ("cut", bytes[..bytes.len() / 2].to_vec(), "cut short"),
+            ("cut", bytes[..bytes.len() / 2].to_vec(), "truncated"),
             ("altered", altered, "checksum"),
-            ("longer", [&bytes[..], b"x"].concat(), "something follows"),
-            ("other", b"not a snapshot at all".to_vec(), "is no snapshot"),
+            ("longer", [&bytes[..], b"x"].concat(), "unexpected data"),
+            ("other", b"not a snapshot at all".to_vec(), "is not a snapshot"),
         ];
         for (name, contents, complaint) in wrong {
             let (file, data_dir) = (path(name), path(&format!("{name}.data")));

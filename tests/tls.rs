@@ -78,7 +78,7 @@ impl Certificates {
     pub(crate) async fn client_as(&self, name: &str, address: &str) -> Result<Client, String> {
         let settings = Settings {
             certificate: Certificate::None,
-            when_dialling: Some(self.pair(name)),
+            client_certificate: Some(self.pair(name)),
             trusted: Some(self.file("ca.crt")),
             ..Settings::default()
         };
@@ -150,7 +150,7 @@ fn clients_need_a_valid_certificate_and_both_sides_are_told_what_is_wrong() {
         std::fs::copy(&own.0.certificate, &own.1.certificate).expect("copied");
         std::fs::copy(&own.0.key, &own.1.key).expect("copied");
         says(&verb(&["get", "a"], "stranger"), 1, "does not trust the authority");
-        says(&stranger.verb(&["get", "a"], &address, "client"), 1, "no authority that is trusted here has signed it");
+        says(&stranger.verb(&["get", "a"], &address, "client"), 1, "it is not signed by a trusted authority");
 
         let certificate = ::tls::files::certificates(&certificates.pair("client").certificate).expect("read");
         let list = certificates.authority.revoke(&certificate).expect("made");
@@ -164,7 +164,7 @@ fn clients_need_a_valid_certificate_and_both_sides_are_told_what_is_wrong() {
             "expired (serial",
             "plaintext to a TLS port",
             "it expired on",
-            "no authority that is trusted",
+            "not signed by a trusted authority",
             "revocation list",
         ] {
             // The client may hear of a refusal before the line is written.
@@ -365,7 +365,7 @@ fn a_member_without_the_right_certificate_is_refused_by_name() {
         eventually("the third is refused by name", || async {
             let log = cluster.output(0);
             let is_named =
-                log.contains("certificate server (serial") && log.contains("no authority that is trusted here");
+                log.contains("certificate server (serial") && log.contains("not signed by a trusted authority");
             if is_named { Ok(()) } else { Err("nothing yet".to_owned()) }
         })
         .await;

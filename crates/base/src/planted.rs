@@ -124,6 +124,10 @@ defects! {
     LogEndForgotten = "S8",
     /// A member that runs on an old copy of its data is trusted.
     OldCopyTrusted = "S9",
+    /// Recovery leaves the frames after a torn tail in place.
+    TailNotWiped = "S10",
+    /// A log segment is released without rewriting the records in it that are still needed.
+    LiveRecordsDropped = "S11",
     /// A count at a past revision ignores what was written after a transaction that is still open.
     CountStopsAtPrepared = "M1",
     /// A watch that starts at the compaction floor does not get the floor's own events.

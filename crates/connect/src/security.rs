@@ -67,9 +67,9 @@ impl TlsArgs {
         let trusted = given(&self.cacert);
         let has_files = own.is_some() || trusted.is_some();
         let settings = Settings {
-            when_dialling: own,
+            client_certificate: own,
             trusted,
-            believes_all: self.insecure_skip_tls_verify,
+            skip_verify: self.insecure_skip_tls_verify,
             ..Settings::default()
         };
         let uses_tls_by_default = has_files || self.insecure_transport == Some(false);
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn scheme_takes_precedence_over_certificate_flags() {
         let plain = Security::default();
-        let insecure = Settings { believes_all: true, ..Settings::default() };
+        let insecure = Settings { skip_verify: true, ..Settings::default() };
         let secure = Security { uses_tls_by_default: true, settings: insecure.clone(), ..Security::default() };
         let explicit = Security { settings: insecure, ..Security::default() };
         for (security, endpoint, url) in [

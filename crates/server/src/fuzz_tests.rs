@@ -123,7 +123,7 @@ fn a_certificate_is_read_or_refused_and_its_names_fit_a_line() {
     let issued = authority.issue(&Subject { common_name: "alice".to_owned(), hosts, days: 1 }).expect("made").der();
     let fuzz = fuzz::Fuzz::new("certificates", env!("CARGO_MANIFEST_DIR"));
     fuzz.seed(issued.to_vec()).seed(authority.own().der().to_vec()).run(|input| {
-        if let Ok(facts) = tls::Facts::read(input) {
+        if let Ok(facts) = tls::CertificateInfo::read(input) {
             assert!(!facts.to_string().contains(char::is_control), "{facts:?}");
         }
     });

@@ -158,8 +158,9 @@ mod tests {
     fn the_same_command_renews_and_keeps_the_authority() {
         let folder = tempfile::tempdir().expect("a folder");
         let folder = folder.path().join("certs");
-        let serial =
-            |file: &Path| tls::Facts::read(&tls::files::certificates(file).expect("read")[0]).expect("valid").serial;
+        let serial = |file: &Path| {
+            tls::CertificateInfo::read(&tls::files::certificates(file).expect("read")[0]).expect("valid").serial
+        };
         let first = make(&folder, &["one.example".to_owned()], 1).expect("made");
         let before = (serial(&first.ca), serial(&first.server.certificate));
         let second = make(&folder, &[], 1).expect("made");
@@ -168,7 +169,7 @@ mod tests {
         let arguments = CertArgs { folder: folder.clone(), host: vec![], client: vec!["alice".into()], days: 1 };
         run(&arguments, &mut Vec::new()).expect("made");
         let alice = tls::files::certificates(&folder.join("alice.crt")).expect("read");
-        assert_eq!(tls::Facts::read(&alice[0]).expect("valid").common_name, "alice");
+        assert_eq!(tls::CertificateInfo::read(&alice[0]).expect("valid").common_name, "alice");
         let arguments = CertArgs { client: vec!["ca".into()], ..arguments };
         assert!(matches!(run(&arguments, &mut Vec::new()), Err(Failure::Usage(_))));
     }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tls::Kept;
-use tls::certificate::{Term, date, now};
+use tls::LoadedCertificate;
+use tls::certificate::{Expiry, date, now};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -37,27 +37,27 @@ pub(crate) async fn keep_current(certificates: Arc<Certificates>, mut stop: watc
 
 /// The expiry state last logged for each certificate, and when it was logged.
 #[derive(Default)]
-struct Reminders(BTreeMap<(&'static str, PathBuf), (Term, Instant)>);
+struct Reminders(BTreeMap<(&'static str, PathBuf), (Expiry, Instant)>);
 
 impl Reminders {
-    fn say(&mut self, kept: Vec<(&'static str, Kept)>) {
+    fn say(&mut self, kept: Vec<(&'static str, LoadedCertificate)>) {
         for (who, kept) in kept {
-            let term = kept.facts.term(now());
+            let term = kept.facts.expiry(now());
             if !self.is_due(who, &kept.file, term, Instant::now()) {
                 continue;
             }
             let (file, until) = (kept.file.display(), date(kept.facts.not_after));
             match term {
-                Term::Runs => {}
-                Term::EndsSoon => warn!(used_for = who, %file, %until, "a certificate ends soon: replace the file"),
-                Term::Over => warn!(used_for = who, %file, %until, "a certificate has expired: replace the file"),
+                Expiry::Distant => {}
+                Expiry::Soon => warn!(used_for = who, %file, %until, "a certificate ends soon: replace the file"),
+                Expiry::Expired => warn!(used_for = who, %file, %until, "a certificate has expired: replace the file"),
             }
         }
     }
 
     /// Whether it is time to log a certificate's expiry state: at once when that has changed, since some are valid for
     /// a day only, and then once a day.
-    fn is_due(&mut self, who: &'static str, file: &Path, term: Term, at: Instant) -> bool {
+    fn is_due(&mut self, who: &'static str, file: &Path, term: Expiry, at: Instant) -> bool {
         let key = (who, file.to_owned());
         let is_said = self.0.get(&key).is_some_and(|(said, when)| *said == term && at.duration_since(*when) < REPEAT);
         if !is_said {
@@ -77,16 +77,16 @@ mod tests {
         let begin = Instant::now();
         let hour = Duration::from_secs(3600);
         for (after, file, term, is_due) in [
-            (0, "a", Term::Runs, true),
-            (1, "a", Term::Runs, false),
-            (2, "a", Term::EndsSoon, true),
-            (3, "a", Term::EndsSoon, false),
-            (3, "b", Term::EndsSoon, true),
-            (4, "a", Term::Over, true),
-            (27, "a", Term::Over, false),
-            (28, "a", Term::Over, true),
-            (29, "a", Term::Runs, true),
-            (30, "a", Term::EndsSoon, true),
+            (0, "a", Expiry::Distant, true),
+            (1, "a", Expiry::Distant, false),
+            (2, "a", Expiry::Soon, true),
+            (3, "a", Expiry::Soon, false),
+            (3, "b", Expiry::Soon, true),
+            (4, "a", Expiry::Expired, true),
+            (27, "a", Expiry::Expired, false),
+            (28, "a", Expiry::Expired, true),
+            (29, "a", Expiry::Distant, true),
+            (30, "a", Expiry::Soon, true),
         ] {
             let said = reminders.is_due("clients", Path::new(file), term, begin + hour * after);
             assert_eq!(said, is_due, "{file} after {after} hours");

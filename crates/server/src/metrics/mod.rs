@@ -156,7 +156,7 @@ pub(crate) struct Gauges {
     pub(crate) members: Vec<NodeId>,
     pub(crate) alarms: Vec<Alarm>,
     /// Certificates, and what they are used for.
-    pub(crate) certificates: Vec<(&'static str, tls::Kept)>,
+    pub(crate) certificates: Vec<(&'static str, tls::LoadedCertificate)>,
 }
 
 /// A write or a read of the state that takes longer counts as slow: etcd's `--warning-apply-duration`.
@@ -285,13 +285,13 @@ fn write_alarms(out: &mut String, members: &[NodeId], alarms: &[Alarm]) {
     }
 }
 
-fn write_certificates(out: &mut String, certificates: &[(&str, tls::Kept)]) {
+fn write_certificates(out: &mut String, certificates: &[(&str, tls::LoadedCertificate)]) {
     if certificates.is_empty() {
         return;
     }
     let name = "sinew_certificate_expiry_timestamp_seconds";
     header(out, name, "gauge", "Expiry of the first certificate in each file, as Unix time.");
-    for (used_for, tls::Kept { file, facts }) in certificates {
+    for (used_for, tls::LoadedCertificate { file, facts }) in certificates {
         let file = file.display().to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
         line(out, format_args!("{name}{{used_for=\"{used_for}\",file=\"{file}\"}} {}", facts.not_after));
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tls::{Kept, Refreshed, Settings, Tls};
+use tls::{LoadedCertificate, Refreshed, Settings, Tls};
 use tracing::{info, warn};
 
 /// The TLS state of the client and peer ports.
@@ -39,7 +39,7 @@ impl Certificates {
     }
 
     /// All certificates that are read from files, with what they are used for.
-    pub(crate) fn kept(&self) -> Vec<(&'static str, Kept)> {
+    pub(crate) fn kept(&self) -> Vec<(&'static str, LoadedCertificate)> {
         self.all().flat_map(|(who, tls)| tls.kept().into_iter().map(move |kept| (who, kept))).collect()
     }
 

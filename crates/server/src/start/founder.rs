@@ -12,7 +12,7 @@ use mvcc::Engine as _;
 use node::backup::{Layout, Origin};
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
-use storage::{DataDir, EngineBuilder, EngineOptions, FirstMembers, Identity, LsmEngine, Wal, log_place};
+use storage::{DataDir, EngineBuilder, EngineOptions, FirstMembers, Identity, LsmEngine, Wal, wal_dir};
 
 use crate::clock::random;
 use crate::store::groups;
@@ -69,7 +69,7 @@ impl Founder {
 
         // This comes late, because the cleanup after a failure removes only `making`, not a log outside it.
         if let Some(place) = &self.wal_dir {
-            log_place::keep_in(&data, place)?;
+            wal_dir::keep_in(&data, place)?;
         }
         begin_logs(&data, &identity, &groups, position)?;
         self.first.write(&*data.disk())?;

@@ -7,7 +7,7 @@ use kernel::{Member, Membership, Protocol};
 use node::GroupStart;
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
-use storage::{DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, log_place};
+use storage::{DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, wal_dir};
 use tracing::warn;
 
 use super::error::StartError;
@@ -54,11 +54,11 @@ pub(super) fn open(
         replicas: store::groups(&member.partitioning.map).into_iter().map(|group| (group, protocol, replica)).collect(),
     };
     let mode = if config.unsafe_no_fsync { SyncMode::UnsafeNoFsync } else { SyncMode::Durable };
-    log_place::check(&config.data_dir)?;
+    wal_dir::check(&config.data_dir)?;
     ReserveFile::of(&config.data_dir).make_room_for_start()?;
     let mut data = DataDir::open_or_create(&config.data_dir, &expected, mode)?;
     if let Some(place) = &config.wal_dir {
-        log_place::keep_in(&data, place)?;
+        wal_dir::keep_in(&data, place)?;
     }
     let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
     let engine = LsmEngine::open(data.engine(), options)?;

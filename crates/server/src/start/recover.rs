@@ -17,9 +17,7 @@ use node::revision_oracle::WINDOW;
 use placement::Partitioning;
 use storage::disk::{SyncMode, UnchangedDisk};
 use storage::wal::WalOptions;
-use storage::{
-    DataDir, EngineOptions, FirstMembers, Identity, LsmEngine, OsDisk, Wal, engine, log_place, recovery_swap,
-};
+use storage::{DataDir, EngineOptions, FirstMembers, Identity, LsmEngine, OsDisk, Wal, engine, recovery_swap, wal_dir};
 use tracing::warn;
 
 use super::error::StartError;
@@ -170,7 +168,7 @@ impl Survivor {
     fn open(data_dir: &Path, staging: &Path) -> Result<Self, Fault> {
         let identity = identity(data_dir)?;
         let partitioning = understood(identity.partitioning.as_deref()).map_err(Fault::Refused)?;
-        log_place::check(data_dir)?;
+        wal_dir::check(data_dir)?;
         let disk = Arc::new(OsDisk::new(data_dir, SyncMode::Durable));
         let first = FirstMembers::read(&*disk)?;
         storage::disk::create_directories(staging)?;

@@ -98,7 +98,7 @@ struct Group<'a> {
     /// `--` and the prefix of the flags.
     flag: &'static str,
     pair: (&'a Option<PathBuf>, &'a Option<PathBuf>),
-    when_dialling: (&'a Option<PathBuf>, &'a Option<PathBuf>),
+    client_certificate: (&'a Option<PathBuf>, &'a Option<PathBuf>),
     asks_for_certificate: bool,
     trusted: &'a Option<PathBuf>,
     revoked: &'a Option<PathBuf>,
@@ -146,7 +146,7 @@ pub(super) fn settings(
         flag: "--",
         pair: (&flags.cert_file, &flags.key_file),
         // Members connect only to each other's peer ports.
-        when_dialling: (&None, &None),
+        client_certificate: (&None, &None),
         asks_for_certificate: flags.client_cert_auth,
         trusted: &flags.trusted_ca_file,
         revoked: &flags.client_crl_file,
@@ -157,7 +157,7 @@ pub(super) fn settings(
     let peer = Group {
         flag: "--peer-",
         pair: (&flags.peer_cert_file, &flags.peer_key_file),
-        when_dialling: (&flags.peer_client_cert_file, &flags.peer_client_key_file),
+        client_certificate: (&flags.peer_client_cert_file, &flags.peer_client_key_file),
         asks_for_certificate: flags.peer_client_cert_auth,
         trusted: &flags.peer_trusted_ca_file,
         revoked: &flags.peer_crl_file,
@@ -191,7 +191,7 @@ pub(super) fn settings(
 fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &Suites) -> Result<Settings, String> {
     let flag = group.flag;
     let own = pair(group.pair, &format!("{flag}cert-file"), &format!("{flag}key-file"))?;
-    let other = pair(group.when_dialling, &format!("{flag}client-cert-file"), &format!("{flag}client-key-file"))?;
+    let other = pair(group.client_certificate, &format!("{flag}client-cert-file"), &format!("{flag}client-key-file"))?;
     let is_automatic = group.is_automatic && own.is_none();
     let plain = urls.iter().find(|url| !url.is_secure());
     if group.is_automatic && own.is_some() {
@@ -221,12 +221,12 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
     let given = |file: &Option<PathBuf>| file.clone().filter(|file| !is_automatic && !file.as_os_str().is_empty());
     Ok(Settings {
         certificate,
-        when_dialling: other,
+        client_certificate: other,
         trusted: given(group.trusted),
         asks_for_certificate: group.asks_for_certificate && !is_automatic,
         revoked: given(group.revoked),
         allowed: group.allowed.clone(),
-        believes_all: is_automatic,
+        skip_verify: is_automatic,
         suites: suites.clone(),
     })
 }
@@ -278,7 +278,7 @@ mod tests {
                 Certificate::SelfSigned { .. } => "made",
             };
             let asks = if settings.asks_for_certificate || settings.trusted.is_some() { ", asks" } else { "" };
-            let believes = if settings.believes_all { ", believes all" } else { "" };
+            let believes = if settings.skip_verify { ", believes all" } else { "" };
             format!("{certificate}{asks}{believes}")
         };
         Ok((show(client), show(peer)))
