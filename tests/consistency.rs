@@ -196,7 +196,7 @@ fn the_verbs_take_levels_and_wrong_ones_are_refused_with_advice() {
             ("get k --consistency session=9999999999", 1, "future revision"),
             ("get k --consistency snapshot", 1, "needs a revision"),
             ("get k --consistency bounded=soon", 2, "as in bounded=500ms"),
-            ("put k w --ack most", 2, "write majority or all"),
+            ("put k w --ack most", 2, "expected majority or all"),
             ("txn begin --ack all", 2, "waits for a majority"),
         ] {
             let Ended { status, output } = sinew(&cluster, 0, words);

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use kernel::{Mark, Position, Protocol, Recovered};
 use mvcc::{AddedRules, Batch, Command, Engine as _, Joined, Machine, MemEngine, Put, RangeRequest, RangeResult, View};
 use node::backup::{Backup, Layout, Origin};
+use node::revision_oracle::WINDOW;
 use node::routing::Routing;
-use node::{Effect, Event, GroupStart, Node, NodeConfig, Request, Ticket};
+use node::{Effect, Event, GroupStart, Node, NodeConfig, PartitionConfig, Request, Ticket};
 use placement::{PartitionCount, PartitionId, PartitionMap};
 use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 
@@ -196,18 +197,22 @@ impl Restored {
             request_timeout: STEPS_MAX * STEP,
             apply_backlog_max: 1000,
             log_retained_bytes: u64::MAX,
-            level: ClusterVersion::LATEST,
+            version_max: ClusterVersion::LATEST,
+            partitions: self.layout.map().has_several().then_some(PartitionConfig {
+                start,
+                window: WINDOW,
+                is_colocated: false,
+            }),
         };
         let starts: Vec<_> = groups.map(group).collect();
         let groups: Vec<_> = starts.iter().map(|start| start.config.group).collect();
-        let node = Node::new(config, starts, Lsn(1), now)?;
-        let mut node = if self.layout.map().has_several() { node.with_clock(start) } else { node };
+        let mut node = Node::new(config, starts, Lsn(1), now)?;
         for group in groups {
             let view = self.view(group);
             node.handle(now, Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? });
             node.handle(now, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? });
-            node.handle(now, Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
-            node.handle(now, Event::LevelReached { group, level: mvcc::level(&*view)? });
+            node.handle(now, Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
+            node.handle(now, Event::ClusterVersionReached { group, version: mvcc::level(&*view)? });
         }
         Ok(node)
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base::{LeaseId, Revision};
 use bytes::Bytes;
-use node::recipe::Place;
+use node::recipe::QueueEntry;
 
 /// The first client ID under which lock services appear in the history.
 pub(crate) const LOCK_SERVICE_CLIENTS: u64 = 200;
@@ -40,7 +40,7 @@ pub(crate) struct Contender {
     pub(crate) name: Bytes,
     pub(crate) lease: LeaseId,
     /// Its position in the queue, once it has joined.
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<QueueEntry>,
     pub(crate) state: ContenderState,
 }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, MemEngine, Space, State, View};
 use node::consistency::Freshness;
-use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, SnapshotId};
+use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId};
 use storage::disk::{read_file, replace_file};
 use storage::wal::{TornTail, WalIdentity, WalOptions};
 use storage::{Disk, KnownPeers, MemDisk, Starts, Wal, WalReader};
@@ -396,23 +396,25 @@ impl Machine {
             request_timeout: Duration::from_secs(5) + 2 * shape.election_timeout,
             apply_backlog_max: shape.apply_backlog_max,
             log_retained_bytes: shape.retained_bytes(self.id),
-            level: self.understands(shape),
+            version_max: self.understands(shape),
+            partitions: config.is_partitioned().then_some(PartitionConfig {
+                start: State::FRESH.revision,
+                window: shape.window,
+                is_colocated: config.follows,
+            }),
         };
         let now = self.clock.read(now);
         let mut node = Node::new(node, starts, first_lsn, now)?;
-        if config.is_partitioned() {
-            node = node.with_clock_of_windows(State::FRESH.revision, shape.window);
-        }
-        if config.is_partitioned() && config.follows {
-            node = node.with_partitions_following();
-        }
         for group in config.groups() {
             let leases = mvcc::leases(&*self.view(group))?;
             node.handle(now, Event::LeasesLoaded { group, leases });
             node.handle(now, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*self.view(group))? });
-            node.handle(now, Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*self.view(group))? });
+            node.handle(
+                now,
+                Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*self.view(group))? },
+            );
             let level = mvcc::level(&*self.view(group))?;
-            node.handle(now, Event::LevelReached { group, level });
+            node.handle(now, Event::ClusterVersionReached { group, version: level });
         }
         Ok(node)
     }

@@ -5,7 +5,7 @@
 
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
-use node::revision_oracle::{Action, Allocator, Clock, End, Extension, Leadership, Message, To};
+use node::revision_oracle::{Action, Allocator, End, Extension, Leadership, Message, RevisionOracle, To};
 
 use super::Config;
 use super::invariants::Ledger;
@@ -27,7 +27,7 @@ pub(super) enum Command {
 /// A node: its revision oracle and the progress of its replicas.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Node {
-    clock: Clock<u8, u8>,
+    clock: RevisionOracle<u8, u8>,
     /// Of each group: entries applied, and the highest origin among them.
     applied: Vec<(usize, Ballot)>,
     /// Whether the node knows that the cluster version supports reservations.
@@ -273,12 +273,12 @@ impl State {
                 node
             }
             Step::Ask(node) => {
-                state.nodes[node].clock.ask(&mut actions);
+                state.nodes[node].clock.request_revisions(&mut actions);
                 node
             }
             Step::Repeat(node) => {
                 state.left.repeats -= 1;
-                state.nodes[node].clock.repeat(&mut actions);
+                state.nodes[node].clock.resend(&mut actions);
                 node
             }
             Step::Crash(node) => {
@@ -428,7 +428,7 @@ impl State {
                         group.append(id_of(at), Command::Write(write, revision));
                     }
                 }
-                Action::TellEnd { to, number, group } => {
+                Action::ReportEnd { to, number, group } => {
                     let log = &self.groups[usize::try_from(group.0).expect("few groups")];
                     let commit = Index(self.nodes[at].applied[usize::try_from(group.0).expect("few groups")].0 as u64);
                     if let Some(leader) = log.led_on_by(id_of(at)) {
@@ -507,8 +507,8 @@ impl State {
     }
 }
 
-fn new_clock(config: &Config, first_number: u64) -> Clock<u8, u8> {
-    Clock::new(Allocator::new(Revision(0), config.window), (1..=config.partitions).map(GroupId), first_number)
+fn new_clock(config: &Config, first_number: u64) -> RevisionOracle<u8, u8> {
+    RevisionOracle::new(Allocator::new(Revision(0), config.window), (1..=config.partitions).map(GroupId), first_number)
 }
 
 const fn reserved_by(entry: &Entry<Command>) -> Option<Revision> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mvcc::{Txn, TxnResult};
 
 use crate::errors::Error;
-use crate::grpc::recipe::{self, Place, Store};
+use crate::grpc::recipe::{self, QueueEntry, Store};
 use crate::request::{Context, Kv, Leases, RequestPath, run_to_completion};
 use crate::shared::key_waits::{KeyWaits, On};
 use crate::state::MemberState;
@@ -67,7 +67,7 @@ impl QueueBackend {
 /// A contender in the queue. It leaves the queue if it is dropped before its turn, because its client disconnected.
 struct Contender {
     queue: Arc<Queue>,
-    place: Place,
+    place: QueueEntry,
     stays: bool,
 }
 
@@ -116,7 +116,7 @@ pub(super) async fn acquire(
     name: Bytes,
     lease: LeaseId,
     value: Bytes,
-) -> Result<Option<(Place, Revision)>, Error> {
+) -> Result<Option<(QueueEntry, Revision)>, Error> {
     let mut contender = join(queue, name, lease, value.clone()).await?;
     // This lease may be in the queue already, with another value: write the new one.
     let place = &contender.place;

@@ -6,11 +6,11 @@ use std::future::Future;
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Txn, TxnResult};
-use node::recipe::Look;
+use node::recipe::QueuePosition;
 
 use crate::errors::Error;
 
-pub(crate) use node::recipe::{Place, first, is_created_at, is_gone, leave, prefix_of};
+pub(crate) use node::recipe::{QueueEntry, first, is_created_at, is_gone, leave, prefix_of};
 
 /// What the recipe needs of the store.
 pub(crate) trait Store: Send + Sync {
@@ -22,24 +22,24 @@ pub(crate) trait Store: Send + Sync {
 }
 
 /// Puts a contender at the end of the queue, unless its lease is already in it.
-pub(crate) async fn join(store: &impl Store, name: &[u8], lease: LeaseId, value: Bytes) -> Result<Place, Error> {
+pub(crate) async fn join(store: &impl Store, name: &[u8], lease: LeaseId, value: Bytes) -> Result<QueueEntry, Error> {
     let (revision, result) = store.txn(node::recipe::join(name, lease, value)).await?;
-    Ok(Place::joined(name, lease, revision, &result))
+    Ok(QueueEntry::joined(name, lease, revision, &result))
 }
 
 /// Waits until the place is first, and returns the revision at which it was. `None` if the key is gone: its lease
 /// ended, or a client deleted it.
-pub(crate) async fn wait_for_turn(store: &impl Store, place: &Place) -> Result<Option<Revision>, Error> {
+pub(crate) async fn wait_for_turn(store: &impl Store, place: &QueueEntry) -> Result<Option<Revision>, Error> {
     if let Some(revision) = place.first_at {
         return Ok(Some(revision));
     }
     let mut waited = false;
     loop {
-        let (revision, result) = store.txn(place.look()).await?;
-        match place.looked(waited, revision, &result) {
-            Look::First(revision) => return Ok(Some(revision)),
-            Look::Gone => return Ok(None),
-            Look::Behind(key, created) => store.gone(&key, created).await?,
+        let (revision, result) = store.txn(place.position_query()).await?;
+        match place.position(waited, revision, &result) {
+            QueuePosition::First(revision) => return Ok(Some(revision)),
+            QueuePosition::Gone => return Ok(None),
+            QueuePosition::Behind(key, created) => store.gone(&key, created).await?,
         }
         waited = true;
     }

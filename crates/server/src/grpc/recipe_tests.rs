@@ -38,7 +38,7 @@ impl Scripted {
         self.script.lock().unwrap().push_back(commands);
     }
 
-    async fn join(&self, lease: i64) -> Place {
+    async fn join(&self, lease: i64) -> QueueEntry {
         join(self, b"lock", LeaseId(lease), Bytes::new()).await.expect("the lease exists")
     }
 }

@@ -144,8 +144,8 @@ impl Applier {
         self.dependencies.applied.push_and_wake([
             Event::LeasesLoaded { group, leases },
             Event::TransactionsLoaded { group, kept },
-            Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? },
-            Event::LevelReached { group, level },
+            Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? },
+            Event::ClusterVersionReached { group, version: level },
             Event::SnapshotInstalled { id },
         ]);
         Ok(())
@@ -247,7 +247,7 @@ impl Applier {
         let changed = (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases });
         let stepped = (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps });
         let changed = changed.into_iter().chain(stepped);
-        let raised = (level > level_before).then_some(Event::LevelReached { group, level });
+        let raised = (level > level_before).then_some(Event::ClusterVersionReached { group, version: level });
         events.extend(changed.chain(raised).chain([Event::Applied { group, index }]));
         Ok(())
     }

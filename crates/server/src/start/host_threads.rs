@@ -6,7 +6,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use base::{ClusterVersion, Fault, limits};
-use node::{Event, Node, NodeConfig};
+use node::revision_oracle::WINDOW;
+use node::{Event, Node, NodeConfig, PartitionConfig};
 use storage::{DirWatch, KnownPeers, Starts};
 use tokio::sync::mpsc;
 
@@ -45,8 +46,8 @@ fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {
         let view = store.view();
         events.push(Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? });
         events.push(Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? });
-        events.push(Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
-        events.push(Event::LevelReached { group, level: mvcc::level(&*view)? });
+        events.push(Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
+        events.push(Event::ClusterVersionReached { group, version: mvcc::level(&*view)? });
     }
     Ok(events)
 }
@@ -138,12 +139,10 @@ impl HostThreads<'_> {
             request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
-            level: ClusterVersion::LATEST,
+            version_max: ClusterVersion::LATEST,
+            partitions: clock_start.map(|start| PartitionConfig { start, window: WINDOW, is_colocated: true }),
         };
         let mut node = Node::new(node_config, groups, first_lsn, clock::now())?;
-        if let Some(start) = clock_start {
-            node = node.with_clock(start).with_partitions_following();
-        }
         known.into_iter().for_each(|event| node.handle(clock::now(), event));
         let failure = Arc::clone(self.failure);
         let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(self.metrics), self.failure.watch());

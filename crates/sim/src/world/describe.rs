@@ -28,7 +28,7 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         PeerMessage::Transaction(txn::Message::Answer(group, id, answer)) => {
             format!("{group} on {id}: {}", describe_answer(answer))
         }
-        PeerMessage::Clock { promised, message, .. } => format!("revision oracle {promised} {message:?}"),
+        PeerMessage::Oracle { promised, message, .. } => format!("revision oracle {promised} {message:?}"),
         PeerMessage::Quiesce(offers) => format!("quiesce {} groups", offers.len()),
         PeerMessage::Quiesced { accepted, awake } => {
             format!("{} groups quiesced, {} awake", accepted.len(), awake.len())

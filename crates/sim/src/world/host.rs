@@ -607,7 +607,7 @@ impl World<'_> {
                 format!("{node} reaches cluster version {level}, but supports {understood}"),
             );
         }
-        self.notify_lazily(machine, Event::LevelReached { group, level });
+        self.notify_lazily(machine, Event::ClusterVersionReached { group, version: level });
     }
 
     /// Checks that all nodes have the same state at this index.

@@ -172,9 +172,9 @@ impl World<'_> {
         let leases = mvcc::leases(&*store.view())?;
         self.notify(machine, Event::LeasesLoaded { group, leases });
         self.notify(machine, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*store.view())? });
-        self.notify(machine, Event::ClockLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? });
+        self.notify(machine, Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? });
         let level = mvcc::level(&*store.view())?;
-        self.notify(machine, Event::LevelReached { group, level });
+        self.notify(machine, Event::ClusterVersionReached { group, version: level });
         self.notify(machine, Event::SnapshotInstalled { id });
         Ok(())
     }

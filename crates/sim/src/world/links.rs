@@ -41,7 +41,7 @@ impl World<'_> {
             | PeerMessage::SnapshotRefused { .. }
             | PeerMessage::LeaseAsk { .. }
             | PeerMessage::LeaseReply { .. }
-            | PeerMessage::Clock { .. }
+            | PeerMessage::Oracle { .. }
             | PeerMessage::Quiesce(_)
             | PeerMessage::Quiesced { .. }
             | PeerMessage::Transaction(_) => true,

@@ -7,7 +7,7 @@ use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, DeleteRange, OutcomeResult, Reject, Span};
 use node::Ticket;
-use node::recipe::{self, Look, Place};
+use node::recipe::{self, QueueEntry, QueuePosition};
 
 use super::clients::{Call, Caller};
 use super::{SimEvent, World};
@@ -118,7 +118,7 @@ impl World<'_> {
             }
             _ => return self.end_lock(machine, ticket, refusal(&reply)),
         };
-        let place = Place::joined(&contender.name, contender.lease, revision, result);
+        let place = QueueEntry::joined(&contender.name, contender.lease, revision, result);
         contender.place = Some(place.clone());
         match place.first_at {
             Some(revision) => self.grant_lock(machine, ticket, &place, revision),
@@ -129,7 +129,8 @@ impl World<'_> {
     fn poll_queue(&mut self, machine: usize, ticket: u64, waited: bool) {
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
         contender.state = ContenderState::Polling { waited };
-        let look = contender.place.as_ref().map(Place::look).expect("the contender has joined the queue");
+        let look =
+            contender.place.as_ref().map(QueueEntry::position_query).expect("the contender has joined the queue");
         self.start_lock_call(machine, LockCall::Poll(ticket), ClientRequest::ReadTxn(look));
     }
 
@@ -140,13 +141,13 @@ impl World<'_> {
         else {
             return self.end_lock(machine, ticket, refusal(&reply));
         };
-        match place.looked(waited, revision, result) {
-            Look::First(revision) => self.grant_lock(machine, ticket, &place, revision),
-            Look::Gone => {
+        match place.position(waited, revision, result) {
+            QueuePosition::First(revision) => self.grant_lock(machine, ticket, &place, revision),
+            QueuePosition::Gone => {
                 self.counters.count(Counter::LocksLost);
                 self.end_lock(machine, ticket, ClientReply::Lock(None));
             }
-            Look::Behind(key, created) => {
+            QueuePosition::Behind(key, created) => {
                 contender.state = ContenderState::Waiting { key, created };
                 self.counters.count(Counter::LockWaits);
                 self.wake_locks(machine);
@@ -154,7 +155,7 @@ impl World<'_> {
         }
     }
 
-    fn grant_lock(&mut self, machine: usize, ticket: u64, place: &Place, revision: Revision) {
+    fn grant_lock(&mut self, machine: usize, ticket: u64, place: &QueueEntry, revision: Revision) {
         let Some(locks) = self.locks(machine) else { return };
         locks.contenders.remove(&ticket);
         self.counters.count(Counter::LocksGranted);
@@ -169,7 +170,7 @@ impl World<'_> {
         self.leave_queue(machine, contender.place);
     }
 
-    fn leave_queue(&mut self, machine: usize, place: Option<Place>) {
+    fn leave_queue(&mut self, machine: usize, place: Option<QueueEntry>) {
         // A key that already existed belongs to another request with the same lease.
         if let Some(place) = place.filter(|place| place.is_new) {
             let leave = recipe::leave(&place.key, place.created);
