@@ -101,7 +101,7 @@ fn a_restricted_user_can_explain_a_transaction_but_not_list_those_of_others() {
         file.write_all(input).and_then(|()| file.rewind()).expect("a write");
         let mut command = Command::new(binary());
         command.args(["explain", "--user", "alice:alice", "--endpoints", endpoint]).stdin(file);
-        says(run_to_end(command), true, "it ran over several partitions");
+        says(run_to_end(command), true, "spanned several partitions");
         says(ctl(endpoint, "alice:alice", &["txn", "list"]), false, DENIED);
     });
 }

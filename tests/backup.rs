@@ -174,7 +174,7 @@ fn a_key_that_was_overwritten_and_deleted_comes_back() {
         done(&["snapshot", "save", file.trim_start_matches("--snapshot="), &endpoint]);
         let gone = revision(client.delete("color").await.expect("a delete").header.as_ref());
         done(&["compaction", &gone.to_string(), &endpoint]);
-        assert!(get(&["--history"]).contains("no value of \"color\" is left"));
+        assert!(get(&["--history"]).contains("no versions of \"color\" are retained"));
         cannot_put(&from(red), &format!("revision {red} is compacted"));
         // Of several partitions the file has no past.
         let past = if has_partitions() { "" } else { &newest };

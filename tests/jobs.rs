@@ -246,7 +246,7 @@ fn bad_input_is_explained_and_writes_nothing() {
             refused(&cluster, &["submit", "a/b", "-f", path(&file("1"))]).contains("'/' is not allowed in the name")
         );
         assert!(refused(&cluster, &["submit", "a", "-f", path(&file(""))]).contains("has no tasks"));
-        assert!(refused(&cluster, &["submit", "a", "--from-keys", "/none/"]).contains("no key begins with"));
+        assert!(refused(&cluster, &["submit", "a", "--from-keys", "/none/"]).contains("no key starts with"));
         let many = "1\n".repeat(50_000);
         assert!(refused(&cluster, &["submit", "a", "-f", path(&file(many))]).contains("more than half of the"));
         for words in [&["status", "none"][..], &["work", "none", "--", "cat"], &["cancel", "none"], &["verify", "none"]]
@@ -262,14 +262,14 @@ fn bad_input_is_explained_and_writes_nothing() {
             done(&cluster, &["submit", "c", "-f", path(&file("\"\"\"from a spreadsheet\"\"\"\r\n"))]),
             "c: 1 tasks\n"
         );
-        assert!(refused(&cluster, &["work", "b", "--", "no-such-program"]).contains("there is no such program"));
+        assert!(refused(&cluster, &["work", "b", "--", "no-such-program"]).contains("no such program"));
         let other = refused(&cluster, &["submit", "b", "-f", path(&file("1"))]);
-        assert!(other.contains("there is a job \"b\" with other tasks"), "{other}");
+        assert!(other.contains("a job \"b\" with different tasks already exists"), "{other}");
         let one = file("1");
         for _ in 0..2 {
             done(&cluster, &["submit", "d", "-f", path(&one), "--deadline", "1h"]);
         }
-        assert!(refused(&cluster, &["submit", "d", "-f", path(&one), "--deadline", "2h"]).contains("other rules"));
+        assert!(refused(&cluster, &["submit", "d", "-f", path(&one), "--deadline", "2h"]).contains("different rules"));
     });
 }
 

@@ -89,7 +89,7 @@ fn long_lines_pass_and_deleted_targets_stay_deleted() {
         let cluster = Cluster::start(1).await;
         let long = file(format!("\"{}\"", "x".repeat(300_000)));
         done(&cluster, &["submit", "a", "--task-bytes=400000", "-f", path(&long)]);
-        check_refused(&cluster, "work a --lines -- echo {task}", "cannot have {task}");
+        check_refused(&cluster, "work a --lines -- echo {task}", "cannot contain {task}");
         done(&cluster, &words("work a --lines -- cat"));
         check_refused(&cluster, "status a", "more than 65536 bytes");
         done(&cluster, &["retry", "a"]);
@@ -160,8 +160,12 @@ fn a_worker_without_a_permission_says_which_and_ends() {
         sinew(&cluster, "job submit a --from-keys m/ --tries 1");
         enable_users(&cluster);
         for mode in MODES {
-            check_refused(&cluster, &format!("work a {mode} --user=bob:pw -- cat"), "to write sinew-jobs/");
-            check_refused(&cluster, &format!("work a {mode} --user=ann:pw -- cat"), "to read its target m/1");
+            check_refused(&cluster, &format!("work a {mode} --user=bob:pw -- cat"), "write permission on sinew-jobs/");
+            check_refused(
+                &cluster,
+                &format!("work a {mode} --user=ann:pw -- cat"),
+                "read permission on its target m/1",
+            );
         }
     });
 }

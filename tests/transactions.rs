@@ -185,24 +185,24 @@ fn operators_see_transactions_that_are_open() {
             assert!(steps.is_sorted() && steps[0].is_some(), "{told}");
         }
         let by_name = explain(&[told["id"].as_str().expect("its name")], "");
-        assert!(by_name.contains("to the decision, rounds: 1, tries: 1"), "{by_name}");
+        assert!(by_name.contains("to the decision, rounds: 1, attempts: 1"), "{by_name}");
         // These change nothing, so their answers may have the revision of that one.
         for (text, what) in [
-            ("\nget o/1\nget o/3\n\n\n", "it only reads"),
-            ("\nget o/ --prefix\n\n\n", "it only reads"),
-            ("\nget o/1\n\n\n", "which needs nobody else"),
-            ("value(\"o/1\") = \"other\"\n\nput o/1 3\n\n\n", "which needs nobody else"),
+            ("\nget o/1\nget o/3\n\n\n", "read-only: all partitions"),
+            ("\nget o/ --prefix\n\n\n", "read-only: all partitions"),
+            ("\nget o/1\n\n\n", "no cross-partition commit was needed"),
+            ("value(\"o/1\") = \"other\"\n\nput o/1 3\n\n\n", "no cross-partition commit was needed"),
             ("\ndel none/ --prefix\n\n\n", "parallel commit"),
         ] {
             let output = explain(&[], text);
             assert!(output.contains(what) && !output.contains(told["id"].as_str().expect("its name")), "{output}");
         }
         let alone = explain(&[], "\nput o/1 3\n\n\n");
-        assert!(alone.contains("which needs nobody else"), "{alone}");
+        assert!(alone.contains("no cross-partition commit was needed"), "{alone}");
         let nowhere = format!("http://127.0.0.1:{}", free_port());
         let absent = client.add(&nowhere, true).await.expect("a learner").member.expect("a member").id;
         let Ended { status, output } = txn(&["list"]);
-        assert!(status.success() && output.contains(&format!("member {absent:x} did not answer")), "{output}");
+        assert!(status.success() && output.contains(&format!("member {absent:x} did not respond")), "{output}");
     });
 }
 

@@ -170,6 +170,6 @@ fn the_verb_goes_on_at_another_endpoint_without_a_gap_or_a_repetition() {
         expected.dedup();
         assert_eq!(found, expected);
         let said: Vec<String> = verb.err.try_iter().collect();
-        assert!(said.iter().any(|line| line.starts_with("going on at")), "{said:?}");
+        assert!(said.iter().any(|line| line.starts_with("resumed at")), "{said:?}");
     });
 }

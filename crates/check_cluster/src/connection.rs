@@ -23,8 +23,8 @@ use api::etcdserverpb::{
 use api::v3lockpb::lock_client::LockClient;
 use api::v3lockpb::{LockRequest, UnlockRequest};
 use check::history::{Bytes, CompareTarget, Lease, Lock, Op, Outcome, Range, Request, Response, Revision, Txn, Watch};
-use connect::client::name_level;
-use connect::transport::{Dialler, Line};
+use connect::client::set_consistency;
+use connect::transport::{Dialler, TrackedSocket};
 use connect::{Client, Settings};
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -137,7 +137,7 @@ impl Connection {
             Request::Range(range) => {
                 let mut request = self.framed(convert::range(range))?;
                 if let Some(level) = convert::level(range.level) {
-                    name_level(&mut request, level);
+                    set_consistency(&mut request, level);
                 }
                 let response = client.range(request).await?.into_inner();
                 (response.header, Some(convert::range_response(response)))
@@ -289,7 +289,7 @@ struct ConnectOnce {
 }
 
 impl Service<Uri> for ConnectOnce {
-    type Response = TokioIo<Line>;
+    type Response = TokioIo<TrackedSocket>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 

@@ -206,7 +206,7 @@ async fn write(
         let request =
             PutRequest { key: [prefix.as_bytes(), &key].concat().into(), value: value.clone(), ..Default::default() };
         let begin = Instant::now();
-        let written = match credentials.client.dressed(credentials.token.clone(), request) {
+        let written = match credentials.client.with_metadata(credentials.token.clone(), request) {
             Ok(request) => client.put(request).await,
             Err(status) => Err(status),
         };

@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-use connect::client::NOBODY_IS_ASKED;
 use connect::identity::Identity;
+use connect::server_error::AUTH_NOT_ENABLED;
 use http::HeaderValue;
 use parking_lot::RwLock;
 use prost::Message as _;
@@ -74,7 +74,7 @@ async fn request_token(endpoints: &[Arc<Endpoint>], request: &AuthenticateReques
                     .map_err(|error| format!("{}: {error}", endpoint.address()))
             }
             // Credentials are harmless if authentication is disabled.
-            Err(CallError::Status(_, message)) if message == NOBODY_IS_ASKED => Ok(None),
+            Err(CallError::Status(_, message)) if message == AUTH_NOT_ENABLED => Ok(None),
             Err(error) => Err(format!("{}: {error}", endpoint.address())),
         };
     }
@@ -105,7 +105,7 @@ mod tests {
     fn a_password_becomes_a_token_if_authentication_is_enabled() {
         let response = AuthenticateResponse { token: "a.b".to_owned(), ..Default::default() };
         assert_eq!(got(Reply::Message(response.encode_to_vec())), Ok(Some("a.b".to_owned())));
-        assert_eq!(got(Reply::HeadersOnly("9", NOBODY_IS_ASKED)), Ok(None));
+        assert_eq!(got(Reply::HeadersOnly("9", AUTH_NOT_ENABLED)), Ok(None));
         let refused = got(Reply::HeadersOnly("3", "etcdserver: authentication failed"));
         assert!(refused.is_err_and(|reason| reason.contains("authentication failed")));
     }

@@ -492,7 +492,7 @@ mod tests {
         assert_eq!(slow(&[]), 500);
         assert_eq!(slow(&["--warning-unary-request-duration=2s"]), 2000);
         assert_eq!(slow(&["--experimental-warning-unary-request-duration=0"]), 0);
-        refused(&["--warning-unary-request-duration=300"], "write a number and a unit");
+        refused(&["--warning-unary-request-duration=300"], "expected a number and a unit");
     }
 
     #[test]
@@ -591,7 +591,7 @@ mod tests {
         assert_eq!(convert(&["--quota-backend-bytes=0x100000000"]).expect("fine").quota_backend_bytes, 1 << 32);
         refused(&["--max-txn-ops=0"], "no transaction");
         refused(&["--auto-compaction-mode=never"], "neither periodic nor revision");
-        refused(&["--auto-compaction-retention=soon"], "write a number and a unit");
+        refused(&["--auto-compaction-retention=soon"], "expected a number and a unit");
         refused(&["--auto-compaction-retention=5ms"], "at least 1s");
         refused(&["--auto-compaction-mode=revision", "--auto-compaction-retention=1h"], "not a number of revisions");
         refused(&["--elektion-timeout=1"], "--election-timeout");
