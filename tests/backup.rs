@@ -50,7 +50,7 @@ fn a_snapshot_spares_the_leader_and_needs_no_member_in_particular() {
         .await;
         refused(&["snapshot", "save", &path("one"), "--endpoints", &all], &format!("--endpoints {alone}"));
         let said = done(&["snapshot", "save", &path("one"), "--endpoints", &alone]);
-        assert!(said.contains("may lack something") && said.contains(&format!("revision {last}")), "{said}");
+        assert!(said.contains("may be out of date") && said.contains(&format!("revision {last}")), "{said}");
         assert!(done(&["snapshot", "status", &path("one")]).contains(&format!(", {last}, ")));
         assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 2, "something was left behind");
     });

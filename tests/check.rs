@@ -110,7 +110,7 @@ fn what_is_no_history_is_refused_with_line_and_reason() {
     let cases: [(&[&str], &str); 5] = [
         (&["garbage"], "line 1: not the header of a history"),
         (&[], "the file is empty"),
-        (&[HEADER], "holds no operations"),
+        (&[HEADER], "contains no operations"),
         (&[HEADER, PUT, "{\"id\":"], "line 3: not an operation"),
         (&[HEADER, PUT, PUT], "line 3: operation 1 appears twice"),
     ];

@@ -71,7 +71,9 @@ fn a_member_says_that_it_is_ready_when_requests_succeed_and_not_before() {
         let mut cluster = Cluster::prepare(3, &[]);
         let manager = ServiceManager::of(&mut cluster, 0);
         cluster.restart(0);
-        manager.waits_for("STATUS=waits for a leader: a majority of the members must run and reach each other");
+        manager.waits_for(
+            "STATUS=waiting for a leader: a majority of the members must be running and able to reach each other",
+        );
         let client = cluster.client(0);
         eventually("it can be asked", || async { client.status().await.map_err(|status| status.to_string()) }).await;
         assert_eq!(serving(&client).await, ServingStatus::NotServing);

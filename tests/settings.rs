@@ -89,7 +89,7 @@ fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
 
         std::fs::rename(path("log"), path("log.1")).expect("the log is moved away");
         kill_process(Pid::from_child(&member.process), Signal::HUP).expect("a signal");
-        member.says("opened the log file again").await;
+        member.says("reopened the log file").await;
         client.put("a", "2").await.expect("the member goes on");
     });
 }

@@ -394,7 +394,7 @@ fn members_that_make_their_own_certificates_find_each_other() {
             if output.status.success() { Ok(()) } else { Err(cluster.output(0)) }
         };
         eventually("a put", put).await;
-        assert!(cluster.output(0).contains("--auto-tls lets in everybody"), "as in etcd, but not silently");
+        assert!(cluster.output(0).contains("--auto-tls accepts any client"), "as in etcd, but not silently");
         let certificate = cluster.nodes[1].data_dir.join("fixtures/peer/cert.pem");
         let made = || std::fs::read(&certificate).expect("a certificate");
         let before = made();
