@@ -208,7 +208,7 @@ impl Batch {
     fn text(&self, took: Duration) -> String {
         let mut text = String::new();
         for counter in Counter::ALL {
-            text.push_str(&format!("{:>14}  {}\n", self.tally.counters.get(*counter), counter.words()));
+            text.push_str(&format!("{:>14}  {}\n", self.tally.counters.get(*counter), counter.name()));
         }
         let simulated = self.tally.simulated_us as f64 / 1e6;
         let factor = simulated / took.as_secs_f64().max(1e-9);
@@ -228,7 +228,7 @@ impl Batch {
     fn json(&self) -> Value {
         let counters: serde_json::Map<String, Value> = Counter::ALL
             .iter()
-            .map(|counter| (counter.words().to_owned(), self.tally.counters.get(*counter).into()))
+            .map(|counter| (counter.name().to_owned(), self.tally.counters.get(*counter).into()))
             .collect();
         let failed = self.tally.failed.iter().map(|(config, failure)| {
             json!({ "seed": config.seed, "kind": format!("{:?}", failure.kind), "detail": failure.to_string() })

@@ -86,7 +86,7 @@ fn timeline(play: &Play) -> String {
             SpanKind::Down => "down",
             SpanKind::Paused | SpanKind::Stalled => "pause",
         };
-        bar(span.node.0, span.from, span.until, 2.0, 10.0, colour, &span.words);
+        bar(span.node.0, span.from, span.until, 2.0, 10.0, colour, &span.label);
     }
     for second in [13, 21] {
         let at = x(second * 1_000_000);
