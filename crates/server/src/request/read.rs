@@ -165,9 +165,8 @@ impl Reader {
 
     async fn read_range(&self, view: ReadView, request: RangeRequest) -> Result<Ranged, Error> {
         if request.is_cheap() {
-            let (response, rest) =
-                view.read(&self.stores, |view| mvcc::range_within(view, &request, INLINE_READ_BYTES))?;
-            if rest.is_none() {
+            let small = view.read(&self.stores, |view| mvcc::range_whole(view, &request, INLINE_READ_BYTES))?;
+            if let Some(response) = small {
                 return Ok(Ranged { response, permit: None });
             }
         }

@@ -29,6 +29,10 @@ const LEVEL0_RUNS: u8 = 8;
 /// Runs in level 0 that start a compaction when current rows and leases are resident, so that only historical reads
 /// search the runs. Each compaction rewrites the entire history, so half as many compactions are half the work.
 const LEVEL0_RUNS_RESIDENT: u8 = 64;
+/// Runs in level 0 that start a compaction once scans have spent as much on searching them as a compaction costs.
+const LEVEL0_RUNS_SCANNED: u8 = 2;
+/// Bytes that a compaction rewrites in about the time that a scan takes to seek in one run.
+const BYTES_PER_SEEK: u64 = 2 << 10;
 /// Runs in level 0 that show that compaction falls behind, and that it is far behind.
 pub(super) const LEVEL0_RUNS_HIGH: usize = 80;
 pub(super) const LEVEL0_RUNS_FULL: usize = 112;
@@ -84,9 +88,16 @@ pub(super) fn open_tree(
     }
 }
 
-/// The compaction strategy for a tree whose current rows and leases are in memory, or are not.
-pub(super) fn strategy(resident: bool) -> Arc<Leveled> {
-    let runs = if resident { LEVEL0_RUNS_RESIDENT } else { LEVEL0_RUNS };
+/// The compaction strategy for a tree whose current rows and leases are in memory, or are not. Scans have made
+/// `extra_seeks` that a compaction of level 0 would have saved, and the tables take `disk_bytes`.
+pub(super) fn strategy(resident: bool, extra_seeks: u64, disk_bytes: u64) -> Arc<Leveled> {
+    let runs = if !resident {
+        LEVEL0_RUNS
+    } else if extra_seeks > disk_bytes / BYTES_PER_SEEK {
+        LEVEL0_RUNS_SCANNED
+    } else {
+        LEVEL0_RUNS_RESIDENT
+    };
     Arc::new(Leveled::default().with_l0_threshold(runs).with_table_target_size(TABLE_BYTES))
 }
 

@@ -85,6 +85,9 @@ pub(super) struct Store {
     /// Runs in level 0 after the last flush or compaction. The tree itself reports this only while neither is
     /// persisting its result, which takes several disk syncs.
     level0_runs: AtomicUsize,
+    /// Seeks in level 0 since its last compaction, beyond one for each scan. A scan seeks in every run, and a range at
+    /// a past revision scans once or twice for each key that has changed since.
+    extra_seeks: AtomicU64,
     /// The first fatal error of a flush or compaction.
     failed: OnceLock<Fault>,
     disk_full: DiskFullState,
@@ -144,6 +147,7 @@ impl Store {
             spare,
             doomed: AtomicBool::new(false),
             level0_runs,
+            extra_seeks: AtomicU64::new(0),
             failed: OnceLock::new(),
             disk_full,
         })
@@ -443,19 +447,38 @@ impl Store {
         versions.maintenance(&self.path, watermark).map_err(|error| self.fault("remove old versions", &error))
     }
 
+    /// Records a scan of the tree, so that frequent scans bring the next compaction forward.
+    pub(super) fn count_scan(&self) {
+        let extra_runs = self.level0_runs.load(Ordering::Relaxed).saturating_sub(1);
+        self.extra_seeks.fetch_add(extra_runs as u64, Ordering::Relaxed);
+    }
+
+    /// Only a compaction of level 0 changes this, or the first flush after one.
+    fn oldest_level0_table(&self) -> Option<u64> {
+        self.tree.current_version().l0().list_ids().into_iter().min()
+    }
+
     /// Performs one compaction if one is due. Returns whether it did.
     pub(super) fn compact(&self) -> Result<bool, Fault> {
         self.run_maintenance(Work::Compaction, || self.compact_once())
     }
 
     fn compact_once(&self) -> Result<bool, Fault> {
-        let is_roomy = self.disk_full.has_room_for_a_copy(self.tree.disk_space());
-        let strategy = if is_roomy { strategy(self.layers().resident.all()) } else { frugal_strategy() };
-        let before = self.tree.current_version().id();
+        let disk_bytes = self.tree.disk_space();
+        let strategy = if self.disk_full.has_room_for_a_copy(disk_bytes) {
+            strategy(self.layers().resident.all(), self.extra_seeks.load(Ordering::Relaxed), disk_bytes)
+        } else {
+            frugal_strategy()
+        };
+        let (before, oldest) = (self.tree.current_version().id(), self.oldest_level0_table());
         self.tree.compact(strategy, self.watermark()).map_err(|error| self.fault("compact", &error))?;
         let worked = self.tree.current_version().id() != before;
         if worked {
             self.settle_versions()?;
+            // Deeper levels may be compacted first, which saves scans nothing.
+            if self.oldest_level0_table() != oldest {
+                self.extra_seeks.store(0, Ordering::Relaxed);
+            }
         }
         Ok(worked)
     }
@@ -468,7 +491,9 @@ impl Store {
                 return Ok(());
             }
             self.tree.major_compact(TABLE_BYTES, self.watermark()).map_err(|error| self.fault("compact", &error))?;
-            self.settle_versions()
+            self.settle_versions()?;
+            self.extra_seeks.store(0, Ordering::Relaxed);
+            Ok(())
         })
     }
 

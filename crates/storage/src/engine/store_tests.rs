@@ -252,3 +252,54 @@ fn resident_rows_that_outlive_a_replacement_are_noticed() {
     view(&store, &MemEngine::new(), &mut views);
     assert_eq!(check(&views), Some(0));
 }
+
+const HISTORY_KEYS: u32 = 200;
+
+/// Flushes one history row of every key for each revision, and runs the compactions that are due.
+fn write_history(store: &Store, revisions: std::ops::Range<u32>) {
+    for revision in revisions {
+        let row = |key| (Bytes::from(format!("h{key:03}/{revision:03}")), Some(Bytes::from(vec![7; 256])));
+        store.write(Batch { rows: (0..HISTORY_KEYS).map(row).collect() }).expect("write");
+        store.seal();
+        assert!(store.flush().expect("flush"));
+        while store.compact().expect("compact") {}
+    }
+}
+
+/// Reads keys as a range at `revision` does, and runs the compactions that are due. Returns the number of runs, in all
+/// levels, that each scan had to search.
+fn read_history(store: &Arc<Store>, keys: u32, revision: u32) -> usize {
+    let runs = store.tree.current_version().iter_levels().map(|level| level.run_count()).sum();
+    let view = Arc::clone(store).view();
+    for key in 0..keys {
+        let (first, last) = (Bytes::from(format!("h{key:03}/")), Bytes::from(format!("h{key:03}/{revision:03}")));
+        let found = view.scan(Bound::Included(first), Bound::Included(last.clone())).next_back();
+        assert_eq!(found.expect("a version").expect("read").0, last);
+    }
+    while store.compact().expect("compact") {}
+    runs
+}
+
+#[test]
+fn repeated_reads_of_the_past_search_one_run_however_long_history_is() {
+    for revisions in [4, 40] {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let store = store(dir.path());
+        write_history(&store, 0..revisions);
+        read_history(&store, HISTORY_KEYS, revisions / 2);
+        assert_eq!(read_history(&store, HISTORY_KEYS, revisions / 2), 1, "{revisions} revisions");
+    }
+}
+
+#[test]
+fn level_0_is_compacted_early_only_after_many_scans() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let store = store(dir.path());
+    write_history(&store, 0..12);
+    let runs = store.stats().level0_runs;
+    read_history(&store, 5, 6);
+    assert!(runs > 10 && store.stats().level0_runs == runs, "{runs} runs, then {:?}", store.stats());
+    read_history(&store, HISTORY_KEYS, 6);
+    write_history(&store, 12..24);
+    assert_eq!(store.stats().level0_runs, 12, "the same scans must not cause a second compaction");
+}

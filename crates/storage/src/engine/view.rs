@@ -85,6 +85,7 @@ impl View for NumberedView {
                 Rows::Resident(resident.rows((from.as_ref().map(|key| &key[..]), to.as_ref().map(|key| &key[..]))))
             }
             None => {
+                self.store.count_scan();
                 let rows = self.store.tree().range((from.clone(), to.clone()), self.seqno, None);
                 Rows::Tree(Box::new(rows.map(|row| row.into_inner().map_err(|error| self.store.fault("read", &error)))))
             }
