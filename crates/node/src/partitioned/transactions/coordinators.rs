@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{GroupId, Instant, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::{Evaluation, choose_branches};
+use mvcc::cross_partition::Evaluation;
 use txn::coordinator::Effect;
 use txn::{Answer, Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
 
@@ -275,5 +275,5 @@ fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Ver
 fn choose_branches(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
     let evaluations = votes.values().map(|vote| Evaluation::decode(vote.evaluation.clone()));
     let evaluations: Vec<_> = evaluations.collect::<Result<_, _>>().ok()?;
-    choose_branches(&evaluations).ok().map(|chosen| chosen.encode())
+    mvcc::cross_partition::choose_branches(&evaluations).ok().map(|chosen| chosen.encode())
 }
