@@ -93,7 +93,7 @@ impl Registry {
 
     /// The entry that notes partitions for these requests is in the log.
     pub(super) fn noting(&mut self, index: Index, requests: Vec<LeaseRequest>) {
-        assert!(self.noting.is_none(), "two entries with notes under queue");
+        assert!(self.noting.is_none(), "two entries with notes are unapplied");
         self.noting = Some((index, requests));
     }
 
