@@ -1,7 +1,7 @@
 //! `job work`: runs a command for each task, concurrently with any number of other workers.
 //!
-//! Invariant: [`PoolSet`] makes all decisions. This module executes its effects and reports the results to it, through a
-//! single event queue.
+//! Invariant: [`PoolSet`] makes all decisions. This module executes its effects and reports the results to it, through
+//! a single event queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;

@@ -1,4 +1,5 @@
-//! Leases with keys in several partitions. The leases themselves belong to group 0; `mvcc::metadata::lease` describes the rows.
+//! Leases with keys in several partitions. The leases themselves belong to group 0; `mvcc::metadata::lease` describes
+//! the rows.
 //!
 //! Invariant: every message from here reports an irrevocable decision of group 0: a note, or the end of a lease. So it
 //! may be lost, delayed or repeated, and any node may send it. The local replica's state shows whether it was applied.
