@@ -1,7 +1,7 @@
 //! Request errors, and their conversion to gRPC statuses.
 //!
-//! The request path returns [`Error`], and callers decide by its variants. A [`Status`] is made from it only at the
-//! edge of the server, and a received status is decoded here.
+//! The request path returns [`Error`], and callers branch on its variants. It is converted to a [`Status`] only at the
+//! edge of the server. Statuses that the server receives are decoded here too.
 //!
 //! Messages are etcd's, verbatim, because clients match on them. Codes are etcd's too, with one exception: a write with
 //! an unknown outcome never gets a code that invites a retry (docs/decisions/0005-unknown-outcomes.md).
@@ -26,7 +26,7 @@ const TIMED_OUT_CONNECTION: &str = "etcdserver: request timed out, possibly due 
 
 type Text = Cow<'static, str>;
 
-/// Why a request failed. `Display` gives the message that the client receives.
+/// The reason why a request failed. `Display` produces the message that the client receives.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Error {
     /// Rejected by a rule of the state machine. Nothing was applied.
@@ -43,8 +43,8 @@ pub(crate) enum Error {
     Unknown(Text),
     /// The write was applied at this revision, but its response is too large to be sent.
     #[error(
-        "the request was executed at revision {0}, but its answer is too large to be sent; do not repeat it, and ask \
-         for fewer pairs"
+        "the request was executed at revision {0}, but its response is too large to be sent; do not repeat it, and \
+         request fewer keys"
     )]
     ResponseDropped(Revision),
     /// Stored data is damaged or cannot be read.
@@ -163,9 +163,9 @@ impl Error {
         }
     }
 
-    /// The status that the lock and election services send. In etcd they are clients of their own server, and a
-    /// rejection loses its code on the way. Other errors keep their code, because clients decide by it whether to
-    /// retry.
+    /// Converts the error to the status that the lock and election services send. In etcd these services are clients of
+    /// their own server, so a rejection loses its code. Other errors keep their code, because clients use it to decide
+    /// whether to retry.
     pub(crate) fn into_lock_status(self) -> Status {
         let loses_code = match &self {
             Self::Rejected(Reject::NoSpace) | Self::Denied(Denial::Invalid(_) | Denial::NotFound(_)) => true,
@@ -189,7 +189,8 @@ impl Error {
             Self::Denied(Denial::Exhausted(_)) | Self::NotDone(NotDone::Overloaded) => Code::ResourceExhausted,
             Self::NotDone(NotDone::Unavailable(_)) => Code::Unavailable,
             Self::NotDone(NotDone::Conflict(_)) => Code::Aborted,
-            // Clients retry the more obvious codes automatically. None that writes at most once on etcd retries these.
+            // Clients retry the more obvious codes automatically. No client that writes at most once on etcd retries
+            // this one.
             Self::Unknown(_) | Self::Internal(_) => Code::Internal,
             Self::ResponseDropped(_) => Code::OutOfRange,
             Self::Fault(_) => Code::DataLoss,
@@ -303,7 +304,7 @@ pub(crate) fn mismatched_response() -> Error {
 pub(crate) enum BadTxn {
     /// It nests deeper than [`base::limits::TXN_DEPTH_MAX`].
     TooDeep,
-    /// A compare names a target or a relation that the protocol does not define. etcd treats an unknown relation as
+    /// A compare has a target or a relation that the protocol does not define. etcd treats an unknown relation as
     /// satisfied, but a client that relies on a newer relation must not have its writes applied unconditionally.
     UnknownCompare,
 }
@@ -313,7 +314,7 @@ impl From<BadTxn> for Error {
         match bad {
             BadTxn::TooDeep => Reject::TooManyOperations.into(),
             BadTxn::UnknownCompare => {
-                Self::invalid("etcdserver: a compare names a target or a relation this version does not know")
+                Self::invalid("etcdserver: a compare has a target or a relation that this version does not support")
             }
         }
     }
@@ -327,13 +328,13 @@ pub(crate) fn too_large() -> Error {
 /// A read found more data than one response may hold.
 pub(crate) fn response_too_large() -> Error {
     Error::exhausted(format!(
-        "the answer exceeds {} MiB: set a limit and page, or use RangeStream",
+        "the response exceeds {} MiB: set a limit and paginate, or use RangeStream",
         ANSWER_BYTES_MAX / 1024 / 1024
     ))
 }
 
 /// A write was applied, but not every member has confirmed it. It is reported as an unknown outcome, so that a client
-/// that ignores the message takes the write neither as not applied nor as confirmed.
+/// that ignores the message treats the write neither as not applied nor as confirmed.
 pub(crate) fn unconfirmed(revision: Revision, missing: &str) -> Error {
     Error::unknown(format!(
         "sinew: the request was executed at revision {revision}, but not confirmed by {missing}; do not repeat it"
@@ -343,17 +344,17 @@ pub(crate) fn unconfirmed(revision: Revision, missing: &str) -> Error {
 /// A write that must wait for all members was not proposed.
 pub(crate) fn members_missing(missing: &str) -> Error {
     Error::unavailable(format!(
-        "sinew: nothing was done, because {missing} cannot confirm writes; bring it back, remove it, or wait for a \
-         majority only"
+        "sinew: the write was not applied, because {missing} cannot confirm writes; restart or remove it, or wait \
+         for a majority only"
     ))
 }
 
 pub(crate) fn acks_not_supported() -> Error {
-    Error::precondition("sinew: nothing was done: a write can wait for all members once all are upgraded")
+    Error::precondition("sinew: the write was not applied: upgrade all members before using sinew-ack: all")
 }
 
 pub(crate) fn snapshot_without_revision() -> Error {
-    Error::invalid("sinew: a read at the level snapshot needs a revision: take that of an earlier answer")
+    Error::invalid("sinew: a snapshot read needs a revision: use the revision of an earlier response")
 }
 
 pub(crate) fn overloaded() -> Error {
@@ -398,12 +399,12 @@ pub(crate) fn auth_not_enabled() -> Error {
 /// This member has only the public key, so it cannot sign tokens.
 pub(crate) fn verifies_only() -> Error {
     Error::precondition(
-        "etcdserver: token signing attempted with verify-only key: get a token where the private key is",
+        "etcdserver: token signing attempted with verify-only key: authenticate at a member with the private key",
     )
 }
 
 pub(crate) fn long_password(bytes_max: usize) -> Error {
-    Error::invalid(format!("etcdserver: a password has at most {bytes_max} bytes"))
+    Error::invalid(format!("etcdserver: a password must not be longer than {bytes_max} bytes"))
 }
 
 /// The `hashedPassword` of a request could never match a password.
@@ -413,9 +414,7 @@ pub(crate) fn bad_password_hash() -> Error {
 
 /// Some member runs a version without users and roles.
 pub(crate) fn users_not_supported() -> Error {
-    Error::precondition(
-        "etcdserver: not capable: users and roles can be made once every member runs a version that knows them",
-    )
+    Error::precondition("etcdserver: not capable: upgrade all members to a version that supports users and roles")
 }
 
 /// The method does not exist, or has no rule in `access::rules`.
@@ -426,8 +425,8 @@ pub(crate) fn unknown_method(path: &str) -> Error {
 /// The node has reached its limit of watch streams.
 pub(crate) fn too_many_watch_streams() -> Error {
     Error::exhausted(format!(
-        "etcdserver: too many requests: this member serves {WATCH_STREAMS_MAX} watch streams already; put more watches \
-         on each stream, or ask another member"
+        "etcdserver: too many requests: this member already serves {WATCH_STREAMS_MAX} watch streams; put more watches \
+         on each stream, or use another member"
     ))
 }
 
@@ -443,15 +442,15 @@ pub(crate) fn watch_refused(refused: Refused) -> String {
         Refused::DuplicateId => String::from("mvcc: duplicate watch ID provided on the WatchStream"),
         Refused::EmptyRange => String::from("mvcc: watcher range is empty"),
         Refused::TooManyOnStream => {
-            exhausted(format!("a stream has at most {WATCHES_PER_STREAM_MAX} watches; open another one"))
+            exhausted(format!("a stream has at most {WATCHES_PER_STREAM_MAX} watches; open another stream"))
         }
         Refused::TooManyOnNode => {
-            exhausted(format!("this member has {WATCHES_MAX} watches already; ask another member"))
+            exhausted(format!("this member already has {WATCHES_MAX} watches; use another member"))
         }
     }
 }
 
-/// The `cancel_reason` of a watch that ends with an error: the text that etcd's client makes of a status.
+/// The `cancel_reason` of a watch that fails, in the form in which etcd's client formats a status.
 pub(crate) fn watch_forbidden(error: &Error) -> String {
     format!("rpc error: code = {:?} desc = {error}", error.code())
 }
@@ -459,7 +458,7 @@ pub(crate) fn watch_forbidden(error: &Error) -> String {
 /// A client has stopped reading the snapshot that it downloads.
 pub(crate) fn snapshot_stalled() -> Status {
     Status::aborted(format!(
-        "etcdserver: the snapshot was not read for {} s; start it again, and read faster than that",
+        "etcdserver: the snapshot was not read for {} s; restart the download, and read it without pausing that long",
         SNAPSHOT_STALL_MAX.as_secs()
     ))
 }

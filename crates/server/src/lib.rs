@@ -1,28 +1,28 @@
-//! A Sinew server: it runs a `node::Node` on real threads, sockets and disks, and serves clients.
+//! The Sinew server: runs a `node::Node` on real threads, sockets and disks, and serves clients.
 //!
-//! | module | what it does |
+//! | module | responsibility |
 //! |---|---|
-//! | [`start`] | starts and stops all threads; finds out which member this node is; restores snapshots |
-//! | [`client_port`] | HTTP and gRPC with clients: decodes calls and encodes responses |
+//! | [`start`] | starts and stops all threads; determines this member's identity; restores snapshots |
+//! | [`client_port`] | accepts client connections; decodes calls and encodes responses |
 //! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
-//! | [`jobs`] | the service `Jobs`: hands out tasks, and does the housekeeping of jobs |
+//! | [`jobs`] | the `Jobs` service: assigns tasks to workers, and does the housekeeping of jobs |
 //! | [`grpc`] | one file for each other gRPC service: converts wire types and delegates |
 //! | [`background`] | background tasks: compaction, alarms, comparison of members |
 //! | [`request`] | the request path, from a decoded request to its result: limits, permissions, reads, writes |
 //! | [`state`] | handles to the state that all threads share, for wiring |
 //! | [`host`] | the threads that run the node, its log and its state machine |
 //! | [`peer`] | connections with the other members |
-//! | [`watch`] | takes changes from the state machine to the watch streams of clients |
+//! | [`watch`] | delivers changes from the state machine to watch streams |
 //! | [`store`] | the stores of the groups, and whether there is one partition or several |
 //! | [`shared`] | state that several threads read, and helpers that several modules use |
-//! | [`metrics`] | counters, and their text for Prometheus |
-//! | [`config`] | the checked settings of a member |
+//! | [`metrics`] | counters and histograms, in the Prometheus text format |
+//! | [`config`] | the validated configuration of a member |
 //! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
 //! | [`errors`] | request errors, and their gRPC statuses with etcd's codes and messages |
-//! | [`clock`] | the time and random seeds |
+//! | [`clock`] | clocks and random seeds |
 //!
-//! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). What each thread
-//! does is described in [`host`] and ARCHITECTURE.md.
+//! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). The threads are
+//! described in [`host`] and ARCHITECTURE.md.
 
 mod access;
 mod background;

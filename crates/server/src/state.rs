@@ -1,6 +1,6 @@
 //! The state that the threads of a member share.
 //!
-//! It is used for wiring: each component takes the pieces that it needs when it is constructed.
+//! [`MemberState`] is only for wiring: each component takes the handles that it needs when it is constructed.
 
 use std::sync::Arc;
 

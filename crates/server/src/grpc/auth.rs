@@ -1,7 +1,7 @@
 //! `etcdserverpb.Auth`: users, roles, and tokens.
 //!
-//! Calls are authorized before they get here (`access::rules`), except that users may read themselves and their own
-//! roles.
+//! Calls are authorized before they reach this service (`access::rules`). The exception is checked here: users may read
+//! their own record and their own roles.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::errors::Error;
 use crate::request::{Authenticator, Authorizer, RequestPath};
 use crate::state::MemberState;
 
-type Answer<M> = Result<Response<M>, Status>;
+type CallResult<M> = Result<Response<M>, Status>;
 type Header = Option<pb::ResponseHeader>;
 
 /// Serves `etcdserverpb.Auth`.
@@ -65,36 +65,36 @@ fn wire(permission: &Permission) -> authpb::Permission {
     authpb::Permission { perm_type: kind as i32, key, range_end }
 }
 
-/// What the root role is shown with, as in etcd.
+/// The permission that is reported for the root role, as in etcd.
 fn everything() -> authpb::Permission {
     authpb::Permission { perm_type: Type::Readwrite as i32, range_end: vec![0].into(), ..Default::default() }
 }
 
 #[tonic::async_trait]
 impl pb::auth_server::Auth for AuthService {
-    async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Answer<pb::AuthenticateResponse> {
+    async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> CallResult<pb::AuthenticateResponse> {
         let context = self.authorizer.context(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = self.authenticator.authenticate(&context, name, password).await?;
         Ok(Response::new(pb::AuthenticateResponse { header: self.headers.current()?, token }))
     }
 
-    async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
+    async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> CallResult<pb::AuthStatusResponse> {
         let (enabled, auth_revision) = self.authenticator.status().await?;
         Ok(Response::new(pb::AuthStatusResponse { header: self.headers.current()?, enabled, auth_revision }))
     }
 
-    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> Answer<pb::AuthEnableResponse> {
+    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> CallResult<pb::AuthEnableResponse> {
         let header = self.change(request, |_| AuthChange::Enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> Answer<pb::AuthDisableResponse> {
+    async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> CallResult<pb::AuthDisableResponse> {
         let header = self.change(request, |_| AuthChange::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
-    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answer<pb::AuthUserAddResponse> {
+    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> CallResult<pb::AuthUserAddResponse> {
         let context = self.authorizer.context(&request);
         let pb::AuthUserAddRequest { name, password, options, hashed_password } = request.into_inner();
         if name.is_empty() {
@@ -109,7 +109,7 @@ impl pb::auth_server::Auth for AuthService {
         Ok(Response::new(pb::AuthUserAddResponse { header: self.headers.at(revision) }))
     }
 
-    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answer<pb::AuthUserGetResponse> {
+    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> CallResult<pb::AuthUserGetResponse> {
         let context = self.authorizer.context(&request);
         let name = request.into_inner().name;
         let (auth, caller) = self.authenticator.latest(&context).await?;
@@ -121,13 +121,13 @@ impl pb::auth_server::Auth for AuthService {
         Ok(Response::new(pb::AuthUserGetResponse { header: self.headers.current()?, roles }))
     }
 
-    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Answer<pb::AuthUserListResponse> {
+    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> CallResult<pb::AuthUserListResponse> {
         let (auth, _) = self.authenticator.latest(&self.authorizer.context(&request)).await?;
         let users = auth.users().map(str::to_owned).collect();
         Ok(Response::new(pb::AuthUserListResponse { header: self.headers.current()?, users }))
     }
 
-    async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> Answer<pb::AuthUserDeleteResponse> {
+    async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> CallResult<pb::AuthUserDeleteResponse> {
         let header = self.change(request, |user| AuthChange::UserDelete(user.name)).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
@@ -135,11 +135,11 @@ impl pb::auth_server::Auth for AuthService {
     async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Answer<pb::AuthUserChangePasswordResponse> {
+    ) -> CallResult<pb::AuthUserChangePasswordResponse> {
         let context = self.authorizer.context(&request);
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.into_inner();
         let hash = match password.is_empty() {
-            // With neither, the user can no longer authenticate by password, as in etcd.
+            // With neither a password nor a hash, password authentication is disabled for the user, as in etcd.
             true if hashed_password.is_empty() => Secret::default(),
             true => decode_hash(&hashed_password)?,
             false => self.authenticator.hash_password(password).await?,
@@ -151,7 +151,7 @@ impl pb::auth_server::Auth for AuthService {
     async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Answer<pb::AuthUserGrantRoleResponse> {
+    ) -> CallResult<pb::AuthUserGrantRoleResponse> {
         let header = self.change(request, |grant| AuthChange::UserGrant(grant.user, grant.role)).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
@@ -159,17 +159,17 @@ impl pb::auth_server::Auth for AuthService {
     async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Answer<pb::AuthUserRevokeRoleResponse> {
+    ) -> CallResult<pb::AuthUserRevokeRoleResponse> {
         let header = self.change(request, |revoke| AuthChange::UserRevoke(revoke.name, revoke.role)).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> Answer<pb::AuthRoleAddResponse> {
+    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> CallResult<pb::AuthRoleAddResponse> {
         let header = self.change(request, |role| AuthChange::RoleAdd(role.name)).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
-    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answer<pb::AuthRoleGetResponse> {
+    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> CallResult<pb::AuthRoleGetResponse> {
         let context = self.authorizer.context(&request);
         let name = request.into_inner().role;
         let (auth, caller) = self.authenticator.latest(&context).await?;
@@ -182,13 +182,13 @@ impl pb::auth_server::Auth for AuthService {
         Ok(Response::new(pb::AuthRoleGetResponse { header: self.headers.current()?, perm }))
     }
 
-    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Answer<pb::AuthRoleListResponse> {
+    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> CallResult<pb::AuthRoleListResponse> {
         let (auth, _) = self.authenticator.latest(&self.authorizer.context(&request)).await?;
         let roles = auth.roles().map(str::to_owned).collect();
         Ok(Response::new(pb::AuthRoleListResponse { header: self.headers.current()?, roles }))
     }
 
-    async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> Answer<pb::AuthRoleDeleteResponse> {
+    async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> CallResult<pb::AuthRoleDeleteResponse> {
         let header = self.change(request, |role| AuthChange::RoleDelete(role.role)).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
@@ -196,7 +196,7 @@ impl pb::auth_server::Auth for AuthService {
     async fn role_grant_permission(
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
+    ) -> CallResult<pb::AuthRoleGrantPermissionResponse> {
         let context = self.authorizer.context(&request);
         let pb::AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
         let perm = perm.ok_or_else(|| Status::invalid_argument("etcdserver: permission not given"))?;
@@ -210,7 +210,7 @@ impl pb::auth_server::Auth for AuthService {
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Answer<pb::AuthRoleRevokePermissionResponse> {
+    ) -> CallResult<pb::AuthRoleRevokePermissionResponse> {
         let revoke =
             |role: pb::AuthRoleRevokePermissionRequest| AuthChange::RoleRevoke(role.role, role.key, role.range_end);
         let header = self.change(request, revoke).await?;

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Cluster`. Only the leader changes members; other members forward the request to it.
+//! The `etcdserverpb.Cluster` service. Only the leader changes the membership; other members forward requests to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::Headers;
 use crate::access::caller::FromMember;
 use crate::errors::{self, Denial, Error};
 use crate::request::{
-    Authenticator, Authorizer, Members, NodeClient, OnLearner, OtherMember, PASSED_ON, Peers, RequestPath,
+    Authenticator, Authorizer, FORWARDED, Members, NodeClient, OnLearner, OtherMember, Peers, RequestPath,
     run_to_completion,
 };
 use crate::shared::member_list::MemberList;
@@ -23,9 +23,9 @@ use crate::state::MemberState;
 const ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 const PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
-/// How long a request waits for the next leader, since the last one may just have died.
+/// How long a request waits for a new leader, since the previous one may just have failed.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-const LEADER_PAUSE: Duration = Duration::from_millis(100);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves `etcdserverpb.Cluster`.
 #[derive(Clone)]
@@ -54,16 +54,16 @@ impl ClusterService {
         }
     }
 
-    /// A connection to the leader, if that is another node. If this fails, nothing was sent yet.
+    /// Connects to the leader; `None` if this member leads. On failure, nothing has been sent.
     async fn leader<M>(&self, request: &Request<M>) -> Result<Option<OtherMember>, Error> {
         let is_from_member = request.extensions().get::<FromMember>().is_some();
-        let is_forwarded = is_from_member || request.metadata().contains_key(PASSED_ON);
+        let is_forwarded = is_from_member || request.metadata().contains_key(FORWARDED);
         let deadline = tokio::time::Instant::now() + LEADER_TIMEOUT;
         loop {
             match self.reach_leader().await {
                 Ok(Some(_)) if is_forwarded => return Err(errors::leader_changed()),
                 Err(_) if !is_forwarded && tokio::time::Instant::now() < deadline => {
-                    tokio::time::sleep(LEADER_PAUSE).await;
+                    tokio::time::sleep(LEADER_POLL_INTERVAL).await;
                 }
                 result => return result,
             }
@@ -71,7 +71,7 @@ impl ClusterService {
     }
 
     /// Transfers leadership and connects to the new leader: a leader cannot complete its own removal.
-    async fn hand_over(&self) -> Result<OtherMember, Error> {
+    async fn transfer_leadership(&self) -> Result<OtherMember, Error> {
         self.node.move_leader(None).await.map_err(|error| match error {
             // No other member can lead.
             Error::Denied(Denial::Precondition(_) | Denial::Learner) => errors::not_enough_started(),
@@ -85,7 +85,7 @@ impl ClusterService {
                     return Err(result.err().unwrap_or_else(errors::no_leader));
                 }
                 // This node does not know the new leader yet.
-                Ok(None) | Err(_) => tokio::time::sleep(LEADER_PAUSE).await,
+                Ok(None) | Err(_) => tokio::time::sleep(LEADER_POLL_INTERVAL).await,
             }
         }
     }
@@ -97,7 +97,8 @@ impl ClusterService {
         }
         self.peers.connect(leader).await.map(Some).map_err(|reason| {
             Error::unavailable(format!(
-                "only the leader, member {:x}, changes members, and it cannot be reached ({reason}): ask it directly",
+                "only the leader, member {:x}, can change the membership, and it cannot be reached ({reason}): send \
+                 the request to it directly",
                 leader.0
             ))
         })
@@ -116,8 +117,8 @@ impl ClusterService {
     {
         // A request from another member was authorized there.
         if request.extensions().get::<FromMember>().is_none() {
-            // The leader trusts this member and does not authorize again, so users and roles must be as new as the
-            // request.
+            // The leader trusts this member and does not authorize again, so users and roles must be at least as recent
+            // as the request.
             self.node.read_point(OnLearner::Reject).await?;
             let context = self.authorizer.context(&request);
             self.authorizer.check(&context, &[Need::Root])?;
@@ -139,7 +140,7 @@ impl ClusterService {
             client_urls: self.member_list.client_urls(member.id),
             is_learner: is_becoming_voter(&status, member.id),
         };
-        // A node that does not know the group yet shows the members from its configuration.
+        // A node that has not received the group's membership yet reports the members from its configuration.
         let all = status.membership.nodes.is_empty();
         self.member_list.members().into_iter().filter(|member| all || belongs(member.id)).map(shown).collect()
     }
@@ -175,7 +176,7 @@ impl pb::cluster_server::Cluster for ClusterService {
         let add = async move { admin.add(&context, &request.peer_urls, is_learner).await };
         let id = run_to_completion(add).await?;
         let mut members = self.list();
-        // Every new member is a learner first, but the response calls it one only if the caller asked for a learner.
+        // Every new member starts as a learner, but is reported as one only if the caller requested a learner.
         let new = members.iter_mut().filter(|member| member.id == id.0);
         new.for_each(|member| member.is_learner = is_learner);
         let member = members.iter().find(|member| member.id == id.0).cloned();
@@ -191,7 +192,7 @@ impl pb::cluster_server::Cluster for ClusterService {
         }
         let id = NodeId(request.get_ref().id);
         if id == self.member_list.me().id {
-            let leader = self.hand_over().await?;
+            let leader = self.transfer_leadership().await?;
             return self.forward(leader, REMOVE, request).await;
         }
         let (admin, context) = (Arc::clone(&self.members), self.authorizer.context(&request));

@@ -1,4 +1,4 @@
-//! Wire types in, our types out, and back. The one place that knows both.
+//! Conversions between the wire types of the etcd API and those of the state machine and the watch hub.
 
 use std::collections::VecDeque;
 
@@ -14,8 +14,8 @@ use watch_hub::{Create, NO_WATCH, Response, ResponseKind};
 
 use crate::errors::{self, BadTxn, Error};
 
-/// A nested transaction deeper than this is refused before it is looked at further. prost itself stops at 100 levels
-/// of messages, two per transaction.
+/// A transaction that nests deeper is rejected before further processing. prost itself stops at 100 levels of messages,
+/// and each transaction takes two.
 const DEPTH_MAX: usize = base::limits::TXN_DEPTH_MAX;
 
 pub(crate) fn range_request(request: pb::RangeRequest) -> RangeRequest {
@@ -146,7 +146,7 @@ fn key_values(kvs: Vec<KeyValue>) -> Vec<mvccpb::KeyValue> {
     kvs.into_iter().map(key_value).collect()
 }
 
-/// An answer inside a transaction carries a header with the revision alone (clients read it there).
+/// The header of a response inside a transaction. It carries only the revision, which clients read from it.
 fn inner_header(revision: Revision) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader { revision: revision.0, ..Default::default() })
 }
@@ -185,8 +185,8 @@ fn op_response(op: OpOutcome) -> pb::ResponseOp {
     }
 }
 
-/// What a client wants to watch. The keys are copied: they live as long as the watch, and the buffer in which they
-/// arrived may be much larger.
+/// Converts a request to create a watch. The keys are copied, because they live as long as the watch and the buffer in
+/// which they arrived may be much larger.
 pub(crate) fn watch_create(create: &pb::WatchCreateRequest) -> Create {
     use pb::watch_create_request::FilterType;
     let skips = |filter: FilterType| create.filters.contains(&(filter as i32));
@@ -216,7 +216,7 @@ pub(crate) fn watch_response(header: Option<pb::ResponseHeader>, response: Respo
             wire.canceled = true;
             wire.cancel_reason = errors::watch_forbidden(&Reject::PermissionDenied.into());
         }
-        // Without a reason: clients recognize this by the revision.
+        // No reason is set: clients recognize a compaction by `compact_revision`.
         ResponseKind::Compacted(floor) => (wire.canceled, wire.compact_revision) = (true, floor.0),
         ResponseKind::Events { events, .. } => wire.events = events.into_iter().map(event).collect(),
         ResponseKind::Progress => {}
@@ -224,7 +224,7 @@ pub(crate) fn watch_response(header: Option<pb::ResponseHeader>, response: Respo
     wire
 }
 
-/// The answer to a client that may not watch these keys.
+/// The response to a client that may not watch these keys.
 pub(crate) fn watch_refused(header: Option<pb::ResponseHeader>, error: &Error) -> pb::WatchResponse {
     let cancel_reason = errors::watch_forbidden(error);
     pb::WatchResponse { header, watch_id: NO_WATCH, created: true, canceled: true, cancel_reason, ..Default::default() }
@@ -239,7 +239,8 @@ pub(crate) fn event(event: Event) -> mvccpb::Event {
     mvccpb::Event { r#type: kind as i32, kv: Some(key_value(event.kv)), prev_kv: event.prev_kv.map(key_value) }
 }
 
-/// Splits a response so that each piece stays below `bytes_max`, if its events allow that. All but the last are marked.
+/// Splits a response into fragments below `bytes_max`, as far as its events allow. All but the last have `fragment`
+/// set.
 pub(crate) fn fragments(mut response: pb::WatchResponse, bytes_max: usize) -> VecDeque<pb::WatchResponse> {
     let events = std::mem::take(&mut response.events);
     // Bytes of the `fragment` flag, and of the tag and length before each event.

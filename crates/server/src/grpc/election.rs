@@ -1,4 +1,4 @@
-//! `v3electionpb.Election`.
+//! The `v3electionpb.Election` service: leader election, on the same queue as locks.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -47,12 +47,12 @@ impl ElectionService {
     }
 }
 
-/// Responses that are buffered before the observer reads them.
+/// The number of responses buffered for an observer.
 const OBSERVED_AHEAD: usize = 4;
 /// How much history an observer reads at once.
 const PAGE: EventBudget = EventBudget { events_max: 1000, bytes_max: ANSWER_BYTES_MAX / 64 };
 
-// Texts and codes are etcd's. It sends Unknown by accident, because its server has no code for these errors.
+// Messages and codes are etcd's. It sends Unknown by accident, because its server has no code for these errors.
 
 fn no_leader() -> Status {
     Status::unknown("election: no leader")
@@ -74,11 +74,11 @@ impl pb::election_server::Election for ElectionService {
         let lease = lock_queue::lease_for(&queue, lease).await.map_err(Error::into_lock_status)?;
         let acquired =
             lock_queue::acquire(&queue, name.clone(), lease, value).await.map_err(Error::into_lock_status)?;
-        let (place, revision) = acquired.ok_or_else(not_leader)?;
-        let leader = pb::LeaderKey { name, key: place.key, rev: place.created.0, lease: lease.0 };
+        let (entry, revision) = acquired.ok_or_else(not_leader)?;
+        let leader = pb::LeaderKey { name, key: entry.key, rev: entry.created.0, lease: lease.0 };
         let header = self.headers.at(revision);
         let mut response = Response::new(pb::CampaignResponse { header, leader: Some(leader) });
-        response.metadata_mut().insert(TOKEN, MetadataValue::from(place.created.0));
+        response.metadata_mut().insert(TOKEN, MetadataValue::from(entry.created.0));
         Ok(response)
     }
 
@@ -107,7 +107,7 @@ impl pb::election_server::Election for ElectionService {
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let context = self.authorizer.context(&request);
         let prefix = recipe::prefix_of(&request.into_inner().name);
-        let (sender, answers) = mpsc::channel(OBSERVED_AHEAD);
+        let (sender, responses) = mpsc::channel(OBSERVED_AHEAD);
         let (reader, key_waits) = (Arc::clone(&self.reader), Arc::clone(&self.key_waits));
         let observer = Observer { reader, key_waits, headers: self.headers.clone(), context, prefix, sender };
         tokio::spawn(async move {
@@ -118,7 +118,7 @@ impl pb::election_server::Election for ElectionService {
                 Err(status) = observer.run() => drop(sender.send(Err(status)).await),
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
@@ -141,7 +141,7 @@ struct Observer {
 }
 
 impl Observer {
-    /// Runs until something fails; dropped when the client disconnects.
+    /// Runs until an error occurs. The future is dropped when the client disconnects.
     async fn run(&self) -> Result<(), Status> {
         let mut reported = None;
         loop {
@@ -195,7 +195,7 @@ impl Observer {
 
     async fn report(&self, kv: KeyValue) -> Result<(), Status> {
         let header = self.headers.at(kv.mod_revision);
-        let answer = pb::LeaderResponse { header, kv: Some(convert::key_value(kv)) };
-        self.sender.send(Ok(answer)).await.map_err(|_| Status::cancelled("the observer went away"))
+        let response = pb::LeaderResponse { header, kv: Some(convert::key_value(kv)) };
+        self.sender.send(Ok(response)).await.map_err(|_| Status::cancelled("the observer has disconnected"))
     }
 }

@@ -1,9 +1,9 @@
-//! Remembers whether a connection may have input, so that a stream of watches need not poll it.
+//! Tracks whether a connection may have input, so that a watch stream need not poll it.
 //!
-//! A stream of watches is woken by changes far more often than by its client, and polling the connection for a request
-//! that is not there costs as much as the rest of a delivery.
+//! A watch stream is woken by changes far more often than by its client, and polling an idle connection costs as much
+//! as the rest of a delivery.
 //!
-//! Invariant: a task that was told that there is no input is woken when some arrives.
+//! Invariant: a task that found no input is woken when input arrives.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,20 +27,20 @@ impl Wake for Shared {
     }
 }
 
-/// Woken by the connection, asked by the stream.
+/// A readiness flag that the connection sets and the stream checks.
 #[derive(Debug)]
 pub(super) struct InputReadiness {
     shared: Arc<Shared>,
-    /// What the connection wakes.
+    /// The waker that is passed to the connection.
     waker: Waker,
-    /// The task that is woken now.
+    /// The waker of the currently registered task.
     task: Waker,
-    /// The connection has woken the task, and not all of its input is taken.
+    /// The connection has woken the task, and its input is not drained yet.
     may_be_ready: bool,
 }
 
 impl InputReadiness {
-    /// Reports input at first, so that the connection is polled at least once.
+    /// Starts as ready, so that the connection is polled at least once.
     pub(super) fn new() -> Self {
         let task = Waker::noop().clone();
         let shared = Arc::new(Shared { woken: AtomicBool::new(false), task: Mutex::new(task.clone()) });
@@ -53,7 +53,7 @@ impl InputReadiness {
             self.task.clone_from(task);
             self.shared.task.lock().clone_from(task);
         }
-        // After the task is registered: a wake in between sets the flag or finds the new task.
+        // Checked after the task is registered: a concurrent wake either sets the flag or finds the new task.
         self.may_be_ready |= self.shared.woken.swap(false, Ordering::SeqCst);
         self.may_be_ready
     }
@@ -63,7 +63,7 @@ impl InputReadiness {
         &self.waker
     }
 
-    /// All input is taken, and the connection will wake the task for more.
+    /// Records that all input is consumed. The connection wakes the task when more arrives.
     pub(super) fn drained(&mut self) {
         self.may_be_ready = false;
     }
@@ -95,11 +95,11 @@ mod tests {
         assert!(!input.may_have_input(&wakers[0]));
         input.waker().wake_by_ref();
         assert_eq!(woken(), [1, 0]);
-        assert!(input.may_have_input(&wakers[1]) && input.may_have_input(&wakers[1]), "not all of it is taken");
+        assert!(input.may_have_input(&wakers[1]) && input.may_have_input(&wakers[1]), "the input is not drained");
         // Input arrives between the last poll and `drained`.
         input.waker().wake_by_ref();
         input.drained();
         assert_eq!(woken(), [1, 1]);
-        assert!(input.may_have_input(&wakers[1]), "what came then is not lost");
+        assert!(input.may_have_input(&wakers[1]), "input that arrived meanwhile is not lost");
     }
 }

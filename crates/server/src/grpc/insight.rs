@@ -1,4 +1,4 @@
-//! `sinew.v1.Insight`.
+//! The `sinew.v1.Insight` service: a member's hot prefixes, largest keys and busiest clients.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use tonic::{Request, Response, Status};
 use crate::request::{Insight, Inspector, RequestPath};
 use crate::state::MemberState;
 
-/// Entries of each list, unless the client sets a limit.
+/// The default number of entries in each list.
 const ENTRIES: usize = 10;
-/// The most entries of each list that a client may ask for.
+/// The maximum number of entries in each list.
 const ENTRIES_MAX: usize = 100;
 
 /// Serves `sinew.v1.Insight`.

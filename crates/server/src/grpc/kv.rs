@@ -1,4 +1,4 @@
-//! `etcdserverpb.KV`.
+//! The `etcdserverpb.KV` service: reads, writes, transactions and compaction.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -148,7 +148,7 @@ impl pb::kv_server::Kv for KvService {
             self.kv.fenced_txn(&context, txn, &fences).await?
         };
         let response = convert::txn_response(self.headers.at(revision), result);
-        // If the response does not fit, the write was applied nevertheless, and the error must say so.
+        // If the response does not fit, the write was applied nevertheless, and the error must report that.
         self.permitted(response)
             .await
             .map_err(|status| if wrote { Error::ResponseDropped(revision).into() } else { status })
@@ -164,7 +164,7 @@ impl pb::kv_server::Kv for KvService {
         if request.physical {
             let maintenance = &self.maintenance;
             maintenance.swept(Revision(request.revision)).await;
-            // The sweep only writes tombstones. The rows take space until the engine has compacted them.
+            // The sweep only writes tombstones. The rows occupy disk space until the engine has compacted them.
             maintenance.made_room(maintenance.make_room()).await;
         }
         Ok(Response::new(pb::CompactionResponse { header: self.headers.at(revision) }))

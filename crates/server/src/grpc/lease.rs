@@ -1,4 +1,4 @@
-//! `etcdserverpb.Lease`.
+//! The `etcdserverpb.Lease` service: grants, renews, revokes and inspects leases.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::metrics::Metrics;
 use crate::request::{Authorizer, Context, Leases, RequestPath};
 use crate::state::MemberState;
 
-/// Renewals of one stream in flight at a time. The responses are sent in order.
+/// The maximum number of renewals in flight on one stream. Responses are sent in order.
 const RENEWALS_AHEAD: usize = 256;
 
 /// Serves `etcdserverpb.Lease`.
@@ -46,7 +46,7 @@ impl LeaseService {
         let header = self.headers.current()?;
         let times = self.leases.renew(context, LeaseId(id)).await?;
         self.metrics.leases_renewed.add(u64::from(times.is_some()));
-        // An unknown lease is not an error: it has no time left.
+        // An unknown lease is not an error: it is reported with a TTL of 0.
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl: times.map_or(0, |times| times.ttl_s) })
     }
 
@@ -103,17 +103,17 @@ impl pb::lease_server::Lease for LeaseService {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (started, mut renewals) = mpsc::channel(RENEWALS_AHEAD);
         tokio::spawn(self.clone().take_renewals(self.authorizer.context(&request), request.into_inner(), started));
-        let (sender, answers) = mpsc::channel(1);
+        let (sender, responses) = mpsc::channel(1);
         tokio::spawn(async move {
             while let Some(renewal) = renewals.recv().await {
-                let answer = renewal.await.unwrap_or_else(|_| Err(errors::stopped()));
-                let failed = answer.is_err();
-                if sender.send(answer.map_err(Status::from)).await.is_err() || failed {
+                let response = renewal.await.unwrap_or_else(|_| Err(errors::stopped()));
+                let failed = response.is_err();
+                if sender.send(response.map_err(Status::from)).await.is_err() || failed {
                     return;
                 }
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
     }
 
     async fn lease_time_to_live(
@@ -135,7 +135,7 @@ impl pb::lease_server::Lease for LeaseService {
         } else {
             (self.headers.current()?, Some(vec![]))
         };
-        // The lease ended between the two requests.
+        // The lease expired or was revoked between the two requests.
         let Some(keys) = keys else { return Ok(Response::new(unknown(header))) };
         let (ttl, granted_ttl) = (times.remaining_s, times.ttl_s);
         Ok(Response::new(pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys }))

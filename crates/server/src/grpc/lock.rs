@@ -1,4 +1,4 @@
-//! `v3lockpb.Lock`.
+//! The `v3lockpb.Lock` service: distributed locks with fencing tokens.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::errors::Error;
 use crate::request::{Authorizer, RequestPath, Writer};
 use crate::state::MemberState;
 
-/// Metadata in the response to a new holder: the token for the fences of its writes, see `fence`.
+/// The response metadata that carries a new holder's fencing token; see `request::fence`.
 pub(crate) const TOKEN: &str = "sinew-fence-token";
 
 /// Serves `v3lockpb.Lock`.
@@ -44,11 +44,11 @@ impl pb::lock_server::Lock for LockService {
         let pb::LockRequest { name, lease } = request.into_inner();
         let lease = lock_queue::lease_for(&queue, lease).await.map_err(Error::into_lock_status)?;
         let acquired = lock_queue::acquire(&queue, name, lease, Bytes::new()).await.map_err(Error::into_lock_status)?;
-        // etcd's text and, by accident, its code.
-        let (place, revision) = acquired.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
+        // etcd's message, and the code that etcd sends by accident.
+        let (entry, revision) = acquired.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         let header = self.headers.at(revision);
-        let mut response = Response::new(pb::LockResponse { header, key: place.key });
-        response.metadata_mut().insert(TOKEN, MetadataValue::from(place.created.0));
+        let mut response = Response::new(pb::LockResponse { header, key: entry.key });
+        response.metadata_mut().insert(TOKEN, MetadataValue::from(entry.created.0));
         Ok(response)
     }
 

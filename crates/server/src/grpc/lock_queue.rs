@@ -1,4 +1,4 @@
-//! The queue behind locks and elections on a running node, and what happens when a waiting client disconnects.
+//! Connects the queue of locks and elections to the request path, and dequeues waiting clients that disconnect.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::shared::key_waits::{KeyWaits, On};
 use crate::state::MemberState;
 use crate::store::Stores;
 
-/// Time to live of a lease for a client that named none (etcd's value); it is never renewed.
+/// The TTL of the lease granted to a client that specifies none (etcd's value). That lease is never renewed.
 const OWN_LEASE_TTL_S: i64 = 60;
 
 /// One client's access to the queues.
@@ -40,7 +40,7 @@ impl Store for Queue {
     }
 }
 
-/// What the queues of all clients use.
+/// The components that the queues of all clients share.
 pub(super) struct QueueBackend {
     kv: Arc<Kv>,
     leases: Arc<Leases>,
@@ -67,29 +67,29 @@ impl QueueBackend {
 /// A contender in the queue. It leaves the queue if it is dropped before its turn, because its client disconnected.
 struct Contender {
     queue: Arc<Queue>,
-    place: QueueEntry,
+    entry: QueueEntry,
     stays: bool,
 }
 
 impl Drop for Contender {
     fn drop(&mut self) {
-        // A place that was there before belongs to another request of that lease.
-        if self.stays || !self.place.is_new {
+        // An entry that already existed belongs to another request with the same lease.
+        if self.stays || !self.entry.is_new {
             return;
         }
-        // Without a runtime the process is ending; the place will end with its lease.
+        // Without a runtime the process is exiting. The entry is deleted when its lease expires.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let (queue, place) = (Arc::clone(&self.queue), self.place.clone());
+        let (queue, entry) = (Arc::clone(&self.queue), self.entry.clone());
         runtime.spawn(async move {
-            if let Err(status) = queue.txn(recipe::leave(&place.key, place.created)).await {
-                // The place will end with its lease.
-                tracing::debug!(key = %place.key.escape_ascii(), %status, "a contender could not leave the queue");
+            if let Err(status) = queue.txn(recipe::leave(&entry.key, entry.created)).await {
+                // The entry is deleted when its lease expires.
+                tracing::debug!(key = %entry.key.escape_ascii(), %status, "a contender could not leave the queue");
             }
         });
     }
 }
 
-/// The lease that the client named, or a new short one if it named none.
+/// Returns the lease that the client specified, or grants a short one if it specified none.
 pub(super) async fn lease_for(queue: &Queue, lease: i64) -> Result<LeaseId, Error> {
     match lease {
         0 => {
@@ -99,18 +99,18 @@ pub(super) async fn lease_for(queue: &Queue, lease: i64) -> Result<LeaseId, Erro
     }
 }
 
-/// Joins the queue. If the client has disconnected by then, the contender leaves again at once.
+/// Joins the queue. If the client disconnects meanwhile, the contender leaves again immediately.
 async fn join(queue: &Arc<Queue>, name: Bytes, lease: LeaseId, value: Bytes) -> Result<Contender, Error> {
     let queue = Arc::clone(queue);
     run_to_completion(async move {
-        let place = recipe::join(&*queue, &name, lease, value).await?;
-        Ok(Contender { queue, place, stays: false })
+        let entry = recipe::join(&*queue, &name, lease, value).await?;
+        Ok(Contender { queue, entry, stays: false })
     })
     .await
 }
 
-/// Waits until the contender is first. Returns its place and the revision at which it was first; `None` if its key is
-/// gone.
+/// Waits until the contender is first. Returns its entry and the revision at which it was first; `None` if its key was
+/// deleted.
 pub(super) async fn acquire(
     queue: &Arc<Queue>,
     name: Bytes,
@@ -119,15 +119,15 @@ pub(super) async fn acquire(
 ) -> Result<Option<(QueueEntry, Revision)>, Error> {
     let mut contender = join(queue, name, lease, value.clone()).await?;
     // This lease may be in the queue already, with another value: write the new one.
-    let place = &contender.place;
-    if place.value.as_ref().is_some_and(|found| *found != value)
-        && !proclaim(queue, &place.key, place.created, lease, value).await?.1
+    let entry = &contender.entry;
+    if entry.value.as_ref().is_some_and(|found| *found != value)
+        && !proclaim(queue, &entry.key, entry.created, lease, value).await?.1
     {
         return Ok(None);
     }
-    let first_at = recipe::wait_for_turn(&**queue, &contender.place).await?;
+    let first_at = recipe::wait_for_turn(&**queue, &contender.entry).await?;
     contender.stays = first_at.is_some();
-    Ok(first_at.map(|revision| (contender.place.clone(), revision)))
+    Ok(first_at.map(|revision| (contender.entry.clone(), revision)))
 }
 
 /// Writes a new value, if the key is still the one that was created at that revision.

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Maintenance`: status, alarms, hashes and snapshots of a member, and administrative operations.
+//! The `etcdserverpb.Maintenance` service: status, alarms, hashes, snapshots and administrative operations.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
 use crate::store::Stores;
 
-/// The storage version of the etcd whose API is served.
+/// The storage version of the etcd release whose API is served.
 const STORAGE_VERSION: &str = "3.7.0";
-/// Pieces of a snapshot read ahead of the client.
+/// Chunks of a snapshot read ahead of the client.
 const SNAPSHOT_AHEAD: usize = 2;
 
 const fn wire(kind: AlarmKind) -> AlarmType {
@@ -50,18 +50,18 @@ fn is_version(text: &str) -> bool {
     matches!(parts.len(), 2 | 3) && parts.iter().all(is_number)
 }
 
-/// Names the partitions that lack a leader or a replica. A problem that group 0 shares concerns a whole member or the
-/// cluster, and is reported as such.
+/// Lists the partitions that lack a leader or a replica. A problem that also affects group 0 concerns a whole member or
+/// the cluster, and is reported as such.
 fn partition_problems(status: &NodeStatus) -> Vec<String> {
     const NAMED_MAX: usize = 8;
     let (is_led, all) = (status.look(|status| status.leader.is_some()), status.leaders().len().saturating_sub(1));
     let problems = [("no leader", status.leaderless()), ("a replica is missing", status.under_replicated_alone())];
-    let told = problems.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
+    let messages = problems.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
         let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();
         let more = if groups.len() > NAMED_MAX { " and more" } else { "" };
         format!("{what} in {} of {all} partitions: {}{more}", groups.len(), named.join(", "))
     });
-    told.collect()
+    messages.collect()
 }
 
 /// The text of an alarm in the status of a member, as etcd prints it.
@@ -174,9 +174,9 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
             pb::alarm_request::AlarmAction::Get => {
                 self.node.read_point(OnLearner::Reject).await?;
                 let alarms = self.quota.alarms();
-                let asked_for =
+                let is_requested =
                     |alarm: &Alarm| request.alarm() == AlarmType::None || request.alarm() == wire(alarm.kind);
-                alarms.into_iter().filter(asked_for).collect()
+                alarms.into_iter().filter(is_requested).collect()
             }
             pb::alarm_request::AlarmAction::Activate => self.change_alarm(&context, &request, true).await?,
             pb::alarm_request::AlarmAction::Deactivate => self.change_alarm(&context, &request, false).await?,
@@ -185,7 +185,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         Ok(Response::new(pb::AlarmResponse { header: self.headers.current()?, alarms }))
     }
 
-    /// The engine frees space all the time. A client that asks for this waits until all of it is freed.
+    /// The engine reclaims disk space continuously. This call waits until all reclaimable space is freed.
     async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
         let maintenance = &self.maintenance;
         maintenance.made_room(maintenance.make_room()).await;
@@ -193,8 +193,8 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
-    /// A fingerprint of the latest state. etcd hashes the bytes of its file; that is of no use for comparing members,
-    /// and no client can depend on its value.
+    /// A hash of the latest state. etcd hashes the bytes of its database file, which is useless for comparing members,
+    /// so no client can depend on the value.
     async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         let hash = self.reader.hash(Revision(0)).await?;
         Ok(Response::new(pb::HashResponse { header: self.headers.at(hash.current), hash: hash.hash }))
@@ -212,7 +212,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
 
-    /// The member's own state, in the format of `sinew snapshot save`. Several partitions are one store in it.
+    /// Streams the member's state in the format of `sinew snapshot save`. Several partitions are merged into one store.
     async fn snapshot(&self, _: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let permit = self.blocking.read_permit().await?;
         let (cluster, partitions) = self.views.snapshot().await?;
@@ -247,7 +247,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
                     Ok(()) if !failed => {}
                     Ok(()) | Err(SendTimeoutError::Closed(_)) => break,
                     Err(SendTimeoutError::Timeout(_)) => {
-                        // The error waits for the client without holding a permit.
+                        // The error is sent by a separate task, so that the permit is released immediately.
                         runtime.spawn(async move { drop(sender.send(Err(errors::snapshot_stalled())).await) });
                         break;
                     }

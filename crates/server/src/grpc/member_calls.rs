@@ -52,30 +52,38 @@ impl MemberCalls {
     async fn dispatch(&self, method: &str, message: Bytes) -> Result<Bytes, Status> {
         let Self { cluster, partitions, maintenance, acks } = self;
         match method {
-            "/etcdserverpb.Cluster/MemberAdd" => packed(cluster.member_add(read(message)?).await),
-            "/etcdserverpb.Cluster/MemberRemove" => packed(cluster.member_remove(read(message)?).await),
-            "/etcdserverpb.Cluster/MemberPromote" => packed(cluster.member_promote(read(message)?).await),
-            "/etcdserverpb.Maintenance/Status" => packed(maintenance.status(read(message)?).await),
-            "/etcdserverpb.Maintenance/HashKV" => packed(maintenance.hash_kv(read(message)?).await),
-            "/sinew.v1.Partitions/List" => packed(partitions.list(read(message)?).await),
-            "/sinew.v1.Partitions/Transactions" => packed(partitions.transactions(read(message)?).await),
-            "/sinew.v1.Members/Clock" => packed(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() }))),
-            CATCH_UP => {
-                acks.catch_up(Revision(read::<CatchUpRequest>(message)?.get_ref().revision)).await?;
-                packed(Ok(Response::new(CatchUpResponse {})))
+            "/etcdserverpb.Cluster/MemberAdd" => encode_response(cluster.member_add(decode_request(message)?).await),
+            "/etcdserverpb.Cluster/MemberRemove" => {
+                encode_response(cluster.member_remove(decode_request(message)?).await)
             }
-            _ => Err(Status::unimplemented(format!("members do not answer {method} to each other"))),
+            "/etcdserverpb.Cluster/MemberPromote" => {
+                encode_response(cluster.member_promote(decode_request(message)?).await)
+            }
+            "/etcdserverpb.Maintenance/Status" => encode_response(maintenance.status(decode_request(message)?).await),
+            "/etcdserverpb.Maintenance/HashKV" => encode_response(maintenance.hash_kv(decode_request(message)?).await),
+            "/sinew.v1.Partitions/List" => encode_response(partitions.list(decode_request(message)?).await),
+            "/sinew.v1.Partitions/Transactions" => {
+                encode_response(partitions.transactions(decode_request(message)?).await)
+            }
+            "/sinew.v1.Members/Clock" => {
+                encode_response(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() })))
+            }
+            CATCH_UP => {
+                acks.catch_up(Revision(decode_request::<CatchUpRequest>(message)?.get_ref().revision)).await?;
+                encode_response(Ok(Response::new(CatchUpResponse {})))
+            }
+            _ => Err(Status::unimplemented(format!("the peer port does not serve {method}"))),
         }
     }
 }
 
-fn read<M: Message + Default>(message: Bytes) -> Result<Request<M>, Status> {
+fn decode_request<M: Message + Default>(message: Bytes) -> Result<Request<M>, Status> {
     let message = M::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let mut request = Request::new(message);
     request.extensions_mut().insert(FromMember);
     Ok(request)
 }
 
-fn packed<R: Message>(answer: Result<Response<R>, Status>) -> Result<Bytes, Status> {
-    answer.map(|answer| answer.into_inner().encode_to_vec().into())
+fn encode_response<R: Message>(response: Result<Response<R>, Status>) -> Result<Bytes, Status> {
+    response.map(|response| response.into_inner().encode_to_vec().into())
 }

@@ -1,4 +1,4 @@
-//! `sinew.v1.Partitions`: how the keys are distributed.
+//! The `sinew.v1.Partitions` service: the placement of keys, partition rules and cross-partition transactions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,15 +40,17 @@ impl PartitionsService {
         }
     }
 
-    /// Fills in the missing replicas of partitions that other members lead.
-    async fn ask_leaders(&self, partitions: &mut [pb::Partition]) {
+    /// Fetches from other members the missing replicas of the partitions that they lead.
+    async fn query_leaders(&self, partitions: &mut [pb::Partition]) {
         let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
         let leaders: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
-        let answers: Vec<pb::ListPartitionsResponse> =
+        let responses: Vec<pb::ListPartitionsResponse> =
             self.peers.call_each(leaders, "/sinew.v1.Partitions/List", &pb::ListPartitionsRequest {}).await;
-        for answer in answers {
-            for (own, told) in partitions.iter_mut().zip(answer.partitions).filter(|(_, told)| told.leader_answered) {
-                (own.missing, own.leader_answered) = (told.missing, true);
+        for response in responses {
+            for (own, reported) in
+                partitions.iter_mut().zip(response.partitions).filter(|(_, reported)| reported.leader_answered)
+            {
+                (own.missing, own.leader_answered) = (reported.missing, true);
             }
         }
     }
@@ -80,7 +82,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         };
         let mut partitions = stores.groups(Reach::All).into_iter().map(partition).collect::<Result<Vec<_>, Error>>()?;
         if request.extensions().get::<FromMember>().is_none() {
-            self.ask_leaders(&mut partitions).await;
+            self.query_leaders(&mut partitions).await;
         }
         Ok(Response::new(pb::ListPartitionsResponse {
             member_id: me.0,
@@ -125,7 +127,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         match self.node.end_transaction(transactions::read_id(&id)?).await? {
             true => Ok(Response::new(pb::ResolveResponse {})),
             false => Err(Status::not_found(format!(
-                "sinew: no transaction {id} is known here: it was forgotten, or never was"
+                "sinew: no transaction {id} is known to this member: it never existed, or its record has expired"
             ))),
         }
     }

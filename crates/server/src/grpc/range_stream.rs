@@ -1,4 +1,4 @@
-//! `RangeStream`: the response to a range read in chunks, all at one revision.
+//! `RangeStream`: streams a range in chunks, all read at one revision.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ use super::Headers;
 use crate::grpc::convert;
 use crate::request::{Cursor, Reader};
 
-/// Pairs in the first chunk, so that the client has something soon.
+/// Key-value pairs in the first chunk, which is small so that it arrives quickly.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// Pairs in later chunks at most.
+/// The maximum number of key-value pairs in each later chunk.
 const CHUNK_KEYS: usize = 16_384;
 
 /// Sends the chunks of a range until its end, an error, or the disconnection of the client.

@@ -1,4 +1,4 @@
-//! The recipe on a store in memory, with events that happen while a contender waits.
+//! Tests of the recipe on an in-memory store, with scripted events while a contender waits.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -29,12 +29,12 @@ impl Scripted {
     fn apply(&self, command: &Command) -> mvcc::Outcome {
         let mut machine = self.machine.lock().unwrap();
         let mut apply = machine.begin(self.engine.view()).unwrap();
-        let outcome = apply.execute(command, true).unwrap().expect("asked for");
+        let outcome = apply.execute(command, true).unwrap().expect("an outcome was requested");
         self.engine.write(apply.finish(Bytes::new()).0).unwrap();
         outcome
     }
 
-    fn when_somebody_waits(&self, commands: Vec<Command>) {
+    fn on_next_wait(&self, commands: Vec<Command>) {
         self.script.lock().unwrap().push_back(commands);
     }
 
@@ -58,7 +58,7 @@ impl Store for Scripted {
             if is_gone(&*self.engine.view(), key, created).unwrap() {
                 return Ok(());
             }
-            for command in self.script.lock().unwrap().pop_front().expect("a wait without an end") {
+            for command in self.script.lock().unwrap().pop_front().expect("the script ends every wait") {
                 self.apply(&command);
             }
         }
@@ -70,25 +70,25 @@ fn revoke(id: i64) -> Command {
 }
 
 #[tokio::test]
-async fn contenders_are_served_in_the_order_they_came_and_tokens_grow() {
+async fn contenders_are_served_in_arrival_order_and_tokens_increase() {
     let store = Scripted::new(&[1, 2, 3]);
     let (one, two, three) = (store.join(1).await, store.join(2).await, store.join(3).await);
     assert_eq!((&one.key[..], &two.prefix[..]), (&b"lock/1"[..], &b"lock/"[..]));
     assert!(one.created < two.created && two.created < three.created);
     assert_eq!(wait_for_turn(&store, &one).await.unwrap(), Some(one.created));
-    // The third hears of the second's end, and still has to wait for the first.
-    store.when_somebody_waits(vec![revoke(2)]);
-    store.when_somebody_waits(vec![Command::Txn(leave(&one.key, one.created))]);
+    // The third contender is woken when the second leaves, and still has to wait for the first.
+    store.on_next_wait(vec![revoke(2)]);
+    store.on_next_wait(vec![Command::Txn(leave(&one.key, one.created))]);
     assert!(wait_for_turn(&store, &three).await.unwrap().is_some());
     assert_eq!(wait_for_turn(&store, &two).await.unwrap(), None);
 }
 
 #[tokio::test]
-async fn a_lease_that_stands_in_the_queue_keeps_its_place() {
+async fn a_queued_lease_keeps_its_position() {
     let store = Scripted::new(&[1]);
-    let place = store.join(1).await;
+    let entry = store.join(1).await;
     let again = store.join(1).await;
-    assert_eq!((again.created, again.is_new, again.first_at.is_some()), (place.created, false, true));
+    assert_eq!((again.created, again.is_new, again.first_at.is_some()), (entry.created, false, true));
 }
 
 #[tokio::test]
@@ -98,20 +98,19 @@ async fn the_lease_must_exist() {
 }
 
 #[tokio::test]
-async fn names_that_begin_alike_do_not_share_a_queue() {
+async fn names_with_a_common_prefix_do_not_share_a_queue() {
     let store = Scripted::new(&[1, 2]);
     store.join(1).await;
     let other = join(&store, b"loc", LeaseId(2), Bytes::new()).await.unwrap();
     assert!(other.first_at.is_some());
 }
 
-/// The lease of the waiting contender ends together with that of the holder. Returns whether the lock was granted all
-/// the same.
+/// Revokes the leases of the waiting contender and of the holder together. Returns whether the lock was granted anyway.
 async fn is_granted_without_a_lease() -> bool {
     let store = Scripted::new(&[1, 2]);
     store.join(1).await;
     let waiting = store.join(2).await;
-    store.when_somebody_waits(vec![revoke(2), revoke(1)]);
+    store.on_next_wait(vec![revoke(2), revoke(1)]);
     wait_for_turn(&store, &waiting).await.unwrap().is_some()
 }
 
@@ -125,7 +124,7 @@ async fn a_contender_whose_lease_ended_while_it_waited_is_not_told_that_it_holds
 }
 
 #[tokio::test]
-async fn a_former_place_under_the_same_key_is_not_taken_for_the_present_one() {
+async fn a_former_entry_with_the_same_key_is_not_mistaken_for_the_current_one() {
     let store = Scripted::new(&[1, 2]);
     store.join(1).await;
     let former = store.join(2).await;

@@ -1,7 +1,9 @@
-//! Reports transactions over several partitions to operators.
+//! Reports cross-partition transactions to operators.
 //!
-//! Invariant: each member contributes what it knows of a transaction: partition leaders the waiters and the duration of
-//! each step, the coordinator what its client waited for. A member that does not respond is named.
+//! Each member contributes what it knows of a transaction: partition leaders report the waiters and the duration of
+//! each step, and the coordinator reports what its client waited for.
+//!
+//! Invariant: a member that does not respond is listed in the response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,14 +38,14 @@ pub(super) async fn list(
     let mut silent = BTreeSet::new();
     if let Some(peers) = peers {
         silent.extend(member_list.members().iter().map(|member| member.id).filter(|id| *id != me));
-        let answers: Vec<pb::ListTransactionsResponse> = peers.call_each(silent.clone(), METHOD, &request).await;
-        silent.retain(|id| answers.iter().all(|answer| answer.member_id != id.0));
-        let others: Vec<_> = answers.into_iter().flat_map(|answer| answer.transactions).collect();
+        let responses: Vec<pb::ListTransactionsResponse> = peers.call_each(silent.clone(), METHOD, &request).await;
+        silent.retain(|id| responses.iter().all(|response| response.member_id != id.0));
+        let others: Vec<_> = responses.into_iter().flat_map(|response| response.transactions).collect();
         if known.is_empty()
             && matches!(query, TxnQuery::CommittedAt(_))
             && let Some(found) = others.first()
         {
-            // Members that have not applied the commit cannot find it by revision, so ask again by id.
+            // Members that have not applied the commit cannot find it by revision, so repeat the query by id.
             let request = pb::ListTransactionsRequest { id: found.id.clone(), revision: 0 };
             return Box::pin(list(node, member_list, Some(peers), request)).await;
         }
@@ -55,10 +57,10 @@ pub(super) async fn list(
 
 /// Adds what other members know. A transaction that still waits for its first locks is known to leaders only.
 fn merge_all(known: &mut Vec<pb::Transaction>, others: Vec<pb::Transaction>) {
-    let mut places: BTreeMap<String, usize> = known.iter().map(|txn| txn.id.clone()).zip(0..).collect();
+    let mut positions: BTreeMap<String, usize> = known.iter().map(|txn| txn.id.clone()).zip(0..).collect();
     for other in others {
-        let place = *places.entry(other.id.clone()).or_insert(known.len());
-        match known.get_mut(place) {
+        let position = *positions.entry(other.id.clone()).or_insert(known.len());
+        match known.get_mut(position) {
             Some(transaction) => merge(transaction, other),
             None => known.push(other),
         }
@@ -93,9 +95,9 @@ fn show_id(id: TxnId) -> String {
 pub(super) fn read_id(text: &str) -> Result<TxnId, Status> {
     let number = |text| u64::from_str_radix(text, 16).ok();
     let parts = text.split_once('-').and_then(|(node, own)| Some((number(node)?, number(own)?)));
-    let advice = "take an id from `txn list`; for a name given with --id, ask `txn outcome`";
+    let advice = "use an id from `txn list`; for a name given with --id, use `txn outcome`";
     let (node, number) =
-        parts.ok_or_else(|| Status::invalid_argument(format!("sinew: {text:?} names no transaction: {advice}")))?;
+        parts.ok_or_else(|| Status::invalid_argument(format!("sinew: {text:?} is not a transaction id: {advice}")))?;
     Ok(TxnId { node: NodeId(node), number })
 }
 
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_transactions_are_read_as_they_are_written() {
+    fn transaction_ids_round_trip() {
         let id = TxnId { node: NodeId(0xab), number: u64::MAX };
         assert_eq!(read_id(&show_id(id)).expect("a name"), id);
         for wrong in ["", "ab", "ab-", "-1", "g-1", "1-2-3"] {

@@ -1,7 +1,7 @@
-//! One client's stream of watches: requests in, responses out, at the client's pace.
+//! One client's watch stream: handles its requests, and sends responses at the client's pace.
 //!
-//! Invariant: the stream works only when the connection polls it, which it does when the client can receive more. At
-//! most one response is made and not yet sent; it may be in pieces.
+//! Invariant: the stream makes progress only when the connection polls it, which it does when the client can receive
+//! more. At most one response, possibly in fragments, is built but not yet sent.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -29,12 +29,12 @@ use crate::shared::clients::ConnectionId;
 use crate::state::MemberState;
 use crate::watch::{LocalHub, Stopping};
 
-/// Rounds in one poll; then the stream yields to other tasks of the thread.
+/// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.
 const ROUNDS_MAX: usize = 64;
 
 /// A page of history, or the compaction floor if the page is below it.
 type Page = Result<EventPage, Revision>;
-/// A page on its way to a watch.
+/// A page of history that is being read for a watch.
 type PendingPage = Pin<Box<dyn Future<Output = (WatcherId, Result<Page, Error>)> + Send>>;
 
 /// A watch whose creation is pending, with the revision that it starts after, if that had to be fetched. Before this
@@ -73,7 +73,7 @@ pub(crate) struct WatchStream {
     requests: Streaming<pb::WatchRequest>,
     input: InputReadiness,
     /// The client has closed its sending side, but still receives.
-    is_silent: bool,
+    is_input_closed: bool,
     read: Option<PendingPage>,
     verdict: Option<PendingVerdict>,
     /// The generation of users and roles that the watches were last authorized against.
@@ -99,7 +99,7 @@ impl WatchStream {
             stream,
             requests,
             input: InputReadiness::new(),
-            is_silent: false,
+            is_input_closed: false,
             read: None,
             verdict: None,
             authorized_at,
@@ -108,9 +108,9 @@ impl WatchStream {
         })
     }
 
-    /// Takes one request, if the client has one and its earlier ones have their responses. Returns whether it did.
+    /// Handles one request, if one has arrived and the earlier ones have their responses. Returns whether it did.
     fn poll_request(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
-        if self.is_silent
+        if self.is_input_closed
             || self.verdict.is_some()
             || !self.input.may_have_input(task.waker())
             || !self.hub.has_room(self.stream)
@@ -120,7 +120,7 @@ impl WatchStream {
         match Pin::new(&mut self.requests).poll_next(&mut Context::from_waker(self.input.waker())) {
             Poll::Ready(Some(request)) => self.handle(request.map_err(Error::Foreign)?).map(|()| true),
             Poll::Ready(None) => {
-                self.is_silent = true;
+                self.is_input_closed = true;
                 Ok(true)
             }
             Poll::Pending => {
@@ -163,7 +163,7 @@ impl WatchStream {
         created.map_err(Error::from)
     }
 
-    /// Creates or refuses the watch that had to wait for a verdict, if it is there. Returns whether it was.
+    /// Creates or refuses the pending watch, if its verdict has arrived. Returns whether it has.
     fn poll_verdict(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
         let Some(verdict) = &mut self.verdict else { return Ok(false) };
         let Poll::Ready((create, verdict)) = verdict.as_mut().poll(task) else { return Ok(false) };
@@ -178,7 +178,7 @@ impl WatchStream {
         Ok(true)
     }
 
-    /// Ends the watches that users and roles do not allow any more. This comes before anything is sent, so the client
+    /// Cancels the watches that users and roles do not allow any more. This runs before anything is sent, so the client
     /// receives no change that was made after its permission was revoked.
     fn check_access_again(&mut self) -> Result<(), Error> {
         let generation = self.service.authorizer.generation();
@@ -211,15 +211,15 @@ impl WatchStream {
         }));
     }
 
-    /// The next response, if there is one and nothing ends the stream.
+    /// Polls for the next response, or for the error that terminates the stream.
     fn poll(&mut self, task: &mut Context<'_>) -> Poll<Result<pb::WatchResponse, Error>> {
         for _ in 0..ROUNDS_MAX {
             if let Some(piece) = self.pieces.pop_front() {
                 return Poll::Ready(Ok(piece));
             }
-            let asked = self.poll_request(task)? | self.poll_verdict(task)?;
+            let handled = self.poll_request(task)? | self.poll_verdict(task)?;
             let read = self.poll_read(task)?;
-            // After the page of history: it may hold changes that the client may not receive any more.
+            // Checked after the page of history, which may contain changes that the client may not receive any more.
             self.check_access_again()?;
             let next = self.hub.next(self.stream, task.waker()).map_err(|Stopping| errors::stopped())?;
             match next {
@@ -236,8 +236,8 @@ impl WatchStream {
                 }
                 Next::Read(read) => self.start_read(read),
                 Next::Yield => break,
-                // The input just handled may have a response, or the next request may be there already.
-                Next::Wait if asked || read => {}
+                // The input just handled may have a response, or the next request may have arrived.
+                Next::Wait if handled || read => {}
                 // Users changed before this stream could be woken by it.
                 Next::Wait if self.authorized_at != self.service.authorizer.generation() => {}
                 Next::Wait => return Poll::Pending,

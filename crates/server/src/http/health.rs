@@ -12,7 +12,7 @@ use placement::Reach;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::{Query, json_answer, text};
+use super::{Query, json_response, text};
 use crate::errors::Error;
 use crate::metrics::Metrics;
 use crate::request::{NodeClient, OnLearner, RequestPath, Views};
@@ -22,7 +22,7 @@ use crate::shared::readiness::Readiness;
 use crate::state::MemberState;
 use crate::store::{Layout, Stores};
 
-/// A health probe that gets no answer within this time is a failed one.
+/// A health probe fails if it does not complete within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The conditions behind `/livez` and `/readyz`.
@@ -81,10 +81,10 @@ impl Health {
 
     /// Serves `/health`, and counts the result.
     pub(super) async fn serve_health(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
-        let answer = self.health(query).await;
+        let response = self.health(query).await;
         let Metrics { healthy_answers, unhealthy_answers, .. } = &*self.metrics;
-        (if answer.status().is_success() { healthy_answers } else { unhealthy_answers }).add(1);
-        answer
+        (if response.status().is_success() { healthy_answers } else { unhealthy_answers }).add(1);
+        response
     }
 
     /// Serves `/livez`, `/readyz` and the paths below them. Any other path is not found.
@@ -139,7 +139,7 @@ impl Health {
         }
         if !failed && checks == READYZ && self.quota.is_out_of_space() {
             // Stay ready: load balancers must keep sending reads here.
-            lines.push_str("[+]reads only: alarm NOSPACE is up, and writes that need space are refused\n");
+            lines.push_str("[+]reads only: alarm NOSPACE is active, and writes that need space are refused\n");
         }
         match (failed, query.has("verbose")) {
             (true, _) => text(StatusCode::SERVICE_UNAVAILABLE, &lines),
@@ -165,14 +165,14 @@ impl Health {
         }
         let check = if serializable { Check::SerializableRead } else { Check::LinearizableRead };
         match self.run(check).await {
-            Ok(()) => json_answer(StatusCode::OK, &json!({ "health": "true", "reason": "" })),
+            Ok(()) => json_response(StatusCode::OK, &json!({ "health": "true", "reason": "" })),
             Err(reason) => unhealthy(&format!("RANGE ERROR:{reason}")),
         }
     }
 
     async fn run(&self, check: Check) -> Result<(), String> {
         match check {
-            Check::DataCorruption if self.quota.is_corrupt() => Err(String::from("alarm CORRUPT is up")),
+            Check::DataCorruption if self.quota.is_corrupt() => Err(String::from("alarm CORRUPT is active")),
             // A damaged engine or log stops the node; while it runs, its own state can be read.
             Check::DataCorruption | Check::SerializableRead => {
                 self.stores.state().map(drop).map_err(|fault| fault.to_string())
@@ -202,7 +202,7 @@ impl Health {
         }
     }
 
-    /// A linearizable read. Only a member that is starting reads all partitions: later that would wake the idle ones.
+    /// A linearizable read. It covers all partitions only during startup, because it would wake the idle ones.
     async fn read(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
         let is_starting = !self.readiness.borrow().is_reached();
@@ -221,5 +221,5 @@ impl Health {
 }
 
 fn unhealthy(reason: &str) -> Response<Full<Bytes>> {
-    json_answer(StatusCode::SERVICE_UNAVAILABLE, &json!({ "health": "false", "reason": reason }))
+    json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({ "health": "false", "reason": reason }))
 }

@@ -1,4 +1,4 @@
-//! The endpoint `/metrics`. The gauges get their values here.
+//! The `/metrics` endpoint. Gauges are sampled here, on each scrape.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Plain HTTP: health, version and metrics, with etcd's paths and responses. It is served on the client ports and on
-//! the ports for health and metrics.
+//! The HTTP endpoints for health, version and metrics, with etcd's paths and responses. They are served on the client
+//! ports and on the ports for health and metrics.
 
 mod health;
 mod metrics;
@@ -35,7 +35,7 @@ impl Endpoints {
         }
         match path {
             "/health" => self.health.serve_health(&query).await,
-            "/version" => json_answer(
+            "/version" => json_response(
                 StatusCode::OK,
                 &json!({
                     "etcdserver": API_VERSION, "etcdcluster": "3.7.0", "storage": "3.7.0",
@@ -48,7 +48,7 @@ impl Endpoints {
     }
 }
 
-/// Reads `a=b&c` queries, without decoding percent-escapes.
+/// Parses `a=b&c` queries, without decoding percent-escapes.
 struct Query<'a>(&'a str);
 
 impl<'a> Query<'a> {
@@ -70,14 +70,14 @@ impl<'a> Query<'a> {
 }
 
 fn text(status: StatusCode, body: &str) -> Response<Full<Bytes>> {
-    answer(status, "text/plain; charset=utf-8", Bytes::copy_from_slice(body.as_bytes()))
+    respond(status, "text/plain; charset=utf-8", Bytes::copy_from_slice(body.as_bytes()))
 }
 
-fn json_answer(status: StatusCode, body: &serde_json::Value) -> Response<Full<Bytes>> {
-    answer(status, "application/json", Bytes::from(body.to_string()))
+fn json_response(status: StatusCode, body: &serde_json::Value) -> Response<Full<Bytes>> {
+    respond(status, "application/json", Bytes::from(body.to_string()))
 }
 
-fn answer(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Full<Bytes>> {
+fn respond(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
     response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(kind));

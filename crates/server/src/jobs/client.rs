@@ -1,4 +1,4 @@
-//! The access of the jobs service to the store, on behalf of one caller.
+//! Store access for the jobs service, on behalf of one caller.
 
 use std::sync::Arc;
 
@@ -76,7 +76,7 @@ impl Client {
         self.backend.leases.next_id()
     }
 
-    /// Grants a lease, which the metrics of clients' leases do not count.
+    /// Grants a lease without counting it in the metrics of client leases.
     pub(super) async fn grant(&self, ttl_s: i64) -> Result<LeaseId, Error> {
         let (id, ttl_s) = (self.next_lease_id(), self.backend.leases.granted_ttl_s(ttl_s));
         self.backend.writer.write(&self.context, &Command::LeaseGrant(LeaseGrant { id, ttl_s })).await.map(|_| id)
@@ -86,7 +86,7 @@ impl Client {
         self.backend.leases.renew(&self.context, id).await
     }
 
-    /// Revokes a lease of [`Self::grant`].
+    /// Revokes a lease from [`Self::grant`].
     pub(super) async fn revoke(&self, id: LeaseId) -> Result<(), Error> {
         self.backend.writer.write(&self.context, &Command::LeaseRevoke(LeaseRevoke { id })).await.map(drop)
     }

@@ -1,7 +1,7 @@
-//! What a worker names when it opens a stream: its jobs, and the runs that it holds.
+//! Resolves the hello message with which a worker opens a stream: its jobs, and the runs that it holds.
 //!
-//! Invariant: a run counts as lost only if the store confirms it. If the store does not answer, the call fails, and the
-//! worker names its runs again elsewhere.
+//! Invariant: a run counts as lost only if the store confirms it. If the store does not respond, the call fails, and
+//! the worker sends its runs again to another member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,20 +18,20 @@ use super::{find, get, range};
 use crate::errors::{Denial, Error};
 use crate::shared::key_waits::On;
 
-/// Runs that one read asks about; each may have a result of a megabyte.
+/// The maximum number of runs in one read. Each may have a result of a megabyte.
 const READ_RUNS_MAX: usize = 32;
 
-/// What has become of a run.
-pub(super) enum Fate {
+/// The stored status of a run.
+pub(super) enum RunStatus {
     Running(LaneKeys, Box<Run>),
     Committed,
     Lost,
 }
 
 /// Runs by task and token.
-pub(super) type Fates = BTreeMap<(u32, Revision), Fate>;
+pub(super) type RunStatuses = BTreeMap<(u32, Revision), RunStatus>;
 
-/// The jobs of these names, or those of the schedule of this name.
+/// Finds the jobs with these comma-separated names, or the jobs of the schedule with this name.
 pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<JobRecord>, Error> {
     let mut jobs = Vec::new();
     for name in names.split(',').collect::<BTreeSet<_>>() {
@@ -42,13 +42,13 @@ pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<JobRecord>,
             found => jobs.push(found?),
         }
     }
-    if jobs.iter().map(|known| known.lane_keys().len()).sum::<usize>() > POOLS_MAX {
-        return Err(Error::invalid(format!("a worker works for at most {POOLS_MAX} jobs, or their lanes")));
+    if jobs.iter().map(|record| record.lane_keys().len()).sum::<usize>() > POOLS_MAX {
+        return Err(Error::invalid(format!("a worker can serve at most {POOLS_MAX} jobs, counting each lane as one")));
     }
     Ok(jobs)
 }
 
-/// Waits until a schedule has unfinished jobs; none if there is no such schedule.
+/// Waits until a schedule has unfinished jobs; `None` if there is no such schedule.
 async fn scheduled(client: &Client, name: &str) -> Result<Option<Vec<JobRecord>>, Error> {
     let wait = client.wait_for(On::Prefix(keys::definitions()))?;
     while get(client, keys::schedule(name)).await?.is_some() {
@@ -61,41 +61,42 @@ async fn scheduled(client: &Client, name: &str) -> Result<Option<Vec<JobRecord>>
     Ok(None)
 }
 
-/// What has become of these runs, each of one of the jobs.
-pub(super) async fn fates(client: &Client, jobs: &[JobRecord], held: &[pb::Run]) -> Result<Fates, Error> {
-    let mut fates: Fates = held.iter().map(|run| ((run.task, Revision(run.token)), Fate::Lost)).collect();
-    for known in jobs {
+/// Reads the status of these runs, each of which belongs to one of `jobs`.
+pub(super) async fn run_statuses(client: &Client, jobs: &[JobRecord], held: &[pb::Run]) -> Result<RunStatuses, Error> {
+    let mut run_statuses: RunStatuses =
+        held.iter().map(|run| ((run.task, Revision(run.token)), RunStatus::Lost)).collect();
+    for record in jobs {
         for runs in held.chunks(READ_RUNS_MAX) {
-            for (run, fate) in read(client, known, runs).await? {
-                fates.entry(run).and_modify(|named| *named = fate);
+            for (run, run_status) in read(client, record, runs).await? {
+                run_statuses.entry(run).and_modify(|named| *named = run_status);
             }
         }
     }
-    Ok(fates)
+    Ok(run_statuses)
 }
 
 /// The stored runs of the same tasks as `runs`, whatever their tokens.
-async fn read(client: &Client, known: &JobRecord, runs: &[pb::Run]) -> Result<Fates, Error> {
+async fn read(client: &Client, record: &JobRecord, runs: &[pb::Run]) -> Result<RunStatuses, Error> {
     let reads = |run: &pb::Run| {
-        [State::Running, State::Committed].map(|state| txn::get(known.lane_of(run.task).state(&state, run.task)))
+        [State::Running, State::Committed].map(|state| txn::get(record.lane_of(run.task).state(&state, run.task)))
     };
     let (_, result) = client.txn(txn::always(runs.iter().flat_map(reads).collect())).await?;
-    let fate = |response: OpOutcome| match response.result {
-        OpResult::Range(found) => fate_in(known, found.kvs.first()?),
+    let run_status = |response: OpOutcome| match response.result {
+        OpResult::Range(found) => decode_run_status(record, found.kvs.first()?),
         OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
     };
-    Ok(result.responses.into_iter().filter_map(fate).collect())
+    Ok(result.responses.into_iter().filter_map(run_status).collect())
 }
 
-/// The run that a state key is about, and its fate.
-fn fate_in(known: &JobRecord, kv: &KeyValue) -> Option<((u32, Revision), Fate)> {
-    let Entry::State(state, index) = known.lane_keys().iter().find_map(|place| place.read(&kv.key))? else {
+/// Decodes a state key into the run that it describes and the status of that run.
+fn decode_run_status(record: &JobRecord, kv: &KeyValue) -> Option<((u32, Revision), RunStatus)> {
+    let Entry::State(state, index) = record.lane_keys().iter().find_map(|lane| lane.read(&kv.key))? else {
         return None;
     };
     if state == State::Running {
         let run = Run::read(index, kv).ok()?;
-        return Some(((index, run.token), Fate::Running(known.lane_of(index), Box::new(run))));
+        return Some(((index, run.token), RunStatus::Running(record.lane_of(index), Box::new(run))));
     }
     let (head, _) = split_body::<Committed>(kv).ok()?;
-    Some(((index, Revision(head.token)), Fate::Committed))
+    Some(((index, Revision(head.token)), RunStatus::Committed))
 }

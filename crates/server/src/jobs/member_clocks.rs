@@ -1,5 +1,5 @@
-//! Compares the clocks of the members, so that jobs do not go by the leader's alone. What follows from them is decided
-//! by [`Clock`].
+//! Compares the members' wall clocks, so that jobs do not depend on the leader's clock alone. [`Clock`] derives the
+//! agreed time from the offsets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use crate::shared::member_list::MemberList;
 use crate::shared::node_status::{NodeStatus, votes};
 use crate::state::MemberState;
 
-/// How long the result of a comparison is used.
-const GOOD_FOR: Duration = Duration::from_secs(30);
+/// How long the result of a comparison is cached.
+const CACHE_TTL: Duration = Duration::from_secs(30);
 /// The retry delay after a comparison without a result.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// A member that does not answer in this time is left out.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
+/// A member that does not respond within this time is left out.
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last comparison of the members' clocks.
 pub(super) struct MemberClocks {
@@ -43,7 +43,7 @@ impl MemberClocks {
         }
     }
 
-    /// The time that most members agree on, refreshed periodically; `None` until enough of them have answered.
+    /// The time that most members agree on, refreshed periodically; `None` until enough of them have responded.
     pub(super) async fn current(&mut self) -> Option<Clock> {
         let me = self.member_list.me().id;
         let voters = || self.member_list.members().into_iter().map(|member| member.id);
@@ -52,27 +52,27 @@ impl MemberClocks {
         if voters.len() > 1 && self.next.is_some_and(|next| clock::now() < next) {
             return self.clock;
         }
-        let mut asking = JoinSet::new();
+        let mut calls = JoinSet::new();
         for id in voters.iter().copied().filter(|id| *id != me) {
-            asking.spawn(tokio::time::timeout(ASK_TIMEOUT, ahead_ms(Arc::clone(&self.peers), id)));
+            calls.spawn(tokio::time::timeout(CALL_TIMEOUT, ahead_ms(Arc::clone(&self.peers), id)));
         }
-        let answers = asking.join_all().await;
-        let ahead: Vec<i64> = answers.into_iter().filter_map(|answer| answer.ok()?).collect();
+        let offsets = calls.join_all().await;
+        let ahead: Vec<i64> = offsets.into_iter().filter_map(|response| response.ok()?).collect();
         let now = clock::now();
         let agreed = Clock::agree(unix_ms(), now, &ahead, voters.len());
-        self.next = Some(now + if agreed.is_some() { GOOD_FOR } else { AGAIN_AFTER });
-        // Without a new result the earlier one stays, and advances with the monotonic clock.
+        self.next = Some(now + if agreed.is_some() { CACHE_TTL } else { RETRY_BACKOFF });
+        // Without a new result the previous one is kept, and advances with the monotonic clock.
         self.clock = agreed.or(self.clock);
         self.clock
     }
 }
 
-/// How much the clock of a member is ahead of this one's; none if it does not say.
+/// How far a member's clock is ahead of the local one; `None` if the call fails.
 async fn ahead_ms(peers: Arc<Peers>, id: NodeId) -> Option<i64> {
     let mut member = peers.connect(id).await.ok()?;
-    let (before, asked) = (unix_ms(), clock::now());
-    let answer: ClockResponse = member.call("/sinew.v1.Members/Clock", ClockRequest {}).await.ok()?;
+    let (before, sent_at) = (unix_ms(), clock::now());
+    let response: ClockResponse = member.call("/sinew.v1.Members/Clock", ClockRequest {}).await.ok()?;
     // Assume that the member read its clock halfway through the round trip.
-    let halfway = u64::try_from(clock::now().since(asked).as_millis() / 2).unwrap_or(0);
-    i64::try_from(i128::from(answer.unix_ms) - i128::from(before + halfway)).ok()
+    let halfway = u64::try_from(clock::now().since(sent_at).as_millis() / 2).unwrap_or(0);
+    i64::try_from(i128::from(response.unix_ms) - i128::from(before + halfway)).ok()
 }

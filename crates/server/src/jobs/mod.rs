@@ -1,15 +1,15 @@
-//! Jobs on a running member: hands tasks to workers, and does their housekeeping.
+//! Jobs on a running member: assigns tasks to workers, and does the housekeeping of jobs.
 //!
 //! All decision logic is in the crate `jobs`, and all state is in the store. A member serves the workers that are
-//! connected to it, whether or not it leads: each step is a transaction with a guard, so members need not agree on who
-//! hands out what. Cluster-wide work, such as ending a job, runs on the leader.
+//! connected to it, whether or not it leads: each step is a guarded transaction, so members need not coordinate their
+//! assignments. Cluster-wide work, such as ending a job, runs on the leader.
 //!
 //! ```text
 //! service ── the gRPC methods
 //!   submit, responses ── submission of tasks; progress and results
 //!   hello ── the jobs and runs that a worker names when it connects
-//!   worker_pool ── the workers of one job on one client thread: carries out the effects of `jobs::WorkerPool`
-//!   session ── the lease under which a crew holds its tasks, while it has any
+//!   worker_pool ── the workers of one job on one client thread: executes the effects of `jobs::WorkerPool`
+//!   session ── the lease under which a worker pool holds its tasks, while it has any
 //! reaper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
 //!   member_clocks ── the time that most members agree on
 //! client ── access to the store on behalf of one caller
@@ -37,22 +37,22 @@ use client::Client;
 
 /// Sends a transaction once.
 async fn send(client: &Client, txn: Txn) -> StoreResponse {
-    answer_of(client.txn(txn).await)
+    store_response(client.txn(txn).await)
 }
 
-fn answer_of(told: Result<(Revision, TxnResult), Error>) -> StoreResponse {
-    match told {
+fn store_response(result: Result<(Revision, TxnResult), Error>) -> StoreResponse {
+    match result {
         Ok((revision, result)) => StoreResponse::Done(revision, result),
-        Err(status) if is_lasting(&status) => StoreResponse::Refused(status.to_string()),
+        Err(status) if is_permanent(&status) => StoreResponse::Refused(status.to_string()),
         Err(status) => {
-            tracing::debug!(%status, "a step of a job was not answered");
+            tracing::debug!(%status, "the outcome of a job step is unknown");
             StoreResponse::Unknown
         }
     }
 }
 
-/// Whether a request would be refused again.
-fn is_lasting(error: &Error) -> bool {
+/// Whether a retry would fail with the same error.
+fn is_permanent(error: &Error) -> bool {
     match error {
         Error::Rejected(Reject::NoSpace) | Error::Denied(Denial::Exhausted(_)) => false,
         Error::Rejected(_) | Error::Denied(_) | Error::ResponseDropped(_) => true,
@@ -60,10 +60,10 @@ fn is_lasting(error: &Error) -> bool {
     }
 }
 
-/// A job by its name.
+/// Reads a job by its name.
 async fn find(client: &Client, name: &str) -> Result<JobRecord, Error> {
     match get(client, keys::job(name)).await?.as_ref().map(JobRecord::read) {
-        Some(Ok(known)) => Ok(known),
+        Some(Ok(record)) => Ok(record),
         Some(Err(damaged)) => Err(data_loss(&damaged)),
         None => Err(Error::not_found(format!("there is no job {name:?}"))),
     }

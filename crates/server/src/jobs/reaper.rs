@@ -1,11 +1,11 @@
 //! Housekeeping of all jobs; runs on the leader.
 //!
-//! Invariant: the reaper holds no essential state. A new leader goes on with what it reads, and two that lead for a
-//! moment do no harm. Where there are no jobs it reads one key a second from its own state, and writes nothing. It uses
-//! the time that most members agree on.
+//! Invariant: the reaper holds no essential state. A new leader continues from what it reads, and it is harmless if two
+//! members briefly act as leader. Without jobs, the reaper reads one key per round from the local state and writes
+//! nothing. It uses the time that most members agree on.
 //!
-//! It acts as root on definitions that users write. All its steps stay below `sinew-jobs/`; the one read elsewhere, of
-//! the keys that a schedule makes tasks of, has to pass [`check_listing`].
+//! The reaper acts as root on definitions that users write. All its steps stay under `sinew-jobs/`. Its only read
+//! elsewhere, of the keys from which a schedule creates tasks, must pass [`check_listing`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +29,9 @@ use crate::state::MemberState;
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Rounds for one job in a row, so that the others get theirs.
-const IN_A_ROW: usize = 20;
-/// Bytes of one task of a schedule; its file was checked when it was made.
+/// The maximum number of consecutive passes over one job, so that other jobs do not starve.
+const PASSES_MAX: usize = 20;
+/// The maximum size of a scheduled task. The task file was checked when the schedule was created.
 const TASK_BYTES_MAX: usize = 1_000_000;
 /// With authentication enabled, schedules may list the keys that this role may read.
 const SCHEDULES_ROLE: &str = "sinew-schedules";
@@ -48,7 +48,7 @@ pub(crate) fn task(
 async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver<bool>) {
     let mut prng = Prng::new(unix_ms());
     // A problem is logged once, not in every round.
-    let mut complaint = String::new();
+    let mut last_problem = String::new();
     loop {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
@@ -65,10 +65,10 @@ async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver
             Ok(problems) => problems.join("; "),
             Err(status) => status.to_string(),
         };
-        if found != complaint && !found.is_empty() {
-            warn!(problem = found, "some jobs cannot be looked after");
+        if found != last_problem && !found.is_empty() {
+            warn!(problem = found, "housekeeping failed for some jobs");
         }
-        complaint = found;
+        last_problem = found;
     }
 }
 
@@ -81,24 +81,24 @@ async fn local(client: &Client, prefix: Bytes) -> Result<Vec<KeyValue>, Error> {
     range(client, RangeRequest { serializable: true, ..txn::first_of(prefix, 0) }).await
 }
 
-/// One round for all jobs and schedules. Returns what is wrong with some of them.
+/// Runs one round over all jobs and schedules. Returns the problems found.
 async fn round(client: &Client, clocks: &mut MemberClocks, prng: &mut Prng) -> Result<Vec<String>, Error> {
     let any = RangeRequest { limit: 1, keys_only: true, ..txn::first_of(Bytes::from_static(keys::ROOT.as_bytes()), 1) };
     if client.range_unchecked(&any)?.result.kvs.is_empty() {
         return Ok(Vec::new());
     }
     let Some(time) = clocks.current().await else {
-        return Ok(vec!["too few members say what time it is, so jobs wait".to_owned()]);
+        return Ok(vec!["too few members report their time, so jobs are delayed".to_owned()]);
     };
     let (jobs, damaged) = reaper::listed(&local(client, keys::jobs()).await?);
     let mut problems: Vec<String> = damaged.iter().map(ToString::to_string).chain(time.skew_warning()).collect();
-    for known in jobs.values() {
-        let kept = match (known.job.state, &known.job.schedule) {
-            (JobState::Loading, Some(name)) => load(client, known, name, time).await,
-            _ if reaper::may_need_work(known, now(time)) => keep(client, known.clone(), &jobs, time, prng).await,
+    for record in jobs.values() {
+        let advanced = match (record.job.state, &record.job.schedule) {
+            (JobState::Loading, Some(name)) => load(client, record, name, time).await,
+            _ if reaper::may_need_work(record, now(time)) => advance(client, record.clone(), &jobs, time, prng).await,
             _ => Ok(()),
         };
-        problems.extend(kept.err().map(|error| format!("job {}: {error}", known.name)));
+        problems.extend(advanced.err().map(|error| format!("job {}: {error}", record.name)));
     }
     let (schedules, damaged) = schedule::read(&local(client, keys::schedules()).await?);
     problems.extend(damaged.iter().map(ToString::to_string));
@@ -108,17 +108,17 @@ async fn round(client: &Client, clocks: &mut MemberClocks, prng: &mut Prng) -> R
     Ok(problems)
 }
 
-/// Takes steps for one job as long as there are any.
-async fn keep(
+/// Runs the pending steps of one job.
+async fn advance(
     client: &Client,
-    mut known: JobRecord,
+    mut record: JobRecord,
     jobs: &reaper::Jobs,
     time: Clock,
     prng: &mut Prng,
 ) -> Result<(), Error> {
-    for _ in 0..IN_A_ROW {
-        let (_, result) = client.txn(reaper::scan(&known, prng)).await?;
-        let steps = reaper::steps(&known, jobs, result, now(time), prng);
+    for _ in 0..PASSES_MAX {
+        let (_, result) = client.txn(reaper::scan(&record, prng)).await?;
+        let steps = reaper::steps(&record, jobs, result, now(time), prng);
         let steps = steps.map_err(|damaged| data_loss(&damaged))?;
         if steps.is_empty() {
             break;
@@ -128,13 +128,13 @@ async fn keep(
                 return Err(Error::internal(reason));
             }
         }
-        let Some(found) = get(client, keys::job(&known.name)).await? else { break };
-        let state = known.job.state;
-        known = JobRecord::read(&found).map_err(|damaged| data_loss(&damaged))?;
-        if known.job.state != state {
-            info!(job = known.name, state = %known.job.state, "a job has gone on");
+        let Some(found) = get(client, keys::job(&record.name)).await? else { break };
+        let state = record.job.state;
+        record = JobRecord::read(&found).map_err(|damaged| data_loss(&damaged))?;
+        if record.job.state != state {
+            info!(job = record.name, state = %record.job.state, "a job changed its state");
         }
-        if !reaper::may_need_work(&known, now(time)) {
+        if !reaper::may_need_work(&record, now(time)) {
             break;
         }
     }
@@ -154,24 +154,24 @@ async fn fire(client: &Client, planned: &Planned, jobs: &reaper::Jobs, time: Clo
     Ok(())
 }
 
-/// Writes the tasks of a job that a schedule has made, from where an earlier leader stopped.
-async fn load(client: &Client, known: &JobRecord, schedule: &str, time: Clock) -> Result<(), Error> {
-    let Some(found) = get(client, keys::job(&known.name)).await? else { return Ok(()) };
-    let (tasks, list) = match admitted(client, known, schedule, found.create_revision).await {
-        // A job that stayed loading would hold up its schedule, and say why only in the log.
+/// Writes the tasks of a scheduled job, resuming where an earlier leader stopped.
+async fn load(client: &Client, record: &JobRecord, schedule: &str, time: Clock) -> Result<(), Error> {
+    let Some(found) = get(client, keys::job(&record.name)).await? else { return Ok(()) };
+    let (tasks, list) = match admitted(client, record, schedule, found.create_revision).await {
+        // A job that stayed in the loading state would block its schedule, with the reason only in the log.
         Err(Error::Denied(Denial::Precondition(reason))) => {
-            return client.txn(job::cancel(known, &reason, false, now(time))).await.map(drop);
+            return client.txn(job::cancel(record, &reason, false, now(time))).await.map(drop);
         }
         admitted => admitted?,
     };
     // The job was created before its tasks were counted, so it has one lane.
-    for place in known.lane_keys() {
-        write(client, &place, &tasks).await?;
+    for lane in record.lane_keys() {
+        write(client, &lane, &tasks).await?;
     }
-    let job = known.job.clone().with(&list);
-    let known = JobRecord { job, changed: found.mod_revision, ..known.clone() };
-    info!(job = known.name, tasks = tasks.len(), "a schedule has made a job");
-    match send(client, job::loaded(&known, now(time))).await {
+    let job = record.job.clone().with(&list);
+    let record = JobRecord { job, changed: found.mod_revision, ..record.clone() };
+    info!(job = record.name, tasks = tasks.len(), "a schedule created a job");
+    match send(client, job::loaded(&record, now(time))).await {
         StoreResponse::Refused(reason) => Err(Error::internal(reason)),
         StoreResponse::Done(..) | StoreResponse::Unknown => Ok(()),
     }
@@ -180,13 +180,13 @@ async fn load(client: &Client, known: &JobRecord, schedule: &str, time: Clock) -
 /// The tasks of a scheduled job, or [`Denial::Precondition`] if permissions or the quota forbid them.
 async fn admitted(
     client: &Client,
-    known: &JobRecord,
+    record: &JobRecord,
     schedule: &str,
     at: Revision,
 ) -> Result<(Vec<Task>, List), Error> {
     let tasks = tasks(client, schedule, at).await?;
     let list = List::of(&tasks);
-    if get(client, known.lane_of(0).load()).await?.is_none() {
+    if get(client, record.lane_of(0).load()).await?.is_none() {
         list.check_space(0, client.stored_bytes(), client.quota_bytes()).map_err(Error::precondition)?;
     }
     Ok((tasks, list))
@@ -200,30 +200,30 @@ fn check_listing(client: &Client, prefix: &str) -> Result<(), String> {
     let first = Bytes::from(prefix.to_owned());
     match !auth.is_enabled() || auth.may(&schedules, Right::Read, &Span::new(&first, &txn::end_of(&first))) {
         true => Ok(()),
-        false => Err(format!("the role {SCHEDULES_ROLE} may not read the keys that begin with {prefix:?}")),
+        false => Err(format!("the role {SCHEDULES_ROLE} may not read the keys with the prefix {prefix:?}")),
     }
 }
 
-/// Writes the tasks of a lane that are not there yet.
-async fn write(client: &Client, place: &LaneKeys, tasks: &[Task]) -> Result<(), Error> {
+/// Writes the tasks of a lane that are not stored yet.
+async fn write(client: &Client, lane: &LaneKeys, tasks: &[Task]) -> Result<(), Error> {
     loop {
-        let loaded = Loaded::read(get(client, place.load()).await?.as_ref(), 0);
+        let loaded = Loaded::read(get(client, lane.load()).await?.as_ref(), 0);
         let loaded = loaded.map_err(|damaged| data_loss(&damaged))?;
         let Some(rest) = tasks.get(loaded.next as usize..).filter(|rest| !rest.is_empty()) else { return Ok(()) };
-        match send(client, job::load(place, &loaded, &rest[..job::chunk(rest)], None)).await {
+        match send(client, job::load(lane, &loaded, &rest[..job::chunk(rest)], None)).await {
             StoreResponse::Refused(reason) => return Err(Error::internal(reason)),
-            StoreResponse::Unknown => return Err(Error::unavailable("the tasks could not be written yet")),
+            StoreResponse::Unknown => return Err(Error::unavailable("the tasks may not have been written")),
             StoreResponse::Done(..) => {}
         }
     }
 }
 
-/// The tasks of a schedule as they were when its job was made: the same for every leader that loads them.
+/// The tasks of a schedule as of the creation of its job, so that every leader loads the same ones.
 async fn tasks(client: &Client, schedule: &str, at: Revision) -> Result<Vec<Task>, Error> {
     let request = RangeRequest { key: keys::schedule(schedule), revision: at, ..RangeRequest::default() };
     let (planned, _) = schedule::read(&range(client, request).await?);
     let Some(planned) = planned.into_iter().next() else {
-        return Err(Error::not_found("its schedule is gone: cancel it, or remove it"));
+        return Err(Error::not_found("its schedule was deleted: cancel or remove the job"));
     };
     let Some(prefix) = &planned.schedule.from_keys else {
         let tasks = input::read(&planned.tasks, TASK_BYTES_MAX);
@@ -233,6 +233,6 @@ async fn tasks(client: &Client, schedule: &str, at: Revision) -> Result<Vec<Task
     let request = RangeRequest { keys_only: true, revision: at, ..txn::first_of(prefix.clone().into(), 0) };
     let keys = range(client, request).await?;
     let target = |kv: KeyValue| String::from_utf8(kv.key.to_vec()).ok();
-    // A key that is no text cannot be named by a task.
+    // A task cannot target a key that is not valid UTF-8.
     Ok(keys.into_iter().filter_map(target).map(|key| Task { target: Some(key), ..Task::default() }).collect())
 }

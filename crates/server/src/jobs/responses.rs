@@ -1,6 +1,6 @@
-//! Answers to queries about jobs: their progress, and the results of their tasks.
+//! Responses to queries about jobs: their progress, and the results of their tasks.
 //!
-//! Invariant: all numbers of an answer are of one revision, and so are all results of a call.
+//! Invariant: all counts in a response are read at one revision, and so are all results of a call.
 
 use api::sinew::v1 as pb;
 use base::Revision;
@@ -15,23 +15,23 @@ use super::{data_loss, find};
 use crate::errors::{self, Denial, Error};
 use crate::shared::key_waits::On;
 
-/// Results read at a time: each may have a megabyte.
+/// The number of results per read. Each may be a megabyte in size.
 const PAGE: usize = 32;
-/// Results that wait for a client that reads slowly.
+/// The maximum number of results buffered for a slow client.
 pub(super) const RESULTS_MAX: usize = 2 * PAGE;
 
 /// The progress of a job.
 pub(super) async fn progress(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
-    let known = find(client, name).await?;
-    let mut reads = count::request(&known.lane_keys());
-    reads.success.push(txn::get(keys::job(&known.name)));
+    let record = find(client, name).await?;
+    let mut reads = count::request(&record.lane_keys());
+    reads.success.push(txn::get(keys::job(&record.name)));
     let (revision, mut result) = client.txn(reads).await?;
     let last = result.responses.pop().map(|response| response.result);
-    let known = match last {
-        Some(OpResult::Range(range)) => range.kvs.first().and_then(|kv| JobRecord::read(kv).ok()).unwrap_or(known),
-        _ => known,
+    let record = match last {
+        Some(OpResult::Range(range)) => range.kvs.first().and_then(|kv| JobRecord::read(kv).ok()).unwrap_or(record),
+        _ => record,
     };
-    Ok(told(&known, revision, count::read(&result)))
+    Ok(report(&record, revision, count::read(&result)))
 }
 
 /// Waits until a job has ended, and returns its final progress.
@@ -52,13 +52,13 @@ pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, E
         return Err(data_loss(damaged));
     }
     let mut all = Vec::with_capacity(jobs.len());
-    for known in jobs.values() {
-        let told = match known.job.report.filter(|_| known.job.state == JobState::Ended) {
-            Some(counts) => Ok(told(known, revision, counts)),
-            None => progress(client, &known.name).await,
+    for record in jobs.values() {
+        let report = match record.job.report.filter(|_| record.job.state == JobState::Ended) {
+            Some(counts) => Ok(report(record, revision, counts)),
+            None => progress(client, &record.name).await,
         };
-        match told {
-            Ok(told) => all.push(told),
+        match report {
+            Ok(report) => all.push(report),
             // The job was removed meanwhile.
             Err(Error::Denied(Denial::NotFound(_))) => {}
             Err(status) => return Err(status),
@@ -67,10 +67,10 @@ pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, E
     Ok(all)
 }
 
-fn told(known: &JobRecord, revision: Revision, counts: Counts) -> pb::ProgressResponse {
+fn report(record: &JobRecord, revision: Revision, counts: Counts) -> pb::ProgressResponse {
     pb::ProgressResponse {
         revision: revision.0,
-        state: state(known),
+        state: state(record),
         initial: counts.ready + counts.blocked,
         running: counts.running,
         delayed: counts.delayed,
@@ -79,15 +79,15 @@ fn told(known: &JobRecord, revision: Revision, counts: Counts) -> pb::ProgressRe
         cancelled: counts.cancelled,
         repeated_after_error: counts.repeated_after_error,
         repeated_after_loss: counts.repeated_after_loss,
-        job: known.name.clone(),
-        reason: known.job.reason.clone().unwrap_or_default(),
+        job: record.name.clone(),
+        reason: record.job.reason.clone().unwrap_or_default(),
     }
 }
 
 /// The state of a job as it is stored.
-pub(super) fn state(known: &JobRecord) -> String {
-    let text = serde_json::to_value(known.job.state).ok().and_then(|state| Some(state.as_str()?.to_owned()));
-    text.expect("a state is written as a text")
+pub(super) fn state(record: &JobRecord) -> String {
+    let text = serde_json::to_value(record.job.state).ok().and_then(|state| Some(state.as_str()?.to_owned()));
+    text.expect("a job state serializes as a string")
 }
 
 async fn range(client: &Client, request: RangeRequest) -> Result<(Revision, RangeResult), Error> {
@@ -98,25 +98,25 @@ async fn range(client: &Client, request: RangeRequest) -> Result<(Revision, Rang
     }
 }
 
-/// Streams the results of a job's tasks, or their errors if `failed`, while the client listens.
+/// Streams the results of a job's tasks, or their errors if `failed`, until the client disconnects.
 pub(super) async fn send_results(
     client: &Client,
-    known: &JobRecord,
+    record: &JobRecord,
     failed: bool,
     results: &mpsc::Sender<Result<pb::ResultsResponse, tonic::Status>>,
 ) -> Result<(), Error> {
     let mut revision = Revision(0);
     // Reading lane by lane yields the tasks in order.
-    for place in known.lane_keys() {
+    for lane in record.lane_keys() {
         let group = if failed { Group::Failed } else { Group::Committed };
-        let mut request = RangeRequest { revision, ..txn::first_of(place.group(group), PAGE) };
+        let mut request = RangeRequest { revision, ..txn::first_of(lane.group(group), PAGE) };
         loop {
             let (read, page) = range(client, request.clone()).await?;
             if revision == Revision(0) {
                 revision = read;
             }
             let last = page.kvs.last().map(|kv| kv.key.clone()).filter(|_| page.more);
-            for result in page_of_results(client, &place, page.kvs, failed).await? {
+            for result in page_of_results(client, &lane, page.kvs, failed).await? {
                 if results.send(Ok(result)).await.is_err() {
                     return Ok(());
                 }
@@ -130,11 +130,11 @@ pub(super) async fn send_results(
 
 async fn page_of_results(
     client: &Client,
-    place: &LaneKeys,
+    lane: &LaneKeys,
     kvs: Vec<KeyValue>,
     failed: bool,
 ) -> Result<Vec<pb::ResultsResponse>, Error> {
-    let index = |kv: &KeyValue| match place.read(&kv.key) {
+    let index = |kv: &KeyValue| match lane.read(&kv.key) {
         Some(Entry::State(_, index)) => Some(index),
         _ => None,
     };
@@ -142,8 +142,8 @@ async fn page_of_results(
     if found.is_empty() {
         return Ok(Vec::new());
     }
-    // Tasks never change, so the latest ones are right.
-    let tasks = found.iter().map(|(index, _)| txn::get(place.task(*index))).collect();
+    // Tasks never change, so they can be read at the latest revision.
+    let tasks = found.iter().map(|(index, _)| txn::get(lane.task(*index))).collect();
     let (_, tasks) = client.txn(txn::always(tasks)).await?;
     let mut results = Vec::with_capacity(found.len());
     for ((index, kv), response) in found.into_iter().zip(tasks.responses) {
@@ -152,18 +152,18 @@ async fn page_of_results(
             OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
         };
         let task = task.transpose().map_err(|damaged| data_loss(&damaged))?.unwrap_or_default();
-        let mut told = pb::ResultsResponse {
+        let mut report = pb::ResultsResponse {
             task: index,
             payload: task.payload,
             target: task.target.unwrap_or_default(),
             ..Default::default()
         };
         if failed {
-            told.error = decode::<TaskHistory>(&kv).map_err(|damaged| data_loss(&damaged))?.error;
+            report.error = decode::<TaskHistory>(&kv).map_err(|damaged| data_loss(&damaged))?.error;
         } else {
-            told.result = split_body::<Committed>(&kv).map_err(|damaged| data_loss(&damaged))?.1;
+            report.result = split_body::<Committed>(&kv).map_err(|damaged| data_loss(&damaged))?.1;
         }
-        results.push(told);
+        results.push(report);
     }
     Ok(results)
 }

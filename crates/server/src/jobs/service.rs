@@ -1,4 +1,4 @@
-//! `sinew.v1.Jobs`.
+//! The `sinew.v1.Jobs` service: submits, inspects and controls jobs, and connects workers to their pools.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -29,19 +29,19 @@ use crate::grpc::convert;
 use crate::request::{Authorizer, RequestPath};
 use crate::state::MemberState;
 
-/// Runs that one worker may name: those under way, and as many whose report was not answered.
+/// The maximum number of runs in a hello: those in progress, and as many whose report got no response.
 const HELD_MAX: usize = 2 * CAPACITY_MAX;
-/// Messages that wait for one worker: a task, its outcome and a stop for each.
-const ANSWERS_MAX: usize = 3 * CAPACITY_MAX;
+/// The maximum number of messages queued for one worker: for each task, its assignment, its outcome and a stop.
+const RESPONSES_MAX: usize = 3 * CAPACITY_MAX;
 
-/// The crews of one client thread, by user and the create revisions of their jobs.
-type Crews = Mutex<BTreeMap<(Option<String>, Vec<(String, Revision)>), mpsc::UnboundedSender<Event>>>;
+/// The worker pools of one client thread, by user and the create revisions of their jobs.
+type Pools = Mutex<BTreeMap<(Option<String>, Vec<(String, Revision)>), mpsc::UnboundedSender<Event>>>;
 
 /// Serves `sinew.v1.Jobs`.
 pub(crate) struct JobsService {
     authorizer: Arc<Authorizer>,
     backend: Arc<Backend>,
-    crews: Arc<Crews>,
+    pools: Arc<Pools>,
     clocks: tokio::sync::Mutex<MemberClocks>,
     next: AtomicU64,
 }
@@ -51,7 +51,7 @@ impl JobsService {
         Self {
             authorizer: Arc::clone(&path.authorizer),
             backend: Arc::new(Backend::new(state, path)),
-            crews: Arc::default(),
+            pools: Arc::default(),
             clocks: tokio::sync::Mutex::new(MemberClocks::new(state, path)),
             next: AtomicU64::new(0),
         }
@@ -62,25 +62,25 @@ impl JobsService {
         Arc::new(Client::new(Arc::clone(&self.backend), self.authorizer.context(request)))
     }
 
-    /// The time that most members agree on; this member's own while too few of them have answered.
+    /// The time that most members agree on, or the local time until enough of them have responded.
     async fn now_ms(&self) -> u64 {
         let agreed = self.clocks.lock().await.current().await;
         agreed.map_or_else(unix_ms, |agreed| agreed.now_ms(clock::now()))
     }
 
-    /// The crew for these jobs, which is started if there is none.
-    fn crew(&self, client: &Arc<Client>, jobs: &[JobRecord]) -> Result<mpsc::UnboundedSender<Event>, Status> {
+    /// Returns the pool host for these jobs, and starts one if there is none.
+    fn pool(&self, client: &Arc<Client>, jobs: &[JobRecord]) -> Result<mpsc::UnboundedSender<Event>, Status> {
         let user = client.user()?;
-        let mut crews = self.crews.lock();
-        crews.retain(|_, crew| !crew.is_closed());
-        let names: Vec<_> = jobs.iter().map(|known| (known.name.clone(), known.created)).collect();
-        let crew = crews.entry((user, names)).or_insert_with(|| {
-            let (events, happened) = mpsc::unbounded_channel();
+        let mut pools = self.pools.lock();
+        pools.retain(|_, pool| !pool.is_closed());
+        let names: Vec<_> = jobs.iter().map(|record| (record.name.clone(), record.created)).collect();
+        let pool = pools.entry((user, names)).or_insert_with(|| {
+            let (events, inbox) = mpsc::unbounded_channel();
             let host = WorkerPoolHost::new(Arc::clone(client), jobs, events.clone());
-            tokio::spawn(host.run(happened));
+            tokio::spawn(host.run(inbox));
             events
         });
-        Ok(crew.clone())
+        Ok(pool.clone())
     }
 }
 
@@ -93,25 +93,26 @@ impl pb::jobs_server::Jobs for JobsService {
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.is);
         let Some(Is::Hello(hello)) = first else {
-            return Err(Status::invalid_argument("a worker says hello first, with the name of its job"));
+            return Err(Status::invalid_argument("a worker's first message must be a hello with the name of its job"));
         };
         if hello.held.len() > HELD_MAX {
-            return Err(Status::invalid_argument(format!("a worker holds at most {HELD_MAX} tasks")));
+            return Err(Status::invalid_argument(format!("a worker can hold at most {HELD_MAX} tasks")));
         }
         let jobs = hello::jobs(&client, &hello.job).await?;
-        let fates = hello::fates(&client, &jobs, &hello.held).await?;
-        let crew = self.crew(&client, &jobs)?;
+        let run_statuses = hello::run_statuses(&client, &jobs, &hello.held).await?;
+        let pool = self.pool(&client, &jobs)?;
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let (answers, stream) = mpsc::channel(ANSWERS_MAX);
-        let joined = Event::Joined(id, answers.clone(), client, fates);
-        crew.send(joined).map_err(|_| Status::unavailable("the job has just ended for this member: try again"))?;
+        let (sender, stream) = mpsc::channel(RESPONSES_MAX);
+        let joined = Event::Joined(id, sender.clone(), client, run_statuses);
+        pool.send(joined)
+            .map_err(|_| Status::unavailable("the job's worker pool on this member has stopped: retry"))?;
         tokio::spawn(async move {
-            let refused = listen(id, &crew, requests).await.err();
+            let refused = listen(id, &pool, requests).await.err();
             if let Some(status) = refused {
                 // Best effort: the worker is dropped in any case.
-                let _ = answers.try_send(Err(status));
+                let _ = sender.try_send(Err(status));
             }
-            let _ = crew.send(Event::Left(id));
+            let _ = pool.send(Event::Left(id));
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
@@ -128,8 +129,9 @@ impl pb::jobs_server::Jobs for JobsService {
     async fn progress(&self, request: Request<pb::ProgressRequest>) -> Result<Response<pb::ProgressResponse>, Status> {
         let client = self.client(&request);
         let pb::ProgressRequest { job, wait } = request.into_inner();
-        let told = if wait { responses::end(&client, &job).await? } else { responses::progress(&client, &job).await? };
-        Ok(Response::new(told))
+        let progress =
+            if wait { responses::end(&client, &job).await? } else { responses::progress(&client, &job).await? };
+        Ok(Response::new(progress))
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
@@ -142,9 +144,9 @@ impl pb::jobs_server::Jobs for JobsService {
         let request = request.into_inner();
         let control = control(&request)?;
         loop {
-            let known = find(&client, &request.job).await?;
-            let step = control.step(&known, self.now_ms().await).map_err(Status::failed_precondition)?;
-            // The guard fails if the job was changed concurrently; then try again.
+            let record = find(&client, &request.job).await?;
+            let step = control.step(&record, self.now_ms().await).map_err(Status::failed_precondition)?;
+            // The guard fails if the job was changed concurrently; in that case, retry.
             if client.txn(step).await?.1.succeeded {
                 let state =
                     find(&client, &request.job).await.map_or_else(|_| String::new(), |now| responses::state(&now));
@@ -162,11 +164,11 @@ impl pb::jobs_server::Jobs for JobsService {
     async fn results(&self, request: Request<pb::ResultsRequest>) -> Result<Response<Self::ResultsStream>, Status> {
         let client = self.client(&request);
         let pb::ResultsRequest { job, failed } = request.into_inner();
-        let known = find(&client, &job).await?;
+        let record = find(&client, &job).await?;
         let (results, stream) = mpsc::channel(responses::RESULTS_MAX);
         tokio::spawn(async move {
-            if let Err(status) = responses::send_results(&client, &known, failed, &results).await {
-                // Fails only if the client is gone.
+            if let Err(status) = responses::send_results(&client, &record, failed, &results).await {
+                // Fails only if the client has disconnected.
                 let _ = results.send(Err(status.into())).await;
             }
         });
@@ -185,25 +187,23 @@ fn control(request: &pb::ChangeRequest) -> Result<Control, Status> {
         }
         Action::Retry => Control::Retry { cancelled: request.cancelled },
         Action::Remove => Control::Remove,
-        Action::Unspecified => return Err(Status::invalid_argument("say what is to happen to the job")),
+        Action::Unspecified => return Err(Status::invalid_argument("the request must specify an action for the job")),
     })
 }
 
-/// Forwards a worker's messages to its crew host, until the stream ends or a message is invalid.
+/// Forwards a worker's messages to its pool host, until the stream ends or a message is invalid.
 async fn listen(
     id: u64,
-    crew: &mpsc::UnboundedSender<Event>,
+    pool: &mpsc::UnboundedSender<Event>,
     mut requests: Streaming<pb::WorkRequest>,
 ) -> Result<(), Status> {
-    // A broken stream is a worker that is gone.
+    // A broken stream means that the worker has disconnected.
     while let Ok(Some(request)) = requests.message().await {
         let event = match request.is {
             Some(Is::Ready(pb::Ready { more })) => {
                 let more = more as usize;
                 if more > CAPACITY_MAX {
-                    return Err(Status::invalid_argument(format!(
-                        "a worker has room for at most {CAPACITY_MAX} tasks"
-                    )));
+                    return Err(Status::invalid_argument(format!("a worker can request at most {CAPACITY_MAX} tasks")));
                 }
                 Event::Ready(id, more)
             }
@@ -212,11 +212,11 @@ async fn listen(
                 let (index, token) = (run.task, Revision(run.token));
                 match changes(done.conditions, done.changes) {
                     _ if done.result.len() > RESULT_BYTES_MAX => {
-                        let error = format!("the result has more than {RESULT_BYTES_MAX} bytes: store it elsewhere");
-                        Event::Unfit(id, index, token, error)
+                        let error = format!("the result exceeds {RESULT_BYTES_MAX} bytes: store it elsewhere");
+                        Event::InvalidResult(id, index, token, error)
                     }
                     Ok(changes) => Event::Finished(id, index, token, End::Done(done.result, changes)),
-                    Err(error) => Event::Unfit(id, index, token, error),
+                    Err(error) => Event::InvalidResult(id, index, token, error),
                 }
             }
             Some(Is::Failed(failed)) => {
@@ -225,16 +225,18 @@ async fn listen(
             }
             Some(Is::Release(run)) => Event::Finished(id, run.task, Revision(run.token), End::Released),
             Some(Is::Hello(_)) | None => {
-                return Err(Status::invalid_argument("after its hello a worker says ready, done, failed or release"));
+                return Err(Status::invalid_argument(
+                    "after its hello, a worker may send only ready, done, failed or release",
+                ));
             }
         };
-        crew.send(event).map_err(|_| Status::unavailable("the crew has just ended: try again"))?;
+        pool.send(event).map_err(|_| Status::unavailable("the worker pool has stopped: retry"))?;
     }
     Ok(())
 }
 
 fn without_run() -> Status {
-    Status::invalid_argument("a report names its run")
+    Status::invalid_argument("a report must specify its run")
 }
 
 fn changes(compare: Vec<etcd::Compare>, success: Vec<etcd::RequestOp>) -> Result<Changes, String> {

@@ -1,4 +1,5 @@
-//! The lease under which a crew holds its tasks. If this member dies, the lease expires and the tasks are reclaimed.
+//! The lease under which a worker pool holds its tasks. If this member fails, the lease expires and the tasks are
+//! reclaimed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +12,15 @@ use tokio::time::{Instant, sleep};
 use super::client::Client;
 use crate::errors::Error;
 
-/// How long tasks stay with a member that is gone.
+/// How long a failed member keeps its tasks.
 const TTL_S: i64 = 10;
 
-/// Makes a lease with the key of a session.
-pub(super) async fn open(client: &Client, place: &LaneKeys) -> Result<String, Error> {
+/// Grants a lease, and attaches the session key to it. Returns the session id.
+pub(super) async fn open(client: &Client, lane: &LaneKeys) -> Result<String, Error> {
     let id = client.grant(TTL_S).await?;
     let name = format!("{:x}", id.0);
     let member = format!("{:x}", client.member().0);
-    let put = txn::put_leased(place.session(&name), member.into(), id);
+    let put = txn::put_leased(lane.session(&name), member.into(), id);
     client.txn(txn::always(vec![put])).await?;
     Ok(name)
 }
@@ -27,17 +28,17 @@ pub(super) async fn open(client: &Client, place: &LaneKeys) -> Result<String, Er
 /// Renews the session with the newest worker's token, until the lease is gone or renewals fail for a whole TTL.
 pub(super) async fn keep(newest: watch::Receiver<Arc<Client>>, session: String) {
     let Some(id) = lease(&session) else { return };
-    let life = Duration::from_secs(TTL_S.unsigned_abs());
+    let ttl = Duration::from_secs(TTL_S.unsigned_abs());
     let mut renewed = Instant::now();
-    while renewed.elapsed() < life {
-        sleep(life / 4).await;
+    while renewed.elapsed() < ttl {
+        sleep(ttl / 4).await;
         let client = Arc::clone(&newest.borrow());
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         match client.renew(id).await {
-            Ok(Some(_)) => renewed = asked,
+            Ok(Some(_)) => renewed = sent_at,
             Ok(None) => return,
-            // Tried again: an election takes a moment.
-            Err(status) => tracing::debug!(%status, "the session of a crew could not be renewed"),
+            // Retried, because the failure may be caused by a leader election.
+            Err(status) => tracing::debug!(%status, "cannot renew the session of a worker pool"),
         }
     }
 }
@@ -46,7 +47,7 @@ pub(super) async fn keep(newest: watch::Receiver<Arc<Client>>, session: String) 
 pub(super) async fn close(client: &Client, session: &str) {
     let Some(id) = lease(session) else { return };
     if let Err(status) = client.revoke(id).await {
-        tracing::debug!(%status, "the session of a crew ends by itself");
+        tracing::debug!(%status, "cannot revoke the session of a worker pool; it will expire");
     }
 }
 

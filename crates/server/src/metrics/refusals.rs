@@ -10,21 +10,21 @@ use crate::metrics::{Counter, header, line};
 /// Why a write was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// The alarm `CORRUPT` is up.
+    /// The `CORRUPT` alarm is active.
     Corrupt,
-    /// The quota is used up here, or the alarm `NOSPACE` is up.
+    /// This member's storage quota is exhausted, or the `NOSPACE` alarm is active.
     NoSpace,
-    /// The write is larger than a request may be.
+    /// The write exceeds the maximum request size.
     TooLarge,
-    /// Too much is under way.
+    /// Too many requests are in flight.
     Overloaded,
-    /// No leader took the write in time, or the leader changed.
+    /// No leader accepted the write in time, or the leader changed.
     NoLeader,
     /// This member is a learner.
     Learner,
-    /// The request itself is wrong, or names what does not exist.
+    /// The request is invalid, or refers to something that does not exist.
     Invalid,
-    /// The write is to wait for all members, and one does not answer.
+    /// The write must be confirmed by all members, and one does not respond.
     MemberMissing,
 }
 
@@ -46,7 +46,7 @@ impl From<Reject> for Reason {
 }
 
 impl Reason {
-    /// Why the node did not do a write; nothing if it may have done it.
+    /// Why the node did not apply a write; `None` if the response is not counted as a refusal.
     fn of(response: &Response) -> Option<Self> {
         match response {
             Response::Refused(Refusal::Overloaded) => Some(Self::Overloaded),
@@ -94,9 +94,9 @@ impl Refusals {
 
     pub(crate) fn write(&self, out: &mut String) {
         let name = "sinew_writes_refused_total";
-        header(out, name, "counter", "Writes that were surely not done, by reason.");
-        for (reason, word) in REASONS {
-            line(out, format_args!("{name}{{reason=\"{word}\"}} {}", self.0[reason as usize].get()));
+        header(out, name, "counter", "Writes that were certainly not applied, by reason.");
+        for (reason, label) in REASONS {
+            line(out, format_args!("{name}{{reason=\"{label}\"}} {}", self.0[reason as usize].get()));
         }
     }
 }
@@ -108,15 +108,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reason_has_its_line_and_the_unknown_is_none() {
+    fn each_reason_has_a_line_and_unknown_outcomes_are_not_counted() {
         let refusals = Refusals::default();
         for (at, (reason, _)) in REASONS.into_iter().enumerate() {
             (0..=at).for_each(|_| refusals.count(reason));
         }
         let mut out = String::new();
         refusals.write(&mut out);
-        for (at, (_, word)) in REASONS.into_iter().enumerate() {
-            assert!(out.contains(&format!("{{reason=\"{word}\"}} {}\n", at + 1)), "{out}");
+        for (at, (_, label)) in REASONS.into_iter().enumerate() {
+            assert!(out.contains(&format!("{{reason=\"{label}\"}} {}\n", at + 1)), "{out}");
         }
         assert_eq!(Reason::of(&Response::Unknown(Uncertainty::Timeout)), None);
         assert_eq!(Reason::of(&Response::TimedOut), Some(Reason::NoLeader));

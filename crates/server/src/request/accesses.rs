@@ -34,7 +34,7 @@ pub(crate) enum AccessKind {
     Write(usize),
 }
 
-/// Calls `each` for everything that a command names.
+/// Calls `each` for every key or range that a command accesses.
 pub(crate) fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAccess<'a>)) {
     match command {
         Command::Put(put) => each(write(&put.key, &EMPTY, put.value.len())),

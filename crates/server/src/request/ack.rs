@@ -1,7 +1,7 @@
 //! Writes that are acknowledged only when every member has them (`sinew-ack: all`).
 //!
-//! The write is replicated like any other. Then each member, learners included, is asked to respond once its reads show
-//! that revision in all partitions. Writes that wait at the same time share one request.
+//! The write is replicated like any other. Then each member, learners included, receives a request to which it responds
+//! once its reads include that revision in all partitions. Concurrent writes share one request.
 //!
 //! Invariant: an applied write is never reported as not applied, whichever member fails to confirm it.
 
@@ -29,7 +29,7 @@ use crate::state::MemberState;
 
 /// The method that confirms a revision, at the peer port.
 pub(crate) const CATCH_UP: &str = "/sinew.v1.Members/CatchUp";
-/// How long a member may take. Less than the 5 s for which etcdctl waits, so that its user learns who is missing.
+/// How long a member may take to confirm. Below etcdctl's timeout of 5 s, so that the user sees who is missing.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of the confirmations from each member.
@@ -69,7 +69,7 @@ impl Acks {
         }
     }
 
-    /// Refuses a write that could not be confirmed. Only members that are not known to respond are asked.
+    /// Refuses a write that could not be confirmed. Only members that are not known to be responsive are contacted.
     pub(super) async fn require_all_members(&self) -> Result<(), Error> {
         if !reaches_version(&self.member_list, ClusterVersion::PEER_PORT_REQUESTS).await {
             return Err(self.metrics.refusals.counted(Reason::MemberMissing, errors::acks_not_supported()));
@@ -80,34 +80,34 @@ impl Acks {
         })
     }
 
-    /// Waits until every member shows an applied write.
+    /// Waits until an applied write is visible on every member.
     pub(super) async fn wait_for_all_members(&self, revision: Revision) -> Result<(), Error> {
         let missing = self.unconfirmed(revision, |_| true).await;
         missing.map_or(Ok(()), |missing| Err(errors::unconfirmed(revision, &missing)))
     }
 
-    /// Returns when reads of any level on this member show everything up to a revision.
+    /// Waits until reads at any consistency level on this member include everything up to a revision.
     pub(crate) async fn catch_up(&self, revision: Revision) -> Result<(), Error> {
         self.views.open(|_| Reach::All, Recency::at(Consistency::Session(revision))).await.map(drop)
     }
 
-    /// Asks the chosen members concurrently. Names those that did not confirm, each with the reason.
+    /// Contacts the chosen members concurrently. Lists those that did not confirm, each with the reason.
     async fn unconfirmed(&self, revision: Revision, is_chosen: impl Fn(&Link) -> bool) -> Option<String> {
-        let ask = |(id, link): (NodeId, Arc<Link>)| {
+        let start = |(id, link): (NodeId, Arc<Link>)| {
             let acks = self.clone();
             // The task continues if the client cancels, so that later writes know of a missing member.
-            let asking = tokio::spawn(async move {
+            let task = tokio::spawn(async move {
                 let confirmed = tokio::time::timeout(TIMEOUT, acks.confirm_at(id, &link, revision)).await;
-                let confirmed = confirmed.unwrap_or_else(|_| Err(format!("no answer within {TIMEOUT:?}")));
+                let confirmed = confirmed.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")));
                 link.is_responsive.store(confirmed.is_ok(), Ordering::Release);
                 confirmed
             });
-            (id, asking)
+            (id, task)
         };
-        let asked: Vec<_> = self.links().into_iter().filter(|(_, link)| is_chosen(link)).map(ask).collect();
+        let tasks: Vec<_> = self.links().into_iter().filter(|(_, link)| is_chosen(link)).map(start).collect();
         let mut missing = Vec::new();
-        for (id, asking) in asked {
-            let confirmed = call_timing::waits(Stage::Deciding, asking).await;
+        for (id, task) in tasks {
+            let confirmed = call_timing::waits(Stage::Deciding, task).await;
             if let Err(reason) = confirmed.unwrap_or_else(|_| Err("this member is stopping".to_owned())) {
                 missing.push(format!("member {:x} ({reason})", id.0));
             }
@@ -133,7 +133,7 @@ impl Acks {
             return Ok(());
         }
         let wanted = CatchUpRequest { revision: link.wanted.load(Ordering::Acquire) };
-        // A connection is taken out while it waits for a response: if the wait is cancelled, it is closed.
+        // The connection is taken out of the link during the call, so that it is closed if the call is cancelled.
         let mut kept = confirmed.take().map(|(_, member)| member);
         loop {
             let is_new = kept.is_none();

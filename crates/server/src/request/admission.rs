@@ -1,7 +1,7 @@
-//! Limits the requests that a node works on at the same time, weighted by their cost.
+//! Admission control: limits the requests in flight on a node, weighted by their cost.
 //!
-//! Invariant: requests in flight never cost more than the bound together. Part of it is reserved for requests that keep
-//! the cluster working, such as renewals of leases: a flood of writes neither expires leases nor blocks operators.
+//! Invariant: the total cost of requests in flight never exceeds the bound. Part of it is reserved for requests that
+//! keep the cluster working, such as lease renewals, so a flood of writes neither expires leases nor blocks operators.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -25,7 +25,7 @@ pub(crate) struct Admitted<'a> {
 }
 
 impl Admission {
-    /// Admits a request, unless too much is in flight.
+    /// Admits a request, unless its cost would exceed the bound.
     pub(crate) fn admit(&self, request: &Request) -> Option<Admitted<'_>> {
         let (cost, bound) = weigh(request);
         let proposals = usize::from(matches!(request, Request::Propose { .. } | Request::Transact(_)));
@@ -78,24 +78,24 @@ mod tests {
     }
 
     #[test]
-    fn large_requests_cost_more_and_everything_is_given_back() {
+    fn large_requests_cost_more_and_all_cost_is_released() {
         let admission = Admission::default();
         let large = write(1_000_000);
-        let mut under_way = Vec::new();
+        let mut in_flight = Vec::new();
         while let Some(admitted) = admission.admit(&large) {
-            under_way.push(admitted);
+            in_flight.push(admitted);
         }
-        let bytes = under_way.len() * 1_000_000;
-        assert!((128 << 20..=256 << 20).contains(&bytes), "{bytes} bytes under way");
+        let bytes = in_flight.len() * 1_000_000;
+        assert!((128 << 20..=256 << 20).contains(&bytes), "{bytes} bytes in flight");
         let read = admission.admit(&Request::Read { group: GroupId::META });
-        assert_eq!(admission.proposals(), under_way.len(), "reads are none");
+        assert_eq!(admission.proposals(), in_flight.len(), "reads are not proposals");
         drop(read);
-        drop(under_way);
+        drop(in_flight);
         assert_eq!((admission.proposals(), admission.cost.load(Ordering::Relaxed)), (0, 0));
     }
 
     #[test]
-    fn a_flood_of_writes_leaves_room_for_leases() {
+    fn a_flood_of_writes_leaves_capacity_for_leases() {
         let admission = Admission::default();
         let small = write(10);
         let flood: Vec<_> = std::iter::from_fn(|| admission.admit(&small)).collect();

@@ -91,7 +91,8 @@ impl Authenticator {
             return Ok(auth);
         }
         let mut secret = [0; SECRET_BYTES];
-        aws_lc_rs::rand::fill(&mut secret).map_err(|_| Error::internal("the system gives no random numbers"))?;
+        aws_lc_rs::rand::fill(&mut secret)
+            .map_err(|_| Error::internal("the system's random number generator failed"))?;
         let change = AuthChange::Secret(Secret(Bytes::copy_from_slice(&secret)));
         // If two members do this, the first one wins.
         self.writer.write(&Context::MEMBER, &Command::Auth(change)).await?;

@@ -1,6 +1,6 @@
 //! Authorization: whether the caller may make a request.
 //!
-//! Invariant: the decoded request is checked with everything nested in it, against state at least as new as the
+//! Invariant: the decoded request is checked with everything nested in it, against state at least as recent as the
 //! request: before a member refuses, it catches up and checks again. Every member checks a write again when applying
 //! it; a partition refuses it if users have changed since (`node::revision_oracle::auth`). A read is returned only if
 //! users and roles did not change while it ran, or still allow it.
@@ -77,7 +77,7 @@ impl Authorizer {
         Some(self.caller(context)?.origin.as_ref()?.address.ip())
     }
 
-    /// The caller's identity by the local state; `None` if it is anonymous or authentication is disabled.
+    /// The caller's identity according to the local state; `None` if it is anonymous or authentication is disabled.
     pub(crate) fn identity(&self, context: &Context) -> Result<Option<Identity>, Error> {
         self.check(context, &[]).map(|(_, identity)| identity)
     }
@@ -173,7 +173,7 @@ impl Authorizer {
     /// Writes a client's command to the audit log. An error is recorded only if it concerns the client's permissions.
     pub(super) fn audit_write(&self, context: &Context, command: &Command, error: Option<&Error>) {
         let Some(caller) = self.caller(context) else { return };
-        let refused = error.filter(|error| is_about_users(error));
+        let refused = error.filter(|error| is_auth_error(error));
         match audit::changed(command) {
             (about, _) if about.is_empty() => self.audit(caller, &command.needs(), refused),
             (about, keys) => self.audit_about(caller, &about, &keys, refused),
@@ -217,8 +217,8 @@ impl Authorizer {
     }
 }
 
-/// Whether a request failed because of who sent it.
-const fn is_about_users(error: &Error) -> bool {
+/// Whether a request failed authentication or authorization.
+const fn is_auth_error(error: &Error) -> bool {
     matches!(
         error,
         Error::Denied(Denial::InvalidToken)

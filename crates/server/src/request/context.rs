@@ -51,19 +51,19 @@ impl Context {
 
     /// Adds the read options in `metadata`.
     pub(crate) fn for_read(self, metadata: &MetadataMap) -> Result<Self, Error> {
-        Ok(Self { consistency: chosen(metadata, Consistency::METADATA)?, ..self })
+        Ok(Self { consistency: parse_option(metadata, Consistency::METADATA)?, ..self })
     }
 
     /// Adds the write options in `metadata`.
     pub(crate) fn for_write(self, metadata: &MetadataMap) -> Result<Self, Error> {
-        let ack = chosen(metadata, Ack::METADATA)?.unwrap_or(self.ack);
-        Ok(Self { ack, commit_protocol: chosen(metadata, "sinew-commit")?, ..self })
+        let ack = parse_option(metadata, Ack::METADATA)?.unwrap_or(self.ack);
+        Ok(Self { ack, commit_protocol: parse_option(metadata, "sinew-commit")?, ..self })
     }
 }
 
 /// Parses the value of a key. Two different values are rejected: either could guarantee less than the client relies on.
-fn chosen<T: FromStr<Err: Display>>(metadata: &MetadataMap, key: &'static str) -> Result<Option<T>, Error> {
-    let invalid = |why: &dyn Display| Error::invalid(format!("sinew: {key}: {why}"));
+fn parse_option<T: FromStr<Err: Display>>(metadata: &MetadataMap, key: &'static str) -> Result<Option<T>, Error> {
+    let invalid = |reason: &dyn Display| Error::invalid(format!("sinew: {key}: {reason}"));
     let mut values = metadata.get_all(key).into_iter();
     let Some(first) = values.next() else { return Ok(None) };
     if values.any(|other| other != first) {

@@ -1,12 +1,12 @@
-//! Fences: a write is executed only if KEY still exists with the create revision TOKEN.
+//! Fencing: a write is executed only if KEY still exists with the create revision TOKEN.
 //!
-//! A client may have lost its lock a moment ago without knowing it. So it names the lock's key, and the token that it
-//! got, in the metadata of a put, delete or transaction. They become a compare in one transaction with the write, so
-//! nothing that a former holder sends is executed after another client has acquired the lock. See `docs/locks.md`.
+//! A client may have lost its lock without knowing it. It therefore sends the lock's key and its fencing token in the
+//! metadata of a put, delete or transaction. They become a compare in the same transaction as the write, so nothing
+//! that a former holder sends is executed after another client has acquired the lock. See `docs/locks.md`.
 //!
 //! ```text
-//! sinew-fence: KEY=TOKEN            keys of printable characters; the last "=" separates
-//! sinew-fence-bin: KEY=TOKEN        any keys; gRPC's encoding for bytes
+//! sinew-fence: KEY=TOKEN            printable keys; the last "=" is the separator
+//! sinew-fence-bin: KEY=TOKEN        arbitrary keys, in gRPC's binary encoding
 //! ```
 //!
 //! Either may be given several times: all must hold.
@@ -47,7 +47,7 @@ impl Fences {
         self.0.is_empty()
     }
 
-    /// The transaction that does `op` if all fences hold, and nothing otherwise.
+    /// The transaction that executes `op` if all fences hold, and nothing otherwise.
     pub(crate) fn guard(&self, op: Op) -> Txn {
         Txn { compares: self.0.clone(), success: vec![op], failure: Vec::new() }
     }
@@ -67,7 +67,7 @@ impl Fences {
 }
 
 fn malformed() -> Error {
-    Error::invalid("sinew: malformed fence, write KEY=TOKEN; the token is the create revision of the key")
+    Error::invalid("sinew: malformed fence, expected KEY=TOKEN; the token is the create revision of the key")
 }
 
 fn parse(text: &[u8]) -> Result<Compare, Error> {

@@ -23,7 +23,7 @@ use crate::state::MemberState;
 use crate::store::Stores;
 use crate::watch::Publisher;
 
-/// How many keys are sampled to estimate the stored size, and how many bytes may be read for that.
+/// The maximum number of keys, and of bytes, that are read to estimate the stored size.
 const SAMPLED_KEYS: usize = 4096;
 const SAMPLED_BYTES: u64 = 64 * 1024 * 1024;
 /// How long an estimate is cached.
@@ -35,7 +35,7 @@ const LARGEST_KEYS: usize = 100;
 #[derive(Debug)]
 pub(crate) struct Insight {
     pub(crate) all: Heat,
-    /// The prefixes that rank highest by any of their figures.
+    /// The prefixes that rank highest by any measure.
     pub(crate) prefixes: Vec<(Vec<u8>, Heat, Size)>,
     pub(crate) stored: Arc<Stored>,
     pub(crate) connections: usize,
@@ -59,7 +59,7 @@ pub(crate) struct Stored {
     pub(crate) largest: Vec<(Bytes, u64)>,
 }
 
-/// The last estimate, and when it was made.
+/// The cached estimate, and its time.
 #[derive(Debug, Default)]
 pub(crate) struct LastStored(Mutex<Option<(Instant, Arc<Stored>)>>);
 
@@ -120,7 +120,7 @@ impl Inspector {
     }
 }
 
-/// Estimates what is stored. `candidates` may be among the largest keys, or be gone.
+/// Estimates what is stored. `candidates` are keys that may be among the largest, if they still exist.
 fn estimate(view: &dyn View, parts: usize, candidates: Vec<Bytes>) -> Result<Stored, Fault> {
     let mut stored = Stored::default();
     let mut largest = BTreeMap::new();
@@ -158,10 +158,10 @@ fn size_of(view: &dyn View, key: &Bytes) -> Result<Option<u64>, Fault> {
     }
 }
 
-/// What prefixes are ranked by.
-type Figure<'a> = &'a dyn Fn(&Vec<u8>) -> f64;
+/// A measure by which prefixes are ranked.
+type Measure<'a> = &'a dyn Fn(&Vec<u8>) -> f64;
 
-/// The prefixes that are among the first `limit` by reads, by writes, by what is written or by what is stored.
+/// The prefixes that are among the top `limit` by reads, writes, written bytes or stored bytes.
 fn first_by_any(
     heat: &BTreeMap<Vec<u8>, Heat>,
     sizes: &BTreeMap<Vec<u8>, Size>,
@@ -169,7 +169,7 @@ fn first_by_any(
 ) -> Vec<(Vec<u8>, Heat, Size)> {
     let heat_of = |prefix: &Vec<u8>| heat.get(prefix).copied().unwrap_or_default();
     let size_of = |prefix: &Vec<u8>| sizes.get(prefix).copied().unwrap_or_default();
-    let figures: [Figure<'_>; 4] = [
+    let measures: [Measure<'_>; 4] = [
         &|prefix| heat_of(prefix).reads,
         &|prefix| heat_of(prefix).writes,
         &|prefix| heat_of(prefix).written_bytes,
@@ -177,9 +177,9 @@ fn first_by_any(
     ];
     let all: BTreeSet<&Vec<u8>> = heat.keys().chain(sizes.keys()).collect();
     let mut chosen = BTreeSet::new();
-    for figure in figures {
+    for measure in measures {
         let mut ranked: Vec<_> =
-            all.iter().map(|prefix| (figure(prefix), *prefix)).filter(|(figure, _)| *figure > 0.0).collect();
+            all.iter().map(|prefix| (measure(prefix), *prefix)).filter(|(measure, _)| *measure > 0.0).collect();
         ranked.sort_by(|one, other| other.0.total_cmp(&one.0));
         chosen.extend(ranked.into_iter().take(limit).map(|(_, prefix)| prefix));
     }
@@ -222,6 +222,6 @@ mod tests {
         assert_eq!(reported(1), ["read", "written", "fat", "stored"]);
         assert_eq!(reported(9).len(), 5);
         let first = first_by_any(&heats, &sizes, 1);
-        assert_eq!((first[0].1.reads, first[0].2.bytes), (9.0, 60), "all that is known of it");
+        assert_eq!((first[0].1.reads, first[0].2.bytes), (9.0, 60), "every measure of the prefix is reported");
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions, which are writes or reads depending on their operations, and operations under fences.
+//! Transactions and fenced operations. A transaction is served as a write or as a read, depending on its operations.
 
 use std::sync::Arc;
 

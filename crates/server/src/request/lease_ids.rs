@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use base::LeaseId;
 
-/// Picks ids for leases: positive, and in practice never the same twice in a cluster.
+/// Generates lease ids that are positive and, in practice, unique within a cluster.
 #[derive(Debug)]
 pub(crate) struct LeaseIds(AtomicU64);
 
 impl LeaseIds {
-    /// `seed` is random.
+    /// `seed` must be random.
     pub(crate) fn new(seed: u64) -> Self {
         Self(AtomicU64::new(seed))
     }

@@ -16,7 +16,7 @@ use crate::metrics::Metrics;
 use crate::state::MemberState;
 use crate::store::{Layout, ReadView, Stores};
 
-/// How many generated ids are tried for a grant that names none.
+/// The maximum number of generated ids to try for a grant that specifies none.
 const ID_ATTEMPTS_MAX: usize = 8;
 
 /// Serves lease requests.
@@ -133,7 +133,7 @@ impl Leases {
         self.authorizer.confirm(context, &verdict)?;
         let Some(keys) = keys else { return Ok((revision, None)) };
         let keys = keys.ok_or_else(errors::response_too_large)?;
-        // The verdict was reached on another view, in which the lease may have had other keys.
+        // The verdict was based on another view, in which the lease may have had other keys.
         let need = |key: &Bytes| Need::Keys(Right::Read, Span::Key(key.clone()));
         self.authorizer.check(context, &keys.iter().map(need).collect::<Vec<_>>())?;
         Ok((revision, Some(keys)))

@@ -1,8 +1,9 @@
 //! Adds, promotes, updates and removes members of a running cluster. Runs on the leader.
 //!
 //! Invariant: the log records a member's address before the member joins the group, and deletes it after the member has
-//! left, so the group never contains a node with an unknown address. A new member is a learner first: it cannot block
-//! decisions, and votes as soon as it has the data. A change that could cost the cluster its majority is refused.
+//! left, so the group never contains a node with an unknown address. A new member starts as a learner, so that it
+//! cannot block decisions, and votes as soon as it has caught up. A change that could cost the cluster its quorum is
+//! refused.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,7 +52,7 @@ impl Members {
         }
     }
 
-    /// Adds a member; it votes as soon as it has the data, unless it is to stay a learner.
+    /// Adds a member. Unless it is added as a learner, it votes as soon as it has caught up.
     pub(crate) async fn add(&self, context: &Context, urls: &[String], is_learner: bool) -> Result<NodeId, Error> {
         let peer_urls = checked(urls)?;
         let member_list = &self.member_list;
@@ -97,7 +98,7 @@ impl Members {
         }
         if is_voter {
             // After this pause the leader counts a member as alive only if it has received a message from it since the
-            // request. A member that died a moment ago must not count towards the majority that remains.
+            // request. A member that has just failed must not count towards the remaining quorum.
             tokio::time::sleep(self.election_timeout * 3 / 2).await;
         }
         if let Err(response) = self.begin(Reconfiguration::Remove(id)).await {
@@ -118,7 +119,7 @@ impl Members {
         self.record(context, MemberStep::Update(id, peer_urls)).await
     }
 
-    /// Refuses a learner beyond `--max-learners`, and a voter while the one that was added before is still catching up.
+    /// Refuses a learner beyond `--max-learners`, and a voter while the previously added one is still catching up.
     fn refuse_too_many(&self, is_learner: bool) -> Result<(), Error> {
         let status = self.node_status.get();
         let members = self.member_list.members();
@@ -183,31 +184,31 @@ fn refused(response: &Response) -> Error {
     }
 }
 
-/// Checks peer URLs from a client and returns them in the form that a starting member uses for its own. URLs that no
-/// member can be started with are refused.
+/// Validates peer URLs from a client, and normalizes them as a starting member normalizes its own. URLs with which no
+/// member could start are rejected.
 fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
     let is_bare = |url: &str| {
         url.trim().split_once("://").is_some_and(|(_, rest)| !rest.trim_end_matches('/').contains(['/', '?', '@', '#']))
     };
-    let place = |url: &String| PeerUrl::of(url).filter(|place| is_bare(url) && place.is_reachable());
-    let places: Option<BTreeSet<PeerUrl>> = urls.iter().map(place).collect();
-    match places.filter(|places| !places.is_empty() && places.len() == urls.len()) {
-        Some(places) => Ok(places.iter().map(PeerUrl::to_string).collect()),
+    let address = |url: &String| PeerUrl::of(url).filter(|address| is_bare(url) && address.is_reachable());
+    let addresses: Option<BTreeSet<PeerUrl>> = urls.iter().map(address).collect();
+    match addresses.filter(|addresses| !addresses.is_empty() && addresses.len() == urls.len()) {
+        Some(addresses) => Ok(addresses.iter().map(PeerUrl::to_string).collect()),
         None => Err(Error::invalid("etcdserver: given member URLs are invalid")),
     }
 }
 
 /// Refuses `https://` URLs while some member's version lacks peer TLS and so could not connect to them.
 fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Error> {
-    let needs_tls = urls.iter().any(|url| PeerUrl::of(url).is_some_and(|place| place.is_secure()));
+    let needs_tls = urls.iter().any(|url| PeerUrl::of(url).is_some_and(|address| address.is_secure()));
     if needs_tls && member_list.level() < ClusterVersion::PEER_PORT_REQUESTS {
-        return Err(precondition("https:// peer URLs need all members upgraded first"));
+        return Err(precondition("upgrade all members before using https:// peer URLs"));
     }
     Ok(())
 }
 
-/// Refuses URLs if another member has the same address in another spelling. The state machine compares texts, so it
-/// decides about equal ones itself.
+/// Refuses URLs if another member has the same address in a different spelling. The state machine compares strings, so
+/// it rejects identical URLs itself.
 fn refuse_taken(member_list: &MemberList, id: Option<NodeId>, urls: &[String]) -> Result<(), Error> {
     let is_there = |member: &Member| {
         let is_text = member.peer_urls.iter().any(|url| urls.contains(url));
@@ -228,10 +229,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peer_urls_are_places_and_each_stands_once() {
+    fn peer_urls_must_be_distinct_addresses() {
         let texts = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>();
         assert_eq!(checked(&texts(&["http://b:1", "http://a:1"])).ok(), Some(texts(&["http://a:1", "http://b:1"])));
-        assert_eq!(checked(&texts(&["HTTP://A:1/"])).ok(), Some(texts(&["http://a:1"])), "as a start writes it");
+        assert_eq!(checked(&texts(&["HTTP://A:1/"])).ok(), Some(texts(&["http://a:1"])), "normalized as at startup");
         assert_eq!(checked(&texts(&["https://a:1"])).ok(), Some(texts(&["https://a:1"])));
         for wrong in [
             &[][..],

@@ -1,9 +1,9 @@
 //! The request path: from a decoded request to its result, independent of the wire protocol.
 //!
-//! Each type has one job, and uses only types further down in this table. [`RequestPath`] wires them together for one
-//! client thread. Everything specific to one request is passed in its [`Context`].
+//! Each type has one responsibility, and uses only types further down in this table. [`RequestPath`] wires them
+//! together for one client thread. Everything specific to one request is passed in its [`Context`].
 //!
-//! | type | job |
+//! | type | responsibility |
 //! |---|---|
 //! | [`Kv`] | transactions, which may read or write, and fenced operations |
 //! | [`Leases`], [`Members`], [`Authenticator`], [`Inspector`] | leases, membership, tokens and users, load reports |
@@ -50,7 +50,7 @@ pub(crate) use kv::Kv;
 pub(crate) use leases::Leases;
 pub(crate) use members::Members;
 pub(crate) use node_client::{NodeClient, OnLearner};
-pub(crate) use other_member::{OtherMember, PASSED_ON, Peers};
+pub(crate) use other_member::{FORWARDED, OtherMember, Peers};
 pub(crate) use partitioned::Partitioned;
 pub(crate) use read::{Cursor, Reader};
 pub(crate) use views::Views;

@@ -22,7 +22,7 @@ use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 use crate::store::Stores;
 
-/// What a learner does with a request.
+/// How a learner handles a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnLearner {
     Reject,
@@ -142,7 +142,8 @@ impl NodeClient {
         }
     }
 
-    /// Has the leader copy a lease to a partition, or waits until a lease has ended; false if there is no such lease.
+    /// Requests that the leader copy a lease to a partition, or waits until a lease has ended. Returns false if there
+    /// is no such lease.
     pub(super) async fn lease_step(&self, lease: LeaseId, ask: LeaseAsk) -> Result<bool, Error> {
         match self.call_voter(Request::Lease { group: GroupId::META, lease, ask }).await? {
             Answer::Node(Response::Done) => Ok(true),

@@ -1,7 +1,7 @@
 //! Calls to another member: methods of the client API, and a few that only members use.
 //!
-//! The calls go to the peer port once all members support that. Until then they go to the client port, which works only
-//! if that requires neither TLS nor a client certificate.
+//! The calls use the peer port once all members support that. Until then they use the client port, which works only if
+//! it requires neither TLS nor a client certificate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
 
 /// Metadata of a forwarded request, which must not be forwarded again.
-pub(crate) const PASSED_ON: &str = "sinew-passed-on";
+pub(crate) const FORWARDED: &str = "sinew-passed-on";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -50,7 +50,7 @@ impl OtherMember {
         let mut client = Grpc::new(channel);
         client.ready().await.map_err(|error| Error::unavailable(error.to_string()))?;
         let mut request = Request::new(message);
-        request.metadata_mut().insert(PASSED_ON, MetadataValue::from_static("1"));
+        request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
         if let Some(token) = token {
             let token =
                 MetadataValue::try_from(token).map_err(|_| Error::internal("the token is not valid metadata text"))?;
@@ -79,7 +79,7 @@ impl Peers {
         let mut failed = urls.join(",");
         if self.member_list.level() >= ClusterVersion::PEER_PORT_REQUESTS {
             let (cluster, member) = (self.member_list.cluster(), self.member_list.member(id));
-            let peer_urls = member.ok_or("it is no member any more")?.peer_urls;
+            let peer_urls = member.ok_or("it is not in the member list")?.peer_urls;
             match Line::open(&self.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
                 Ok(line) => return Ok(OtherMember::AsMember(line)),
                 // The other member may have switched its peer port to TLS before this one.

@@ -61,7 +61,7 @@ impl Partitioned {
         procedure::add_rule(&host, rule).await?.map_err(|refusal| match refusal {
             RuleRefusal::Invalid(error) => Error::invalid(format!("sinew: {error}")),
             RuleRefusal::PrefixInUse(keys) => prefix_in_use(rule, keys),
-            RuleRefusal::Concurrent => Error::conflict("sinew: another rule was added at the same time: try again"),
+            RuleRefusal::Concurrent => Error::conflict("sinew: another rule was added concurrently: retry"),
         })
     }
 }

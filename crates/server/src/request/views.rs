@@ -28,7 +28,7 @@ use crate::store::{Layout, Parts, ReadView, Stores};
 const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a read waits for a revision to be replicated to this member before it contacts the leader.
 const REPLICATION_TIMEOUT: Duration = Duration::from_millis(50);
-/// How often compactions may overtake a read before it fails.
+/// The maximum number of attempts for a read whose revision is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
 /// How recent the state of a read must be.
@@ -68,7 +68,8 @@ impl Views {
         }
     }
 
-    /// A view of the partitions that `reach_of` finds for a read, by a routing table that is recent enough for it.
+    /// Opens a view of the partitions that `reach_of` selects, using a routing table that is recent enough for the
+    /// read.
     pub(super) async fn open(&self, reach_of: impl Fn(&Routing) -> Reach, recency: Recency) -> Result<ReadView, Error> {
         loop {
             let layout = self.stores.layout();

@@ -1,6 +1,6 @@
 //! The path of a write: validate, authorize, admit, route, propose, wait.
 //!
-//! Invariant: a write is proposed again only after an error that proves that it was not applied.
+//! Invariant: a write is proposed again only after an error that proves it was not applied.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Authorizes writes, including those that name a lease whose keys are in other groups than the lease and the users.
+//! Authorizes writes, including those on a lease whose keys are stored in other groups than the lease and the users.
 //!
 //! Invariant: a write that names a lease is checked against every key that was attached before the request arrived.
 //! From [`ClusterVersion::SEALED_LEASES`] on, a revocation deletes only keys that were checked; see [`mvcc::lease()`].

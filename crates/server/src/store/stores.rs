@@ -112,7 +112,7 @@ impl Stores {
         self.newest_rule.load(Ordering::Acquire)
     }
 
-    /// Bytes that the state takes, on disk and in write buffers.
+    /// The size of the state in bytes, on disk and in write buffers.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let stats = self.engine.stats();
         stats.disk_bytes + stats.memtable_bytes
@@ -188,7 +188,7 @@ impl Stores {
         match Joined::new(stores, highest) {
             Ok(joined) => Ok(Box::new(joined)),
             Err(ReadError::Fault(fault)) => Err(fault),
-            Err(ReadError::Reject(reject)) => panic!("the highest revision of all was refused: {reject}"),
+            Err(ReadError::Reject(reject)) => panic!("a view at the highest local revision was rejected: {reject}"),
         }
     }
 
@@ -208,9 +208,9 @@ impl Stores {
     }
 
     /// Records that a read barrier requested at `asked_at` has passed; see [`Freshness::confirmed`].
-    pub(crate) fn confirmed(&self, reach: Reach, asked_at: Instant) {
+    pub(crate) fn confirmed(&self, reach: Reach, requested_at: Instant) {
         let groups = self.groups(reach);
-        self.freshness.lock().confirmed(&groups, asked_at);
+        self.freshness.lock().confirmed(&groups, requested_at);
     }
 
     /// Records that a write in these groups is acknowledged to a client at this revision.

@@ -1,4 +1,4 @@
-//! A bound on the number of watches, or streams, over all client threads of a node.
+//! A limit on the number of watches, or streams, across all client threads of a node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,13 +15,13 @@ impl CountLimit {
         Arc::new(Self { taken: AtomicUsize::new(0), max })
     }
 
-    /// Takes one more, unless the limit is reached.
+    /// Increments the counter, unless the limit is reached. Returns whether it did.
     pub(crate) fn take(&self) -> bool {
         let more = |taken| (taken < self.max).then_some(taken + 1);
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
-    pub(crate) fn give_back(&self, count: usize) {
+    pub(crate) fn release(&self, count: usize) {
         self.taken.fetch_sub(count, Ordering::Relaxed);
     }
 }
@@ -31,10 +31,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_given_back_can_be_taken_again() {
+    fn released_capacity_can_be_taken_again() {
         let limit = CountLimit::new(2);
         assert!(limit.take() && limit.take() && !limit.take());
-        limit.give_back(1);
+        limit.release(1);
         assert!(limit.take() && !limit.take());
     }
 }

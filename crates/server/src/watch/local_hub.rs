@@ -1,7 +1,7 @@
 //! The watches of one client thread: a [`Hub`], and the wakers of its streams.
 //!
-//! Invariant: a stream that has to wait registers its waker under the lock of the hub, so no change is missed. The
-//! answer to a question reaches the hub after every step that was published before it.
+//! Invariant: a stream that has to wait registers its waker under the hub's lock, so no change is missed. The response
+//! to one of the hub's queries reaches it after every step that was published before that response.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,10 +21,10 @@ use crate::clock;
 use crate::errors::Error;
 use crate::shared::clients::ConnectionId;
 
-/// Changes given to the hub at once; other work of the thread runs in between.
-const CHANGES_AT_ONCE: usize = 64;
-/// The delay before a failed query of the hub is retried.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// The number of changes passed to the hub before yielding to other tasks of the thread.
+const CHANGES_PER_BATCH: usize = 64;
+/// The backoff before a failed query of the hub is retried.
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// One client thread's watches.
 pub(crate) struct LocalHub {
@@ -46,7 +46,7 @@ struct Inner {
     stopping: bool,
 }
 
-/// The node stops; its streams end.
+/// The node is stopping, and its streams are terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stopping;
 
@@ -67,7 +67,7 @@ impl LocalHub {
             seed,
         };
         let inner = Inner {
-            hub: if is_one(&*partitions) { Hub::new(config) } else { Hub::over_partitions(config) },
+            hub: if is_single_partition(&*partitions) { Hub::new(config) } else { Hub::over_partitions(config) },
             questions: Vec::new(),
             wakers: BTreeMap::new(),
             owners: BTreeMap::new(),
@@ -77,29 +77,29 @@ impl LocalHub {
         Arc::new(Self { queue: SharedSteps::default(), inner: Mutex::new(inner), partitions, watches, streams })
     }
 
-    /// Gives changes to the hub until `stop` changes; then ends all streams.
+    /// Passes changes to the hub until `stop` changes, then terminates all streams.
     pub(crate) async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         let mut questions = JoinSet::new();
         loop {
             let due = self.next_deadline();
-            let asked = std::mem::take(&mut self.lock().questions);
-            for question in asked {
-                questions.spawn(ask(Arc::clone(&self.partitions), question));
+            let unsent = std::mem::take(&mut self.lock().questions);
+            for question in unsent {
+                questions.spawn(send_query(Arc::clone(&self.partitions), question));
             }
             tokio::select! {
                 () = self.queue.arrived.notified() => {
                     while let Some(step) = self.queue.take() {
-                        self.take_in(&step).await;
+                        self.apply_step(&step).await;
                     }
                 }
                 () = tokio::time::sleep(due.unwrap_or(Duration::MAX)), if due.is_some() => {
                     self.change(|inner| inner.hub.tick(clock::now()));
                 }
                 Some(answered) = questions.join_next() => {
-                    let (question, settled) = answered.expect("a question has an answer, or the node stops");
+                    let (question, settled) = answered.expect("a query task fails only if the node stops");
                     for _ in 0..self.queue.count() {
                         let Some(step) = self.queue.take() else { break };
-                        self.take_in(&step).await;
+                        self.apply_step(&step).await;
                     }
                     self.change(|inner| inner.hub.answered(&question, settled, clock::now()));
                 }
@@ -112,14 +112,14 @@ impl LocalHub {
         }
     }
 
-    /// Time until the hub wants a tick.
+    /// The time until the hub's next tick is due.
     fn next_deadline(&self) -> Option<Duration> {
         Some(self.lock().hub.next_deadline()?.since(clock::now()))
     }
 
-    async fn take_in(&self, step: &Step) {
+    async fn apply_step(&self, step: &Step) {
         let mut before = step.before;
-        for piece in step.changes.iter().flat_map(|changes| changes.chunks(CHANGES_AT_ONCE)) {
+        for piece in step.changes.iter().flat_map(|changes| changes.chunks(CHANGES_PER_BATCH)) {
             let after = piece.last().map_or(before, |change| change.revision);
             self.change(|inner| inner.hub.applied_in(step.group, before, after, Some(piece)));
             before = after;
@@ -145,7 +145,7 @@ impl LocalHub {
     }
 
     pub(crate) fn close(&self, stream: StreamId) {
-        self.streams.give_back(1);
+        self.streams.release(1);
         if self.inner.is_poisoned() {
             return;
         }
@@ -156,18 +156,19 @@ impl LocalHub {
         });
     }
 
-    /// Whether a watch that begins now has to wait for [`LocalHub::present`].
+    /// Whether creating this watch has to wait for [`LocalHub::present`].
     pub(crate) fn needs_present(&self, create: &Create) -> Result<bool, Fault> {
-        if create.start.0 != 0 || is_one(&*self.partitions) {
+        if create.start.0 != 0 || is_single_partition(&*self.partitions) {
             return Ok(false);
         }
         let source = self.source_of(create);
-        // A partition without changes since the last compaction knows no revision that a client could go on from.
+        // A partition without changes since the last compaction has no revision from which a client could resume.
         let is_idle = |state: State| state.compacted > state.revision;
         Ok(source == Source::All || state_of(&*self.partitions, source).map(is_idle)?)
     }
 
-    /// The present revision of the whole store, by the clock. A watch of one partition can begin without it.
+    /// The current revision of the whole store, from the revision oracle. A watch of one partition can start without
+    /// it.
     pub(crate) async fn present(&self, create: &Create) -> Result<Option<Revision>, Error> {
         let present = self.partitions.read_barrier(Vec::new()).await;
         match self.source_of(create) {
@@ -182,15 +183,15 @@ impl LocalHub {
         self.partitions.source_of(key, &create.range_end, create.start)
     }
 
-    /// Creates a watch. Without a start revision it begins after `present` if that is given, otherwise after its
+    /// Creates a watch. Without a start revision it starts after `present` if that is given, otherwise after its
     /// partition's current revision.
     pub(crate) fn create(&self, stream: StreamId, create: &Create, present: Option<Revision>) -> Result<(), Fault> {
         let is_allowed = self.watches.take();
         let mut created = Ok(());
         let grown = self.change(|inner| {
-            // Under the lock: a rule that moves the keys comes before this, or finds the watch.
+            // Under the lock, so that a rule that moves the keys either precedes this or finds the watch.
             let source = self.source_of(create);
-            // This comes before the state is read, so that every later change reaches the hub.
+            // Set before the state is read, so that every later change reaches the hub.
             self.queue.want(source);
             match state_of(&*self.partitions, source) {
                 Ok(state) if is_allowed => {
@@ -203,17 +204,17 @@ impl LocalHub {
             self.queue.want_only(inner.hub.sources());
         });
         if is_allowed && grown == 0 {
-            self.watches.give_back(1);
+            self.watches.release(1);
         }
         created
     }
 
-    /// What this member knows of the whole store.
+    /// The local state of the whole store.
     pub(crate) fn state(&self) -> Result<State, Fault> {
         state_of(&*self.partitions, Source::All)
     }
 
-    /// Reads a page of history, or finds the floor below which it is compacted. Takes long.
+    /// Reads a page of history, or returns the compaction floor if the page is below it. Blocks, and may be slow.
     pub(crate) fn read(&self, read: &PageRead) -> Result<Result<EventPage, Revision>, Fault> {
         read.read_joined(self.partitions.stores(read.source)?).map_err(|error| match error {
             ReadError::Fault(fault) => fault,
@@ -237,7 +238,7 @@ impl LocalHub {
         self.lock().hub.has_room(stream)
     }
 
-    /// What the stream has to do next, unless it ends. If it has to wait, `waker` is called when that changes.
+    /// The stream's next action. If it has to wait, `waker` is woken when that changes.
     pub(crate) fn next(&self, stream: StreamId, waker: &Waker) -> Result<Next, Stopping> {
         let mut next = Ok(Next::Wait);
         self.change(|inner| {
@@ -249,19 +250,19 @@ impl LocalHub {
         next
     }
 
-    /// The connections that have watches, once for each stream, with their number.
+    /// The connection and the number of watches of each stream that has any.
     pub(crate) fn watches(&self) -> Vec<(ConnectionId, usize)> {
         let inner = self.lock();
         let streams = inner.owners.iter().map(|(stream, owner)| (*owner, inner.hub.watches_of(*stream)));
         streams.filter(|(_, watches)| *watches > 0).collect()
     }
 
-    /// Ends the watches of a stream whose keys it may not see any more.
+    /// Cancels the watches of a stream whose keys its client may not read any more.
     pub(crate) fn forbid(&self, stream: StreamId, is_allowed: &dyn Fn(&Span) -> bool, state: &State) {
         self.change(|inner| inner.hub.forbid(stream, is_allowed, state.revision));
     }
 
-    /// Keys with this prefix may lie in any partition from now on.
+    /// Reroutes the watches on this prefix, whose keys may be stored in any partition after a new rule.
     pub(crate) fn reroute(&self, prefix: &[u8]) -> Result<(), Fault> {
         let mut found = Ok(());
         self.change(|inner| {
@@ -285,7 +286,8 @@ impl LocalHub {
         self.lock().hub.counts()
     }
 
-    /// Changes the hub, then wakes the streams concerned and counts the watches. Returns how many were added.
+    /// Changes the hub, then wakes the affected streams and updates the watch count. Returns how many watches were
+    /// added.
     fn change(&self, change: impl FnOnce(&mut Inner)) -> usize {
         let mut inner = self.lock();
         let before = inner.hub.counts().watchers;
@@ -296,31 +298,31 @@ impl LocalHub {
         }
         while let Some(question) = inner.hub.next_question() {
             inner.questions.push(question);
-            // Wake `run`, which sends the questions.
+            // Wake `run`, which sends the queries.
             self.queue.arrived.notify_one();
         }
         let woken = inner.hub.take_woken();
         let wakers: Vec<_> = woken.iter().filter_map(|stream| inner.wakers.remove(stream)).collect();
         drop(inner);
-        self.watches.give_back(before.saturating_sub(after));
+        self.watches.release(before.saturating_sub(after));
         wakers.into_iter().for_each(Waker::wake);
         after.saturating_sub(before)
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("a hub that panicked delivers nothing more")
+        self.inner.lock().expect("the watch hub has not panicked")
     }
 }
 
-fn is_one(partitions: &dyn Partitions) -> bool {
+fn is_single_partition(partitions: &dyn Partitions) -> bool {
     partitions.groups() == [GroupId(0)]
 }
 
-/// Sends the hub's question to the cluster. Pauses after a failure, so that retries do not spin.
-async fn ask(partitions: Arc<dyn Partitions>, question: Question) -> (Question, Option<Revision>) {
+/// Sends the hub's query to the cluster. Backs off after a failure, so that retries do not spin.
+async fn send_query(partitions: Arc<dyn Partitions>, question: Question) -> (Question, Option<Revision>) {
     let settled = partitions.read_barrier(question.groups(partitions.groups())).await.ok();
     if settled.is_none() {
-        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_BACKOFF).await;
     }
     (question, settled)
 }

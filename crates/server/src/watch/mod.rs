@@ -1,9 +1,9 @@
-//! Changes on their way from the state machine to the streams of watches.
+//! Delivers changes from the state machine to watch streams.
 //!
 //! ```text
 //! apply thread ── Publisher ──► SharedSteps ► LocalHub::run ──► watch_hub::Hub ──► wakes streams
 //!                                            (one per client thread)  ▲
-//!                                 grpc::WatchStream ──────────────────┘   when its client has room
+//!                                 grpc::WatchStream ──────────────────┘   when its client can receive
 //! ```
 //! Invariant: watches never slow down the apply thread. The queues are bounded, and a hub whose queue dropped steps
 //! reads history instead.

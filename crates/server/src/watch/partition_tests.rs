@@ -1,4 +1,4 @@
-//! The watches of a client thread over two partitions, whose clock and leaders the test controls.
+//! Tests of one client thread's watches over two partitions, with a mock revision oracle and mock leaders.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
@@ -20,17 +20,17 @@ use crate::shared::clients::Clients;
 const FIRST: GroupId = GroupId(1);
 const SECOND: GroupId = GroupId(2);
 
-/// Keys from `b` on lie in the second partition, and once a rule says so all keys. What is written is applied at once.
-struct Two {
+/// Keys from `b` on are in the second partition; with `has_rule`, all keys are. Writes are applied immediately.
+struct TwoPartitions {
     stores: BTreeMap<GroupId, (GroupEngine<MemEngine>, Mutex<Machine>)>,
-    clock: AtomicI64,
-    asked: AtomicUsize,
+    oracle: AtomicI64,
+    barriers: AtomicUsize,
     has_rule: AtomicBool,
     /// Whether the second partition has a leader.
     has_leader: watch::Sender<bool>,
 }
 
-impl Two {
+impl TwoPartitions {
     fn new() -> Arc<Self> {
         let shared = Arc::new(MemEngine::new());
         let store = |group| {
@@ -39,12 +39,12 @@ impl Two {
             (group, (engine, machine))
         };
         let stores = [FIRST, SECOND].map(store).into();
-        let (clock, asked, has_rule) = (AtomicI64::new(1), AtomicUsize::new(0), AtomicBool::new(false));
-        Arc::new(Self { stores, clock, asked, has_rule, has_leader: watch::Sender::new(true) })
+        let (oracle, barriers, has_rule) = (AtomicI64::new(1), AtomicUsize::new(0), AtomicBool::new(false));
+        Arc::new(Self { stores, oracle, barriers, has_rule, has_leader: watch::Sender::new(true) })
     }
 
     fn write(&self, key: &'static str, command: &Command, publisher: &Publisher) -> i64 {
-        let revision = self.clock.fetch_add(1, Ordering::SeqCst) + 1;
+        let revision = self.oracle.fetch_add(1, Ordering::SeqCst) + 1;
         let Source::Partition(group) = self.source_of(key.as_bytes(), b"", Revision(revision)) else {
             unreachable!("a single key")
         };
@@ -62,7 +62,7 @@ impl Two {
     }
 }
 
-impl Partitions for Two {
+impl Partitions for TwoPartitions {
     fn groups(&self) -> &[GroupId] {
         &[FIRST, SECOND]
     }
@@ -82,8 +82,8 @@ impl Partitions for Two {
     }
 
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
-        self.asked.fetch_add(1, Ordering::SeqCst);
-        let revision = Revision(self.clock.load(Ordering::SeqCst));
+        self.barriers.fetch_add(1, Ordering::SeqCst);
+        let revision = Revision(self.oracle.load(Ordering::SeqCst));
         let mut has_leader = self.has_leader.subscribe();
         Box::pin(async move {
             if groups.contains(&SECOND) {
@@ -95,17 +95,17 @@ impl Partitions for Two {
 }
 
 struct Client {
-    partitions: Arc<Two>,
+    partitions: Arc<TwoPartitions>,
     hub: Arc<LocalHub>,
     publisher: Arc<Publisher>,
     stream: StreamId,
-    /// Dropped, it ends the hub's task.
+    /// Dropping this stops the hub's task.
     _stop: watch::Sender<bool>,
 }
 
 impl Client {
     fn connect() -> Self {
-        let partitions = Two::new();
+        let partitions = TwoPartitions::new();
         let (watches, streams) = (CountLimit::new(10), CountLimit::new(10));
         let hub = LocalHub::new(Arc::clone(&partitions) as _, Duration::from_secs(600), 1, watches, streams);
         let (stop, stopped) = watch::channel(false);
@@ -160,7 +160,7 @@ impl Client {
         let mut found = Vec::new();
         while found.len() < revisions.len() {
             let (id, kind) = self.next().await;
-            let ResponseKind::Events { events, .. } = kind else { panic!("no events but {kind:?}") };
+            let ResponseKind::Events { events, .. } = kind else { panic!("expected events, got {kind:?}") };
             assert_eq!(id, watch, "the watch of {events:?}");
             found.extend(events.iter().map(|event| event.kv.mod_revision.0));
         }
@@ -188,11 +188,11 @@ async fn progress_of_an_idle_partition_is_that_of_the_whole_store() {
     client.watch("a", "").await;
     let first = client.put("a");
     client.expect(0, &[first]).await;
-    assert_eq!(client.partitions.asked.load(Ordering::SeqCst), 0, "a watch of one partition asks nobody");
+    assert_eq!(client.partitions.barriers.load(Ordering::SeqCst), 0, "a watch of one partition sends no query");
     let last = client.put("b");
     client.hub.progress(client.stream, &client.hub.state().unwrap());
     assert_eq!(client.next().await, (last, ResponseKind::Progress));
-    assert_eq!(client.partitions.asked.load(Ordering::SeqCst), 1);
+    assert_eq!(client.partitions.barriers.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
@@ -210,7 +210,7 @@ async fn a_watch_follows_its_keys_when_a_rule_moves_them() {
 }
 
 #[tokio::test]
-async fn steps_are_kept_only_for_partitions_that_somebody_watches() {
+async fn steps_are_kept_only_for_watched_partitions() {
     let client = Client::connect();
     assert!(!client.publisher.is_wanted(FIRST) && !client.publisher.is_wanted(SECOND));
     client.watch("a", "").await;

@@ -13,7 +13,7 @@ use crate::errors::Error;
 use crate::shared::mailbox::Mailbox;
 use crate::store::{Layout, Stores};
 
-/// The future of [`Partitions::settle`].
+/// The future of [`Partitions::read_barrier`].
 pub(crate) type PendingBarrier = Pin<Box<dyn Future<Output = Result<Revision, Error>> + Send>>;
 
 /// One client thread's access to the partitions.
@@ -21,24 +21,24 @@ pub(crate) trait Partitions: Send + Sync {
     /// The groups that replicate the partitions, ascending.
     fn groups(&self) -> &[GroupId];
 
-    /// The partitions that hold this range, given as in etcd, or have held it since revision `start`.
+    /// The partitions that hold this range, in etcd's encoding, or have held it since revision `start`.
     fn source_of(&self, key: &[u8], range_end: &[u8], start: Revision) -> Source;
 
-    /// The stores of a source, as they are here and now.
+    /// Views of the current local stores of a source.
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault>;
 
-    /// Waits until this member has applied whatever will ever be at or below the present revision in these partitions,
-    /// and returns that revision, as [`node::Request::ReadPartitions`] does. If `groups` is empty, the clock alone is
-    /// asked.
+    /// Waits until this member has applied everything that will ever be at or below the current revision in these
+    /// partitions, and returns that revision, as [`node::Request::ReadPartitions`] does. If `groups` is empty, only the
+    /// revision oracle is contacted.
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier;
 }
 
-/// The newest revision in any store of a source, and the highest floor.
+/// The newest revision and the highest compaction floor in any store of a source.
 pub(super) fn state_of(partitions: &dyn Partitions, source: Source) -> Result<State, Fault> {
     mvcc::newest_state(&partitions.stores(source)?)
 }
 
-/// The partitions as this member has them.
+/// This member's replicas of the partitions.
 pub(crate) struct HeldPartitions {
     stores: Arc<Stores>,
     groups: Vec<GroupId>,
@@ -60,7 +60,7 @@ impl Partitions for HeldPartitions {
     fn source_of(&self, key: &[u8], range_end: &[u8], start: Revision) -> Source {
         let routing = self.stores.routing();
         if self.stores.newest_rule() > routing.known() {
-            // A rule is on its way, and what it says of these keys is not known here.
+            // A partition has applied a rule that the local routing table lacks, and the rule may cover these keys.
             return Source::All;
         }
         match routing.reach(key, range_end, start) {

@@ -1,4 +1,4 @@
-//! Hands changes from the apply thread to the hubs of all client threads.
+//! Publishes changes from the apply thread to the hubs of all client threads.
 //!
 //! Invariant: a hub that has watches receives every step from then on, or notices that steps were dropped. While no hub
 //! has watches, nothing is kept and nothing is sent.
@@ -13,7 +13,7 @@ use watch_hub::{Counts, Step};
 use super::local_hub::LocalHub;
 use crate::shared::clients::ConnectionId;
 
-/// The hubs of all client threads, as the apply thread sees them.
+/// The apply thread's handle to the hubs of all client threads.
 #[derive(Default)]
 pub(crate) struct Publisher {
     hubs: Vec<Arc<LocalHub>>,
@@ -29,8 +29,9 @@ impl Publisher {
         self.hubs.iter().any(|hub| hub.queue.is_wanted(group))
     }
 
-    /// The group's state machine went from `before` to `after`, and the engine shows it. This comes before the node
-    /// hears of it: then a read that waits for the change also finds it on its way to the watches.
+    /// Publishes that the group's state machine advanced from `before` to `after`. Call this once the engine shows the
+    /// changes and before the node is notified, so that a read that waits for a change also finds it queued for the
+    /// watches.
     pub(crate) fn publish(&self, group: GroupId, before: Revision, after: Revision, changes: Option<Vec<Change>>) {
         if before == after || !self.is_wanted(group) {
             return;
@@ -41,7 +42,7 @@ impl Publisher {
         }
     }
 
-    /// Keys with this prefix may lie in any partition from now on: their watches look everywhere.
+    /// Makes the watches on this prefix cover all partitions, since a new rule may place its keys in any of them.
     pub(crate) fn reroute(&self, prefix: &[u8]) -> Result<(), Fault> {
         self.hubs.iter().try_for_each(|hub| hub.reroute(prefix))
     }
@@ -60,7 +61,7 @@ impl Publisher {
         self.hubs.iter().for_each(|hub| hub.wake_all());
     }
 
-    /// What all hubs have open, for the metrics.
+    /// The counts of all hubs, summed for the metrics.
     pub(crate) fn counts(&self) -> Counts {
         self.hubs.iter().map(|hub| hub.counts()).fold(Counts::default(), |sum, one| Counts {
             streams: sum.streams + one.streams,

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use watch_hub::{Source, Step, StepQueue};
 
-/// A [`StepQueue`] that is filled only while the hub has watches, with what they need.
+/// A [`StepQueue`] that receives only the steps that the hub's watches need.
 #[derive(Debug, Default)]
 pub(crate) struct SharedSteps {
     /// The sources of the hub's watches, see [`bits_of`]. Set before the hub reads the state that a watch starts from,
@@ -19,12 +19,12 @@ pub(crate) struct SharedSteps {
 }
 
 impl SharedSteps {
-    /// From now on the steps of this source are kept, too.
+    /// Starts keeping the steps of this source too.
     pub(crate) fn want(&self, source: Source) {
         self.wanted.fetch_or(bits_of(source), Ordering::SeqCst);
     }
 
-    /// From now on only the steps of these sources are kept. Without any, the queue is emptied.
+    /// Keeps only the steps of these sources. If there are none, the queue is emptied.
     pub(crate) fn want_only(&self, sources: impl Iterator<Item = Source>) {
         let wanted = sources.map(bits_of).fold(0, |all, bits| all | bits);
         self.wanted.store(wanted, Ordering::SeqCst);
@@ -37,7 +37,7 @@ impl SharedSteps {
         self.wanted.load(Ordering::SeqCst) & bits_of(Source::Partition(group)) != 0
     }
 
-    /// How many steps there are to take.
+    /// The number of queued steps.
     pub(crate) fn count(&self) -> usize {
         self.queue.lock().count()
     }
@@ -52,7 +52,7 @@ impl SharedSteps {
     }
 }
 
-/// A bit for each partition of a source. Partitions may share one: a hub ignores steps that none of its watches needs.
+/// A bit for each partition of a source. Partitions may share a bit, since a hub ignores steps that it does not need.
 fn bits_of(source: Source) -> u64 {
     match source {
         Source::Partition(group) => 1 << (group.0 % u64::from(u64::BITS)),
