@@ -2,13 +2,13 @@
 
 mod client_thread;
 mod error;
-mod founder;
 mod host_threads;
 pub(crate) mod identity;
 mod open_data;
 pub(crate) mod recover;
 pub(crate) mod restore;
 pub(crate) mod saved_keys;
+mod seed_data;
 mod sockets;
 
 use std::net::SocketAddr;

@@ -21,8 +21,8 @@ use storage::{DataDir, EngineOptions, FirstMembers, Identity, LsmEngine, OsDisk,
 use tracing::warn;
 
 use super::error::StartError;
-use super::founder::Founder;
 use super::identity::understood;
+use super::seed_data::Founder;
 use crate::clock::random;
 use crate::config::{Config, INITIAL_CLUSTER_TOKEN};
 use crate::store::{Layout, Stores, groups};

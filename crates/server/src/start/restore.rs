@@ -17,8 +17,8 @@ use storage::{FirstMembers, SnapshotFile};
 use crate::config::Config;
 use crate::shared::member_list::MemberList;
 use crate::start::StartError;
-use crate::start::founder::Founder;
 use crate::start::open_data::initial_membership;
+use crate::start::seed_data::Founder;
 
 /// What a snapshot holds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
