@@ -8,7 +8,7 @@
 //!
 //! Invariant: each authorization decision is one line of JSON, whatever bytes names and keys contain; a call that
 //! accesses the store several times, such as `Lock`, has several. Values and passwords are never logged. A dedicated
-//! thread writes the lines. If the disk is too slow, lines are dropped and the next one says how many.
+//! thread writes the lines. If the disk is too slow, lines are dropped and the next one reports how many.
 
 use std::fmt;
 use std::io::Write;
@@ -23,9 +23,9 @@ use serde_json::{Map, Value, json};
 
 use crate::clock;
 
-/// Lines that may wait for the disk.
-const WAITING_MAX: usize = 16_384;
-/// Keys named in a line; the rest is counted.
+/// The maximum number of lines queued for the writer thread.
+const QUEUED_LINES_MAX: usize = 16_384;
+/// The maximum number of keys listed in a line; further keys are only counted.
 const KEYS_MAX: usize = 32;
 
 /// A handle to the audit log's writer thread.
@@ -46,14 +46,14 @@ pub(crate) struct Entry<'a> {
     pub(crate) user: Option<&'a str>,
     pub(crate) from: Option<SocketAddr>,
     pub(crate) call: &'a str,
-    /// The users and roles that it changes.
+    /// The users and roles that the call changes.
     pub(crate) about: &'a [&'a str],
     pub(crate) needs: &'a [Need],
-    /// Why it was refused.
+    /// The reason, if the call was denied.
     pub(crate) refused: Option<&'a str>,
 }
 
-/// The users and roles that a command changes, and the keys that it grants to a role or takes from it.
+/// The users and roles that a command changes, and the keys that it grants to a role or revokes from it.
 pub(crate) fn changed(command: &Command) -> (Vec<&str>, Vec<Need>) {
     let Command::Auth(change) = command else { return Default::default() };
     let rights = |read: bool, write: bool, span: Span| {
@@ -76,12 +76,12 @@ pub(crate) fn changed(command: &Command) -> (Vec<&str>, Vec<Need>) {
 }
 
 impl AuditLog {
-    /// Writes lines to `out` from now on, on a thread that ends when its last handle is dropped.
+    /// Starts a thread that writes lines to `out`. It exits when the last handle is dropped.
     ///
     /// # Errors
     /// The thread cannot be started.
     pub fn start(out: impl Write + Send + 'static) -> std::io::Result<Self> {
-        let (lines, waiting) = sync_channel(WAITING_MAX);
+        let (lines, waiting) = sync_channel(QUEUED_LINES_MAX);
         let missing = Arc::<AtomicU64>::default();
         let counter = Arc::clone(&missing);
         std::thread::Builder::new().name("sinew-audit".to_owned()).spawn(move || write(out, &waiting, &counter))?;
@@ -105,14 +105,14 @@ fn write(mut out: impl Write, waiting: &Receiver<String>, missing: &AtomicU64) {
         if let Err(error) = &written {
             missing.fetch_add(missed + 1, Ordering::Relaxed);
             if !is_failing {
-                tracing::warn!(%error, "the audit log cannot be written: lines are missing until it can");
+                tracing::warn!(%error, "cannot write the audit log; entries are dropped until writing succeeds again");
             }
         }
         is_failing = written.is_err();
     }
 }
 
-/// The bytes of a key as text: what cannot be printed is escaped.
+/// Formats a key as text, escaping non-printable bytes.
 fn text(key: &Bytes) -> Value {
     Value::String(key.escape_ascii().to_string())
 }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_users_says_whom_it_is_about() {
+    fn an_auth_change_names_its_users_and_roles() {
         let permission = mvcc::Permission { key: "a".into(), range_end: "b".into(), read: true, write: false };
         let text = || "app".to_owned();
         for (change, expected) in [
@@ -240,7 +240,7 @@ mod tests {
         assert_eq!((line["more_keys"].as_u64(), line["keys"].as_array().map(Vec::len)), (Some(5), Some(KEYS_MAX)));
     }
 
-    /// A file that is too slow, until the test lets it go.
+    /// A writer that blocks while the test holds its lock.
     struct Slow(Arc<Mutex<Vec<u8>>>);
 
     impl Write for Slow {
@@ -260,18 +260,18 @@ mod tests {
         let held = file.lock().expect("no panic");
         let log = AuditLog::start(Slow(Arc::clone(&file))).expect("a thread");
         let entry = Entry { user: None, from: None, call: "/x", about: &[], needs: &[], refused: None };
-        // The writer holds one line more than may wait.
-        (0..WAITING_MAX + 100).for_each(|_| log.note(&entry));
+        // The writer holds one line in addition to those in the queue.
+        (0..QUEUED_LINES_MAX + 100).for_each(|_| log.note(&entry));
         drop(held);
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         let lines = loop {
-            // A line after the gap tells of it.
+            // The first line after the gap reports it.
             log.note(&entry);
             let text = String::from_utf8(file.lock().expect("no panic").clone()).expect("text");
             if let Some(line) = text.lines().find(|line| line.contains("missing")) {
                 break line.to_owned();
             }
-            assert!(std::time::Instant::now() < deadline, "nothing is said about the gap");
+            assert!(std::time::Instant::now() < deadline, "the gap was not reported");
             std::thread::sleep(std::time::Duration::from_millis(5));
         };
         let missing: Value = serde_json::from_str(&lines).expect("JSON");

@@ -6,12 +6,13 @@ use std::sync::{Arc, OnceLock};
 use http::{Extensions, HeaderMap};
 use mvcc::Identity;
 
-/// The common name of the certificate that a client showed. The listener puts it into the extensions of each request of
-/// a connection, if certificates are to name users (`--client-cert-auth`).
+/// The common name of a client's certificate. If certificates identify users (`--client-cert-auth`), the listener adds
+/// it to the extensions of each request on the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateName(pub Arc<str>);
 
-/// Where a call comes from and what it calls. In the extensions of requests while authentication or auditing is on.
+/// The source address and method of a call. It is added to the request's extensions while authentication or auditing is
+/// enabled.
 #[derive(Debug, Clone)]
 pub(crate) struct Origin {
     pub(crate) address: SocketAddr,
@@ -23,29 +24,29 @@ pub(crate) struct Origin {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FromMember;
 
-/// Who sent a call.
+/// The credentials and origin of a call.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Caller {
-    /// Sent in the metadata.
+    /// The token from the request's metadata.
     pub(crate) token: Option<Arc<str>>,
     pub(crate) certificate: Option<Arc<str>>,
     pub(crate) origin: Option<Origin>,
-    /// Whom the token named when it was first accepted. A stream may outlive its token.
+    /// The token's identity when it was first accepted. A stream may outlive its token.
     pub(crate) authenticated: OnceLock<Identity>,
 }
 
 /// The headers that may carry a token; the second is standard HTTP.
-const TOKENS: [&str; 2] = ["token", "authorization"];
+const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
 /// The header set by a JSON-to-gRPC proxy. The proxy's certificate does not identify the caller.
-const BY_PROXY: &str = "grpcgateway-accept";
+const PROXY_HEADER: &str = "grpcgateway-accept";
 
 impl Caller {
     pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
-        let token = TOKENS.iter().find_map(|name| headers.get(*name));
+        let token = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name));
         // A value that is not text must count as an invalid token, not as a missing one.
         let token = token.map(|value| value.to_str().unwrap_or("?"));
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).into());
-        let certificate = extensions.get::<CertificateName>().filter(|_| !headers.contains_key(BY_PROXY));
+        let certificate = extensions.get::<CertificateName>().filter(|_| !headers.contains_key(PROXY_HEADER));
         Self {
             token,
             certificate: certificate.map(|CertificateName(name)| Arc::clone(name)).filter(|name| !name.is_empty()),
@@ -82,13 +83,13 @@ mod tests {
         ] {
             assert_eq!(caller(headers, None).token.as_deref(), Some("abc"), "{headers:?}");
         }
-        assert!(caller(&[("token", b"\xff")], None).token.is_some(), "nonsense is not nothing");
+        assert!(caller(&[("token", b"\xff")], None).token.is_some(), "an invalid token is not a missing token");
     }
 
     #[test]
     fn a_certificate_names_its_owner_but_not_those_behind_a_proxy() {
         assert_eq!(caller(&[], Some("alice")).certificate.as_deref(), Some("alice"));
         assert_eq!(caller(&[], Some("")).certificate, None);
-        assert_eq!(caller(&[(BY_PROXY, b"application/json")], Some("proxy")).certificate, None);
+        assert_eq!(caller(&[(PROXY_HEADER, b"application/json")], Some("proxy")).certificate, None);
     }
 }

@@ -1,8 +1,8 @@
 //! JSON Web Tokens (RFC 7519), with etcd's claims: `username`, `revision`, `exp`.
 //!
 //! Invariant: a token is valid only if it names the signing method configured on this member, so nobody can choose a
-//! weaker one. Its auth revision is that of the signing: the client must authenticate again if its user has been
-//! deleted or has got a new password since.
+//! weaker one. It carries the auth revision at which it was signed: the client must authenticate again if its user has
+//! been deleted or its password has changed since.
 
 use std::fmt;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) struct Jwt {
     method: String,
     ttl: Duration,
     signer: Option<Signer>,
-    /// For methods with a key pair.
+    /// The verification algorithm and public key; `None` for HMAC methods.
     public: Option<(&'static dyn VerificationAlgorithm, Vec<u8>)>,
 }
 
@@ -40,8 +40,8 @@ impl fmt::Debug for Jwt {
     }
 }
 
-/// A method with a key pair: how to sign, and how to verify.
-type Pair = (Signing, &'static dyn VerificationAlgorithm);
+/// The signing and verification algorithms of an asymmetric method.
+type AsymmetricMethod = (Signing, &'static dyn VerificationAlgorithm);
 
 enum Signing {
     Rsa(&'static dyn RsaEncoding),
@@ -49,7 +49,7 @@ enum Signing {
     Ed25519,
 }
 
-fn hmac_of(method: &str) -> Option<hmac::Algorithm> {
+fn hmac_algorithm(method: &str) -> Option<hmac::Algorithm> {
     Some(match method {
         "HS256" => hmac::HMAC_SHA256,
         "HS384" => hmac::HMAC_SHA384,
@@ -58,7 +58,7 @@ fn hmac_of(method: &str) -> Option<hmac::Algorithm> {
     })
 }
 
-fn pair_of(method: &str) -> Option<Pair> {
+fn asymmetric_method(method: &str) -> Option<AsymmetricMethod> {
     use signature as s;
     Some(match method {
         "RS256" => (Signing::Rsa(&s::RSA_PKCS1_SHA256), &s::RSA_PKCS1_2048_8192_SHA256),
@@ -75,7 +75,7 @@ fn pair_of(method: &str) -> Option<Pair> {
     })
 }
 
-/// The private key in a PEM file; the second part is its public half.
+/// Parses the private key in a PEM file; returns the signer and its public key.
 fn signer(signing: &Signing, pem: &[u8]) -> Result<(Signer, Vec<u8>), String> {
     let key = tls::files::private_key(pem)?;
     let rejected = |error: aws_lc_rs::error::KeyRejected| error.to_string();
@@ -100,7 +100,7 @@ fn signer(signing: &Signing, pem: &[u8]) -> Result<(Signer, Vec<u8>), String> {
 }
 
 impl Jwt {
-    /// Signs with `private` and verifies with `public`: the bytes of two files.
+    /// Creates a signer and verifier from the contents of the `private` and `public` key files.
     pub(super) fn new(
         method: &str,
         ttl: Duration,
@@ -108,29 +108,29 @@ impl Jwt {
         public: Option<Vec<u8>>,
     ) -> Result<Self, String> {
         let jwt = |signer, public| Self { method: method.to_owned(), ttl, signer, public };
-        if let Some(algorithm) = hmac_of(method) {
+        if let Some(algorithm) = hmac_algorithm(method) {
             let secret = private.filter(|secret| !secret.is_empty());
             let secret =
                 secret.ok_or_else(|| format!("{method} needs priv-key=FILE, a file with the shared secret"))?;
             return Ok(jwt(Some(Signer::Hmac(hmac::Key::new(algorithm, &secret))), None));
         }
-        let (signing, algorithm) = pair_of(method).ok_or_else(|| {
-            format!("sign-method: '{method}' is none of HS256, RS256, PS256, ES256 (or 384, 512) and EdDSA")
+        let (signing, algorithm) = asymmetric_method(method).ok_or_else(|| {
+            format!("sign-method: '{method}' is not one of HS256, RS256, PS256, ES256 (or 384, 512) and EdDSA")
         })?;
         let unreadable = "pub-key: not a PEM file with a PUBLIC KEY or a CERTIFICATE";
         let given = public.map(|pem| tls::files::public_key(&pem).ok_or(unreadable)).transpose()?;
         let Some(pem) = private else {
             let public =
-                given.ok_or_else(|| format!("{method} needs priv-key=FILE, or pub-key=FILE to verify alone"))?;
+                given.ok_or_else(|| format!("{method} needs priv-key=FILE, or pub-key=FILE for verification only"))?;
             return Ok(jwt(None, Some((algorithm, public))));
         };
         let (signer, own) =
-            signer(&signing, &pem).map_err(|error| format!("priv-key: no key for {method}: {error}"))?;
+            signer(&signing, &pem).map_err(|error| format!("priv-key: invalid key for {method}: {error}"))?;
         let jwt = jwt(Some(signer), Some((algorithm, given.unwrap_or(own))));
         // Check that the public key matches the private key.
         let probe = b"probe";
         let signature = jwt.signature(probe).ok_or("priv-key: the key cannot sign")?;
-        if jwt.is_signed(probe, &signature) { Ok(jwt) } else { Err("pub-key does not belong to priv-key".to_owned()) }
+        if jwt.is_signed(probe, &signature) { Ok(jwt) } else { Err("pub-key does not match priv-key".to_owned()) }
     }
 
     fn signature(&self, message: &[u8]) -> Option<Vec<u8>> {
@@ -180,12 +180,12 @@ impl Jwt {
         let now_s = clock::unix_seconds() as f64;
         let second = |name: &str| claims.get(name).map(|time| time.as_f64());
         // Without `exp` a token never expires, as in etcd; an `exp` that is not a number makes it invalid.
-        let is_over = second("exp").is_some_and(|end| end.is_none_or(|end| end <= now_s));
+        let is_expired = second("exp").is_some_and(|end| end.is_none_or(|end| end <= now_s));
         let is_early = second("nbf").is_some_and(|begin| begin.is_none_or(|begin| begin > now_s));
         let revision = claims.get("revision")?;
         let revision = revision.as_u64().or_else(|| revision.as_f64().map(|revision| revision as u64))?;
         let user = claims.get("username")?.as_str()?.to_owned();
-        (!is_over && !is_early).then_some(Identity { user, revision })
+        (!is_expired && !is_early).then_some(Identity { user, revision })
     }
 }
 
@@ -239,7 +239,7 @@ mod tests {
         let other = EcdsaKeyPair::generate(&signature::ECDSA_P256_SHA256_FIXED_SIGNING).expect("a pair");
         let other = pem("PRIVATE KEY", other.to_pkcs8v1().expect("DER").as_ref());
         let mixed = Jwt::new("ES256", TTL, Some(other), Some(pem("PUBLIC KEY", public.as_ref())));
-        assert!(mixed.is_err_and(|error| error.contains("does not belong")));
+        assert!(mixed.is_err_and(|error| error.contains("does not match")));
     }
 
     #[test]
@@ -251,9 +251,9 @@ mod tests {
     }
 
     #[test]
-    fn a_token_ends_and_cannot_choose_its_method() {
+    fn a_token_expires_and_cannot_choose_its_method() {
         let jwt = shared("HS256", TTL);
-        assert_eq!(jwt.verify(&shared("HS256", Duration::ZERO).sign(&identity()).expect("signed")), None, "over");
+        assert_eq!(jwt.verify(&shared("HS256", Duration::ZERO).sign(&identity()).expect("signed")), None, "expired");
         let token = jwt.sign(&identity()).expect("signed");
         let (header, rest) = token.split_once('.').expect("three parts");
         let claims = rest.split_once('.').expect("three parts").0;
@@ -272,7 +272,7 @@ mod tests {
             let message = format!("{header}.{}", BASE64.encode(claims));
             format!("{message}.{}", BASE64.encode(jwt.signature(message.as_bytes()).expect("signed")))
         };
-        // What other programs sign for etcd.
+        // Claims as other programs issue them for etcd.
         assert_eq!(jwt.verify(&signed(r#"{"username":"alice","revision":7.0}"#)), Some(identity()));
         for wrong in
             ["{}", r#"{"revision":7}"#, r#"{"username":"alice"}"#, r#"{"username":"a","revision":7,"exp":"x"}"#]
@@ -282,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_token_is_refused_or_says_the_same() {
+    fn a_damaged_token_is_rejected_or_has_the_same_identity() {
         let jwt = shared("HS256", TTL);
         let token = jwt.sign(&identity()).expect("signed");
         fuzz::Fuzz::new("jwt", env!("CARGO_MANIFEST_DIR")).seed(token.clone()).run(|input| {
             let who = std::str::from_utf8(input).ok().and_then(|token| jwt.verify(token));
             assert!(who.is_none_or(|who| who == identity()));
         });
-        // Claims that others sign, whatever is in them.
+        // Arbitrary claims with a valid signature.
         let header = token.split_once('.').expect("three parts").0;
         let claims = r#"{"username":"alice","revision":7,"exp":99999999999,"nbf":1.5}"#;
         fuzz::Fuzz::new("claims", env!("CARGO_MANIFEST_DIR")).seed(claims).run(|input| {

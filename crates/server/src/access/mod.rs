@@ -1,14 +1,14 @@
 //! Authentication and authorization of clients.
 //!
-//! | file | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | [`caller`] | who sent a call: a token, a certificate, an address |
-//! | [`token`] | tokens that every member signs and recognizes; `jwt` for those that others can read |
-//! | [`token_keys`] | the JWT keys, read again when their files change |
-//! | [`password`] | bcrypt hashing, a few at a time |
+//! | [`caller`] | a call's credentials and origin: token, certificate, address |
+//! | [`token`] | tokens that every member signs and verifies; `jwt` for those that other programs can read |
+//! | [`token_keys`] | the JWT keys, reloaded when their files change |
+//! | [`password`] | bcrypt hashing, with limited concurrency |
 //! | [`rules`] | the role required for each call that names no keys |
 //! | [`state`] | users and roles as this member has applied them |
-//! | [`audit`] | who did what |
+//! | [`audit`] | the audit log |
 //!
 //! Invariant: nothing here decides about access to keys. The request path derives the required permissions from the
 //! decoded request, and the replicated state ([`mvcc::Auth`]) checks them.
@@ -42,7 +42,7 @@ pub(crate) struct Access {
     pub(crate) state: Arc<AuthState>,
     pub(crate) passwords: Passwords,
     pub(crate) audit: Option<AuditLog>,
-    /// Whether a client without a token is the user that its certificate names.
+    /// Whether a client without a token is authenticated by its certificate's common name.
     pub(crate) certificates_name_users: bool,
     kind: TokenKind,
     simple: SimpleTokens,
@@ -105,7 +105,7 @@ impl Access {
         }
     }
 
-    /// A token for a user whose password was right at this auth revision.
+    /// Issues a token for a user whose password was verified at this auth revision.
     pub(crate) fn sign(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
         match &self.kind {
             TokenKind::Simple => self.sign_for_members(auth, identity),
@@ -114,16 +114,17 @@ impl Access {
         }
     }
 
-    /// A token that every member takes, whatever kind clients get.
+    /// Issues a token that every member accepts, whichever kind of token clients receive.
     pub(crate) fn sign_for_members(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
-        self.simple.sign(auth, identity).ok_or_else(|| Error::internal("there is nothing to sign tokens with"))
+        self.simple.sign(auth, identity).ok_or_else(|| Error::internal("no key is available for signing tokens"))
     }
 }
 
 /// Carries an identity over changes of other users and of roles: permissions are checked against the current state
-/// anyway. If the user was deleted or got a new password, the identity keeps its old revision and is rejected for it.
+/// anyway. If the user was deleted or its password changed, the identity keeps its old revision and is rejected for it.
 ///
-/// A token from a later revision is lowered to this one, so that group 0 rejects a write that a lagging member allowed.
+/// A token from a later revision is lowered to this one, so that the meta group rejects a write that a lagging member
+/// allowed.
 fn at_current_revision(auth: &Auth, identity: Identity) -> Identity {
     let is_unchanged = auth.user(&identity.user).is_some_and(|user| user.since <= identity.revision);
     if is_unchanged { Identity { revision: auth.revision(), ..identity } } else { identity }

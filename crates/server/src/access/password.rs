@@ -1,9 +1,9 @@
-//! Passwords: hashed by bcrypt, slowly, a few at a time.
+//! Hashes and verifies passwords with bcrypt, with limited concurrency.
 //!
 //! Invariant: password guessing is throttled per address. An address has one password checked at a time, and a failure
 //! delays the next attempt for that user from that address; so half of the workers stay free for other clients. The
-//! response time does not reveal whether a user exists. Attempts are refused only where the last ones have failed, or
-//! at a limit far above any burst of clients.
+//! response time does not reveal whether a user exists. Attempts are refused only after consecutive failures, or at a
+//! limit far above any burst of clients.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -20,13 +20,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::errors::{self, Error};
 
-/// Hashes made at a time, per node.
-const AT_A_TIME: usize = 2;
-/// How long the next try for a user waits after a wrong password from the same address.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
-/// Attempts that may wait in one queue.
+/// The maximum number of concurrent bcrypt operations per node.
+const CONCURRENT_HASHES_MAX: usize = 2;
+/// How long a wrong password delays the next attempt for the same user from the same address.
+const FAILURE_DELAY: Duration = Duration::from_millis(500);
+/// The maximum number of attempts in one queue.
 const WAITING_MAX: usize = 4096;
-/// The same after [`FAILURES_TOLERATED`] failures in a row.
+/// The maximum number of attempts in one queue after [`FAILURES_TOLERATED`] consecutive failures.
 const WAITING_THROTTLED_MAX: usize = 64;
 const FAILURES_TOLERATED: usize = 3;
 /// The costs that bcrypt accepts.
@@ -37,26 +37,26 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// The key of a queue of attempts: an address, or a user at an address.
 type QueueKey = (Option<IpAddr>, Option<String>);
 
-/// Attempts that are checked one after another. It is forgotten once it is empty.
+/// Attempts that are checked one after another. The queue is removed once it is empty.
 struct Queue {
     gate: Arc<Semaphore>,
-    failures_in_a_row: AtomicUsize,
-    /// A digest of the last right password and its stored hash, so that a burst of clients costs one bcrypt run.
+    consecutive_failures: AtomicUsize,
+    /// A digest of the last correct password and its stored hash, so that a burst of clients costs one bcrypt run.
     verified: Mutex<Option<digest::Digest>>,
 }
 
-/// The head of a queue, until it is dropped.
+/// Holds the head of a queue until it is dropped.
 struct Turn {
     queue: Arc<Queue>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Turn {
-    fn record(&self, is_right: bool) {
-        if is_right {
-            self.queue.failures_in_a_row.store(0, Ordering::Relaxed);
+    fn record(&self, is_correct: bool) {
+        if is_correct {
+            self.queue.consecutive_failures.store(0, Ordering::Relaxed);
         } else {
-            self.queue.failures_in_a_row.fetch_add(1, Ordering::Relaxed);
+            self.queue.consecutive_failures.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -69,7 +69,7 @@ pub(crate) fn decode_hash(encoded: &str) -> Result<Secret, Error> {
     hash.map(|hash| Secret(hash.into())).ok_or_else(errors::bad_password_hash)
 }
 
-/// Makes and compares hashes.
+/// Computes and verifies password hashes.
 pub(crate) struct Passwords {
     cost: u32,
     workers: Arc<Semaphore>,
@@ -78,60 +78,61 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     pub(super) fn new(cost: u32) -> Self {
-        Self { cost, workers: Arc::new(Semaphore::new(AT_A_TIME)), turns: Arc::default() }
+        Self { cost, workers: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)), turns: Arc::default() }
     }
 
-    /// The hash of a new password.
+    /// Hashes a new password.
     pub(crate) async fn hash(&self, password: String) -> Result<Secret, Error> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(errors::long_password(PASSWORD_BYTES_MAX));
         }
         let cost = self.cost;
         let hash = self.work(move || bcrypt::hash(password, cost)).await?;
-        hash.map(|hash| Secret(hash.into())).map_err(|error| Error::internal(format!("cannot hash: {error}")))
+        hash.map(|hash| Secret(hash.into()))
+            .map_err(|error| Error::internal(format!("cannot hash the password: {error}")))
     }
 
-    /// The user's identity, if the password is right. `heard` gets the result even if this future is dropped.
+    /// Returns the user's identity if the password is correct. `on_result` is called even if this future is dropped.
     pub(crate) async fn check(
         &self,
         auth: &Auth,
         user: String,
         password: String,
         address: Option<IpAddr>,
-        heard: impl FnOnce(bool) + Send + 'static,
+        on_result: impl FnOnce(bool) + Send + 'static,
     ) -> Result<Identity, Error> {
-        // First the user's turn, so that tries for one user leave the address free for others.
-        let mine = self.turn((address, Some(user.clone()))).await?;
+        // Wait in the user's queue first, so that attempts for one user do not block other users at the same address.
+        let user_turn = self.turn((address, Some(user.clone()))).await?;
         let stored = auth.user(&user).and_then(|user| user.password.clone()).filter(|hash| !hash.0.is_empty());
         let attempt =
             stored.as_ref().map(|hash| digest::digest(&digest::SHA256, &[&hash.0[..], password.as_bytes()].concat()));
-        let verified = *mine.queue.verified.lock();
+        let verified = *user_turn.queue.verified.lock();
         if attempt.zip(verified).is_some_and(|(attempt, verified)| attempt.as_ref() == verified.as_ref()) {
-            mine.record(true);
-            heard(true);
+            user_turn.record(true);
+            on_result(true);
             return Ok(Identity { user, revision: auth.revision() });
         }
-        let place = self.turn((address, None)).await?;
+        let address_turn = self.turn((address, None)).await?;
         let comparing = self.compare(stored, password);
         // A separate task, so that a client cannot avoid the delay or the audit record by disconnecting.
-        let trying = tokio::spawn(async move {
-            let is_right = comparing.await;
-            if let Ok(is_right) = is_right {
-                place.record(is_right);
-                mine.record(is_right);
-                if is_right {
-                    *mine.queue.verified.lock() = attempt;
+        let checking = tokio::spawn(async move {
+            let is_correct = comparing.await;
+            if let Ok(is_correct) = is_correct {
+                address_turn.record(is_correct);
+                user_turn.record(is_correct);
+                if is_correct {
+                    *user_turn.queue.verified.lock() = attempt;
                 }
-                heard(is_right);
+                on_result(is_correct);
             }
-            drop(place);
-            if matches!(is_right, Ok(false)) {
-                tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+            drop(address_turn);
+            if matches!(is_correct, Ok(false)) {
+                tokio::time::sleep(FAILURE_DELAY).await;
             }
-            drop(mine);
-            is_right
+            drop(user_turn);
+            is_correct
         });
-        match trying.await.map_err(|_| errors::stopped())?? {
+        match checking.await.map_err(|_| errors::stopped())?? {
             true => Ok(Identity { user, revision: auth.revision() }),
             false => Err(errors::authentication_failed()),
         }
@@ -147,7 +148,7 @@ impl Passwords {
             Some(hash) => {
                 std::str::from_utf8(&hash.0).is_ok_and(|hash| bcrypt::verify(&password, hash).unwrap_or(false))
             }
-            // As much work as for a user that exists.
+            // Do as much work as for an existing user.
             None => {
                 drop(bcrypt::hash(password, cost));
                 false
@@ -155,7 +156,7 @@ impl Passwords {
         })
     }
 
-    /// Runs on a thread that may block.
+    /// Runs `work` on a blocking thread.
     fn work<T, W>(&self, work: W) -> impl Future<Output = Result<T, Error>> + Send + use<T, W>
     where
         T: Send + 'static,
@@ -163,25 +164,25 @@ impl Passwords {
     {
         let workers = Arc::clone(&self.workers);
         async move {
-            let place = workers.acquire_owned().await.map_err(|_| errors::stopped())?;
+            let permit = workers.acquire_owned().await.map_err(|_| errors::stopped())?;
             let work = move || {
                 let done = work();
                 // The permit is held until the hash is done, even if the client goes away, to keep the limit.
-                drop(place);
+                drop(permit);
                 done
             };
             tokio::task::spawn_blocking(work).await.map_err(|_| errors::stopped())
         }
     }
 
-    /// Waits for a turn, which ends when it is dropped.
+    /// Waits until this attempt is at the head of the queue for `key`.
     async fn turn(&self, key: QueueKey) -> Result<Turn, Error> {
         let queue = {
             let mut turns = self.turns.lock();
             turns.retain(|_, queue| Arc::strong_count(queue) > 1);
             let empty = || Queue {
                 gate: Arc::new(Semaphore::new(1)),
-                failures_in_a_row: AtomicUsize::new(0),
+                consecutive_failures: AtomicUsize::new(0),
                 verified: Mutex::new(None),
             };
             Arc::clone(turns.entry(key).or_insert_with(|| Arc::new(empty())))
@@ -195,7 +196,7 @@ impl Passwords {
 }
 
 fn refuse_if_full(queue: &Arc<Queue>) -> Result<(), Error> {
-    let is_throttled = queue.failures_in_a_row.load(Ordering::Relaxed) >= FAILURES_TOLERATED;
+    let is_throttled = queue.consecutive_failures.load(Ordering::Relaxed) >= FAILURES_TOLERATED;
     let waiting_max = if is_throttled { WAITING_THROTTLED_MAX } else { WAITING_MAX };
     // The table and each attempt hold one reference.
     if Arc::strong_count(queue) > waiting_max + 1 { Err(errors::overloaded()) } else { Ok(()) }
@@ -209,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    /// The least that bcrypt allows.
+    /// The lowest cost that bcrypt allows.
     const CHEAP: u32 = 4;
 
     async fn auth(passwords: &Passwords) -> Auth {
@@ -225,17 +226,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_hash_that_fails_signs_nobody_in() {
+    async fn a_hashing_failure_authenticates_nobody() {
         let auth = auth(&Passwords::new(CHEAP)).await;
         let failing = Passwords::new(CHEAP - 1);
         assert!(failing.check(&auth, "certified".to_owned(), "any".to_owned(), None, drop).await.is_err());
     }
 
     #[tokio::test]
-    async fn only_the_right_password_of_a_user_who_has_one_is_taken() {
+    async fn only_a_correct_password_is_accepted() {
         let passwords = Passwords::new(CHEAP);
         let auth = auth(&passwords).await;
-        for (user, password, is_right) in [
+        for (user, password, is_correct) in [
             ("alice", "right", true),
             ("alice", "wrong", false),
             ("alice", "", false),
@@ -243,37 +244,37 @@ mod tests {
             ("nobody", "right", false),
         ] {
             let answer = passwords.check(&auth, user.to_owned(), password.to_owned(), None, drop).await;
-            assert_eq!(answer.is_ok(), is_right, "{user} {password}: {answer:?}");
+            assert_eq!(answer.is_ok(), is_correct, "{user} {password}: {answer:?}");
         }
-        assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await.is_err(), "the rest would not count");
-        assert!(passwords.turns.lock().len() <= 2, "turns are forgotten");
+        assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await.is_err(), "bcrypt would ignore the rest");
+        assert!(passwords.turns.lock().len() <= 2, "empty queues are removed");
     }
 
     #[tokio::test]
-    async fn who_hangs_up_waits_as_long_as_others() {
+    async fn disconnecting_does_not_avoid_the_delay() {
         let passwords = Arc::new(Passwords::new(CHEAP));
         let auth = Arc::new(auth(&passwords).await);
-        let (hears, heard) = tokio::sync::oneshot::channel();
+        let (sender, result) = tokio::sync::oneshot::channel();
         let begun = Instant::now();
         let guess = {
             let (passwords, auth) = (Arc::clone(&passwords), Arc::clone(&auth));
             tokio::spawn(async move {
-                let heard = move |is_right| hears.send(is_right).expect("the test listens");
-                passwords.check(&auth, "alice".to_owned(), "wrong".to_owned(), None, heard).await
+                let on_result = move |is_correct| sender.send(is_correct).expect("the test listens");
+                passwords.check(&auth, "alice".to_owned(), "wrong".to_owned(), None, on_result).await
             })
         };
         while passwords.turns.lock().is_empty() {
             tokio::task::yield_now().await;
         }
         guess.abort();
-        assert!(guess.await.is_err_and(|error| error.is_cancelled()), "it hung up before the answer");
+        assert!(guess.await.is_err_and(|error| error.is_cancelled()), "the client disconnected before the response");
         passwords.check(&auth, "alice".to_owned(), "right".to_owned(), None, drop).await.expect("the right one");
-        assert_eq!(heard.await, Ok(false));
-        assert!(begun.elapsed() >= PAUSE_AFTER_FAILURE, "{:?}", begun.elapsed());
+        assert_eq!(result.await, Ok(false));
+        assert!(begun.elapsed() >= FAILURE_DELAY, "{:?}", begun.elapsed());
     }
 
     #[tokio::test]
-    async fn who_guesses_waits_and_others_do_not() {
+    async fn guessing_is_throttled_without_delaying_other_clients() {
         let passwords = Arc::new(Passwords::new(CHEAP));
         let auth = Arc::new(auth(&passwords).await);
         let address = |last: u8| Some(IpAddr::from([10, 0, 0, last]));

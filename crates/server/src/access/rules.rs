@@ -8,7 +8,7 @@ use mvcc::Need;
 /// What a call requires before its request is decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Nothing: it says nothing about the data, or it is how clients sign in.
+    /// Nothing: the call reveals no data, or is used to authenticate.
     Open,
     /// Any authenticated user.
     User,
@@ -36,7 +36,7 @@ const RULES: &[(&str, Rule)] = &[
     ("etcdserverpb.Cluster/MemberUpdate", Rule::Root),
     ("etcdserverpb.Cluster/MemberPromote", Rule::Root),
     ("etcdserverpb.Cluster/MemberList", Rule::User),
-    // Every user may ask which alarms are up; the request path lets root alone change them.
+    // Any user may list alarms; the request path allows only root to change them.
     ("etcdserverpb.Maintenance/Alarm", Rule::User),
     ("etcdserverpb.Maintenance/Status", Rule::User),
     ("etcdserverpb.Maintenance/Defragment", Rule::Root),
@@ -47,7 +47,7 @@ const RULES: &[(&str, Rule)] = &[
     ("etcdserverpb.Maintenance/Downgrade", Rule::Root),
     ("etcdserverpb.Auth/Authenticate", Rule::Open),
     ("etcdserverpb.Auth/AuthStatus", Rule::Open),
-    // Users may look at themselves and at their roles.
+    // Users may read their own record and their roles.
     ("etcdserverpb.Auth/UserGet", Rule::User),
     ("etcdserverpb.Auth/RoleGet", Rule::User),
     ("etcdserverpb.Auth/AuthEnable", Rule::Root),
@@ -63,7 +63,7 @@ const RULES: &[(&str, Rule)] = &[
     ("etcdserverpb.Auth/RoleDelete", Rule::Root),
     ("etcdserverpb.Auth/RoleGrantPermission", Rule::Root),
     ("etcdserverpb.Auth/RoleRevokePermission", Rule::Root),
-    // The answer reveals keys and client addresses.
+    // The response reveals keys and client addresses.
     ("sinew.v1.Insight/Top", Rule::Root),
     ("sinew.v1.Partitions/AddRule", Rule::Root),
     // The responses reveal key counts, and other users' transactions.
@@ -87,7 +87,7 @@ const RULES: &[(&str, Rule)] = &[
     ("v3electionpb.Election/Resign", Rule::Request),
 ];
 
-/// Services that say nothing about the data.
+/// Services that reveal no data.
 const OPEN: [&str; 2] = ["grpc.health.v1.Health/", "grpc.reflection."];
 
 /// The rule of a call, by its path; `None` for a call that has no rule.
@@ -130,7 +130,7 @@ mod tests {
             }
         }
         let rules: BTreeSet<_> = RULES.iter().map(|(name, _)| (*name).to_owned()).collect();
-        assert_eq!(calls, rules, "left: calls that there are; right: rules");
+        assert_eq!(calls, rules, "left: declared methods; right: rules");
         assert_eq!(RULES.len(), rules.len(), "a call has one rule");
         assert_eq!(rule("/etcdserverpb.KV/New"), None);
         assert_eq!(rule("/grpc.health.v1.Health/Check"), Some(Rule::Open));

@@ -11,7 +11,7 @@ use base::Index;
 use mvcc::Auth;
 use parking_lot::Mutex;
 
-/// The users and roles in force.
+/// The current users and roles.
 #[derive(Debug, Default)]
 pub(crate) struct AuthState {
     /// Kept outside the mutex, because every request reads it.
@@ -34,12 +34,12 @@ impl AuthState {
         true
     }
 
-    /// Records that the published state is that of group 0 at `index`.
+    /// Records that the published state is that of the meta group at `index`.
     pub(crate) fn reached(&self, index: Index) {
         self.applied.store(index.0, Ordering::SeqCst);
     }
 
-    /// An index of group 0: every authorization after this call uses the state at that index or a later one.
+    /// An index of the meta group: every authorization after this call uses the state at that index or a later one.
     pub(crate) fn applied(&self) -> Index {
         Index(self.applied.load(Ordering::SeqCst))
     }
@@ -49,7 +49,7 @@ impl AuthState {
         self.is_enabled.load(Ordering::SeqCst)
     }
 
-    /// Grows with every change, including the enabling of authentication.
+    /// Increases with every change, including the enabling of authentication.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }

@@ -1,13 +1,14 @@
-//! Tokens that clients send instead of their password: a signed note of who signed in, and when.
+//! Simple tokens, which clients send instead of their password: a signed record of who authenticated, and when.
 //!
 //! ```text
 //! base64url(version (1) = 1 | auth revision: varint | seconds since 1970: varint | user: the rest) . base64url(HMAC)
 //! ```
 //!
-//! Invariant: every member recognizes the tokens of all others, also after a restart, because the key is part of the
-//! replicated state. A token is good for its time to live after it was made and after each use on a member; not any
-//! more once its user got another password or is gone, or once authentication has been disabled. Members keep only the
-//! time of the last use, in memory, so after a restart a member accepts only tokens issued within the time to live.
+//! Invariant: every member accepts the tokens of all others, even after a restart, because the key is part of the
+//! replicated state. A token is valid for its time to live after it was issued, and after each use on a member. It
+//! becomes invalid when its user is deleted or gets a new password, or when authentication is disabled. Members keep
+//! only the time of the last use, in memory, so after a restart a member accepts only tokens issued within the time to
+//! live.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,13 +31,13 @@ const VERSION: u8 = 1;
 /// Settings for authentication and auditing.
 #[derive(Debug, Clone)]
 pub struct AccessConfig {
-    /// The kind of token issued at sign-in.
+    /// The kind of token issued on authentication.
     pub token: TokenKind,
-    /// For how long a simple token is good after its last use.
+    /// How long a simple token stays valid after its last use.
     pub token_ttl: Duration,
-    /// How slow hashes of passwords are: each step doubles their time. 4 to 31.
+    /// The bcrypt cost, from 4 to 31. Each increment doubles the hashing time.
     pub bcrypt_cost: u32,
-    /// Whether a client without a token is the user that its certificate names.
+    /// Whether a client without a token is authenticated by its certificate's common name.
     pub certificates_name_users: bool,
     /// The audit log, if there is one.
     pub audit_log: Option<AuditLog>,
@@ -54,23 +55,23 @@ impl Default for AccessConfig {
     }
 }
 
-/// What clients get for their password.
+/// The kind of token that clients receive when they authenticate.
 #[derive(Debug, Clone)]
 pub enum TokenKind {
-    /// Nothing: users are known by their certificates.
+    /// No token: users are identified by their certificates.
     None,
-    /// A token for the members of this cluster.
+    /// A token that only the members of this cluster can verify.
     Simple,
-    /// A JSON Web Token, which others can make and read.
+    /// A JSON Web Token, which other programs can issue and verify.
     Jwt(Arc<TokenKeys>),
 }
 
 impl TokenKind {
-    /// Reads etcd's `--auth-token`: `simple`, `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`, or nothing.
-    /// `duration` reads a duration.
+    /// Parses etcd's `--auth-token`: `simple`, `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`, or an empty
+    /// string. `duration` parses the value of `ttl`.
     ///
     /// # Errors
-    /// What is wrong, and what to write instead.
+    /// Returns a message that describes the invalid option and the expected syntax.
     pub fn parse(text: &str, duration: &dyn Fn(&str) -> Result<Duration, String>) -> Result<Self, String> {
         let (kind, options) = text.split_once(',').unwrap_or((text, ""));
         match kind {
@@ -82,7 +83,7 @@ impl TokenKind {
     }
 }
 
-/// Makes and recognizes simple tokens.
+/// Issues and verifies simple tokens.
 pub(super) struct SimpleTokens {
     ttl: Duration,
     uses: Mutex<Uses>,
@@ -93,24 +94,24 @@ pub(super) struct SimpleTokens {
 struct Uses {
     last: HashMap<Vec<u8>, Instant>,
     /// Expired entries are removed when `last` reaches this size.
-    tidy_at: usize,
+    prune_at: usize,
 }
 
 /// Below this number of entries, expired ones are not removed.
-const TIDY_MIN: usize = 1024;
+const PRUNE_ENTRIES_MIN: usize = 1024;
 
 /// The payload of a token.
 #[derive(Debug, PartialEq, Eq)]
-struct Note {
+struct Payload {
     identity: Identity,
-    made_s: u64,
+    issued_s: u64,
 }
 
-impl Note {
+impl Payload {
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         put_varint(&mut out, self.identity.revision);
-        put_varint(&mut out, self.made_s);
+        put_varint(&mut out, self.issued_s);
         out.extend_from_slice(self.identity.user.as_bytes());
         out
     }
@@ -118,10 +119,10 @@ impl Note {
     fn decode(bytes: Vec<u8>) -> Option<Self> {
         let mut reader = Reader::new(bytes.into());
         let version = reader.u8("version").ok()?;
-        let (revision, made_s) = (reader.varint("revision").ok()?, reader.varint("time").ok()?);
+        let (revision, issued_s) = (reader.varint("revision").ok()?, reader.varint("time").ok()?);
         let user = reader.take(reader.remaining(), "user").ok()?;
         let user = String::from_utf8(user.to_vec()).ok()?;
-        (version == VERSION).then_some(Self { identity: Identity { user, revision }, made_s })
+        (version == VERSION).then_some(Self { identity: Identity { user, revision }, issued_s })
     }
 }
 
@@ -139,11 +140,11 @@ impl SimpleTokens {
         auth.secret().map(|secret| hmac::Key::new(hmac::HMAC_SHA256, &secret.0))
     }
 
-    /// `None` if there is nothing to sign with.
+    /// Issues a token; returns `None` if there is no signing key.
     pub(super) fn sign(&self, auth: &Auth, identity: &Identity) -> Option<String> {
-        let note = Note { identity: identity.clone(), made_s: clock::unix_seconds() }.encode();
-        let signature = hmac::sign(&Self::key(auth)?, &note);
-        Some(format!("{}.{}", BASE64.encode(&note), BASE64.encode(signature.as_ref())))
+        let payload = Payload { identity: identity.clone(), issued_s: clock::unix_seconds() }.encode();
+        let signature = hmac::sign(&Self::key(auth)?, &payload);
+        Some(format!("{}.{}", BASE64.encode(&payload), BASE64.encode(signature.as_ref())))
     }
 
     /// The token's identity, if the token is valid now.
@@ -151,33 +152,33 @@ impl SimpleTokens {
         self.verify_at(auth, token, clock::unix_seconds(), clock::now())
     }
 
-    fn verify_at(&self, auth: &Auth, token: &str, today_s: u64, now: Instant) -> Option<Identity> {
-        let (note, signature) = token.split_once('.')?;
-        let (note, signature) = (BASE64.decode(note).ok()?, BASE64.decode(signature).ok()?);
-        hmac::verify(&Self::key(auth)?, &note, &signature).ok()?;
-        let Note { identity, made_s } = Note::decode(note)?;
+    fn verify_at(&self, auth: &Auth, token: &str, unix_s: u64, now: Instant) -> Option<Identity> {
+        let (payload, signature) = token.split_once('.')?;
+        let (payload, signature) = (BASE64.decode(payload).ok()?, BASE64.decode(signature).ok()?);
+        hmac::verify(&Self::key(auth)?, &payload, &signature).ok()?;
+        let Payload { identity, issued_s } = Payload::decode(payload)?;
         if auth.user(&identity.user)?.since > identity.revision {
             return None;
         }
-        let is_young = today_s.saturating_sub(made_s) < self.ttl.as_secs().max(1);
-        self.uses.lock().note(signature, is_young, self.ttl, now)?;
+        let is_recent = unix_s.saturating_sub(issued_s) < self.ttl.as_secs().max(1);
+        self.uses.lock().record(signature, is_recent, self.ttl, now)?;
         // The token only identifies the user; permissions are checked at the current auth revision.
         Some(Identity { revision: auth.revision(), ..identity })
     }
 }
 
 impl Uses {
-    /// Notes a use, unless the last one was too long ago.
-    fn note(&mut self, signature: Vec<u8>, is_young: bool, ttl: Duration, now: Instant) -> Option<()> {
+    /// Records a use; returns `None` if the token has expired.
+    fn record(&mut self, signature: Vec<u8>, is_recent: bool, ttl: Duration, now: Instant) -> Option<()> {
         let is_used = |last: &Instant| now.since(*last) < ttl;
-        if !is_young && !self.last.get(&signature).is_some_and(is_used) {
+        if !is_recent && !self.last.get(&signature).is_some_and(is_used) {
             self.last.remove(&signature);
             return None;
         }
         self.last.insert(signature, now);
-        if self.last.len() >= self.tidy_at.max(TIDY_MIN) {
+        if self.last.len() >= self.prune_at.max(PRUNE_ENTRIES_MIN) {
             self.last.retain(|_, last| is_used(last));
-            self.tidy_at = 2 * self.last.len();
+            self.prune_at = 2 * self.last.len();
         }
         Some(())
     }
@@ -232,12 +233,12 @@ mod tests {
             assert_eq!(other.verify(&auth(vec![change.clone()]), &token), None, "{change:?}");
         }
         let replaced = auth(vec![AuthChange::UserDelete(name()), AuthChange::UserAdd(name(), None)]);
-        assert_eq!(other.verify(&replaced, &token), None, "somebody else of that name");
+        assert_eq!(other.verify(&replaced, &token), None, "a different user with the same name");
         assert_eq!(other.verify(&auth(vec![AuthChange::Disable]), &token), None);
     }
 
     #[test]
-    fn a_token_lives_on_while_it_is_used() {
+    fn a_token_stays_valid_while_it_is_used() {
         let auth = auth(vec![]);
         let tokens = SimpleTokens::new(Duration::from_secs(60));
         let token = tokens.sign(&auth, &alice(&auth)).expect("a token");
@@ -247,7 +248,10 @@ mod tests {
         };
         assert!([10, 65, 120, 179].into_iter().all(|after_s| at(&tokens, after_s)), "never idle for a minute");
         assert!(!at(&tokens, 240) && !at(&tokens, 241), "idle for a minute");
-        assert!(!at(&SimpleTokens::new(Duration::from_secs(60)), 65), "what a restarted member never saw");
+        assert!(
+            !at(&SimpleTokens::new(Duration::from_secs(60)), 65),
+            "a restarted member has no record of earlier uses"
+        );
     }
 
     #[test]
@@ -255,17 +259,17 @@ mod tests {
         let auth = auth(vec![]);
         let tokens = SimpleTokens::new(Duration::from_secs(60));
         let token = tokens.sign(&auth, &alice(&auth)).expect("a token");
-        let (note, signature) = token.split_once('.').expect("two parts");
-        let root = Note { identity: Identity { user: "root".into(), revision: 9 }, made_s: clock::unix_seconds() };
+        let (payload, signature) = token.split_once('.').expect("two parts");
+        let root = Payload { identity: Identity { user: "root".into(), revision: 9 }, issued_s: clock::unix_seconds() };
         let forged = format!("{}.{signature}", BASE64.encode(root.encode()));
-        for wrong in ["", ".", "a.b", note, &forged, &format!("{note}."), &format!("{note}.{signature}A")] {
+        for wrong in ["", ".", "a.b", payload, &forged, &format!("{payload}."), &format!("{payload}.{signature}A")] {
             assert_eq!(tokens.verify(&auth, wrong), None, "{wrong}");
         }
         assert_eq!(tokens.verify(&Auth::default(), &token), None, "there is no key");
     }
 
     #[test]
-    fn a_damaged_token_is_refused_or_says_the_same() {
+    fn a_damaged_token_is_rejected_or_has_the_same_identity() {
         let auth = auth(vec![]);
         let tokens = SimpleTokens::new(Duration::from_secs(60));
         let token = tokens.sign(&auth, &alice(&auth)).expect("a token");
@@ -275,10 +279,10 @@ mod tests {
             }
         });
         // Fuzz the payload decoder directly: damaged input never passes the signature check.
-        let note = Note { identity: alice(&auth), made_s: clock::unix_seconds() };
-        fuzz::Fuzz::new("notes", env!("CARGO_MANIFEST_DIR")).seed(note.encode()).run(|input| {
-            if let Some(note) = Note::decode(input.to_vec()) {
-                assert_eq!(Note::decode(note.encode()), Some(note));
+        let payload = Payload { identity: alice(&auth), issued_s: clock::unix_seconds() };
+        fuzz::Fuzz::new("notes", env!("CARGO_MANIFEST_DIR")).seed(payload.encode()).run(|input| {
+            if let Some(payload) = Payload::decode(input.to_vec()) {
+                assert_eq!(Payload::decode(payload.encode()), Some(payload));
             }
         });
     }

@@ -1,7 +1,7 @@
-//! The keys of JSON Web Tokens, read again when their files change.
+//! The keys of JSON Web Tokens, reloaded when their files change.
 //!
-//! Invariant: unreadable or mismatched keys never replace working ones. Tokens of former keys are void at once, since a
-//! key may be replaced because somebody has stolen it; clients sign in again.
+//! Invariant: unreadable or mismatched keys never replace working ones. Tokens signed with a replaced key become
+//! invalid immediately, since the key may have been compromised; clients must authenticate again.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,10 +15,10 @@ use tracing::{info, warn};
 use super::jwt::Jwt;
 
 /// The time to live if none is given, as in etcd.
-const TTL: Duration = Duration::from_secs(300);
+const TTL_DEFAULT: Duration = Duration::from_secs(300);
 const OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
-/// How often the files are looked at.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often the files are checked for changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The JWT keys in use, and the files that they are reloaded from.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl std::fmt::Debug for State {
     }
 }
 
-/// The options by name, each once.
+/// Parses the options by name, and rejects duplicates.
 fn options(text: &str) -> Result<BTreeMap<&str, &str>, String> {
     let mut options = BTreeMap::new();
     for option in text.split(',').filter(|option| !option.is_empty()) {
@@ -54,7 +54,7 @@ fn options(text: &str) -> Result<BTreeMap<&str, &str>, String> {
             return Err(format!("jwt has no option '{name}'; it has {}", OPTIONS.join(", ")));
         }
         if options.insert(name, value).is_some() {
-            return Err(format!("'{name}' stands there twice"));
+            return Err(format!("'{name}' is given twice"));
         }
     }
     Ok(options)
@@ -75,7 +75,7 @@ impl TokenKeys {
         let options = options(text)?;
         let ttl = match options.get("ttl").filter(|ttl| !ttl.is_empty()) {
             Some(ttl) => duration(ttl).map_err(|advice| format!("ttl: {advice}"))?,
-            None => TTL,
+            None => TTL_DEFAULT,
         };
         let file = |name: &str| options.get(name).filter(|path| !path.is_empty()).map(PathBuf::from);
         let (private, public) = (file("priv-key"), file("pub-key"));
@@ -86,12 +86,12 @@ impl TokenKeys {
         Ok(Self { method: method.to_owned(), ttl, private, public, state })
     }
 
-    /// Signs and verifies with the keys in use.
+    /// The keys that are currently used to sign and verify.
     pub(super) fn current(&self) -> Arc<Jwt> {
         Arc::clone(&self.state.read().current)
     }
 
-    /// Reads the files again; whether there are new keys, or `None` if nothing has changed. This blocks.
+    /// Reloads the files; returns whether the new keys are usable, or `None` if the files are unchanged. This blocks.
     fn refresh(&self) -> Option<Result<(), String>> {
         let read = contents(self.private.as_ref(), self.public.as_ref());
         if self.state.read().read == read {
@@ -110,13 +110,13 @@ impl TokenKeys {
             // On a blocking thread, since the files may be on a network mount. The task fails only at shutdown.
             match tokio::task::spawn_blocking(move || keys.refresh()).await.ok().flatten() {
                 None => {}
-                Some(Ok(())) => info!("new keys for tokens are used from now on; clients sign in again"),
+                Some(Ok(())) => info!("reloaded the JWT keys; clients must authenticate again"),
                 Some(Err(reason)) => warn!(
-                    %reason, "changed keys for tokens cannot be used; those from before go on until the files are right"
+                    %reason, "cannot load the changed JWT keys; the previous keys stay in use until the files are fixed"
                 ),
             }
             tokio::select! {
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 _ = stop.changed() => return,
             }
         }
@@ -141,22 +141,22 @@ mod tests {
         assert_eq!(keys.refresh(), None);
         std::fs::write(&file, "").expect("written");
         assert!(keys.refresh().is_some_and(|refreshed| refreshed.is_err_and(|reason| reason.contains("priv-key"))));
-        assert_eq!(keys.refresh(), None, "a reason is told once");
-        assert_eq!(keys.current().verify(&token), Some(who.clone()), "what worked goes on");
+        assert_eq!(keys.refresh(), None, "an error is reported once");
+        assert_eq!(keys.current().verify(&token), Some(who.clone()), "the previous key stays in use");
         std::fs::write(&file, "two").expect("written");
         assert_eq!(keys.refresh(), Some(Ok(())));
-        assert_eq!(keys.current().verify(&token), None, "a stolen key is of no use any more");
+        assert_eq!(keys.current().verify(&token), None, "tokens of the replaced key are invalid");
         let token = keys.current().sign(&who).expect("signed");
         assert_eq!(keys.current().verify(&token), Some(who));
     }
 
     #[test]
-    fn options_that_make_no_sense_are_explained() {
+    fn invalid_options_are_explained() {
         let parse = |text: &str| TokenKeys::parse(text, &|_| Err("write 5m".to_owned())).err();
         for (text, part) in [
             ("", "needs sign-method"),
             ("sign-method=none,priv-key=x", "cannot read x"),
-            ("sign-method=none", "none of HS256"),
+            ("sign-method=none", "not one of HS256"),
             ("sign-method=HS256", "needs priv-key"),
             ("sign-method=RS256", "needs priv-key=FILE, or pub-key"),
             ("sign-method=HS256,ttl=x", "ttl: write 5m"),
