@@ -23,7 +23,7 @@ use crate::store::{Layout, Stores};
 /// History is compacted once per retention, or once per this time if that is shorter. Revisions are recorded ten times
 /// as often.
 pub(super) const PERIOD_MAX: Duration = Duration::from_secs(3600);
-/// How often the number of revisions is looked at.
+/// How often the number of revisions is checked.
 const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
 
 /// When to compact, and up to where.
@@ -31,7 +31,7 @@ const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
 struct AutoCompactor {
     policy: AutoCompaction,
     /// The revisions that were recorded, oldest first, as far back as the retention.
-    seen: VecDeque<Revision>,
+    samples: VecDeque<Revision>,
     compacted: Revision,
     /// No compaction before this time.
     due: Instant,
@@ -43,10 +43,10 @@ impl AutoCompactor {
             AutoCompaction::Periodic(retention) => retention,
             AutoCompaction::Revisions(_) => Duration::ZERO,
         };
-        Self { policy, seen: VecDeque::new(), compacted: Revision(0), due: now + first }
+        Self { policy, samples: VecDeque::new(), compacted: Revision(0), due: now + first }
     }
 
-    /// Time between two calls of `look`.
+    /// Time between two calls of `poll`.
     fn interval(&self) -> Duration {
         match self.policy {
             AutoCompaction::Periodic(retention) => (retention.min(PERIOD_MAX) / 10).max(Duration::from_millis(1)),
@@ -55,24 +55,24 @@ impl AutoCompactor {
     }
 
     /// Records the current revision; returns the revision to compact now, if there is one.
-    fn look(&mut self, now: Instant, current: Revision) -> Option<Revision> {
+    fn poll(&mut self, now: Instant, current: Revision) -> Option<Revision> {
         let revision = match self.policy {
             AutoCompaction::Periodic(retention) => {
-                let looks = retention.as_nanos() / self.interval().as_nanos();
-                self.seen.push_back(current);
-                // One more than intervals: the oldest was seen a whole retention ago.
-                if self.seen.len() as u128 > looks + 1 {
-                    self.seen.pop_front();
+                let polls = retention.as_nanos() / self.interval().as_nanos();
+                self.samples.push_back(current);
+                // Keep one more sample than there are intervals, so that the oldest is a full retention period old.
+                if self.samples.len() as u128 > polls + 1 {
+                    self.samples.pop_front();
                 }
-                self.seen[0]
+                self.samples[0]
             }
             AutoCompaction::Revisions(kept) => Revision(current.0.saturating_sub(kept)),
         };
         (now >= self.due && revision.0 > 0 && revision > self.compacted).then_some(revision)
     }
 
-    /// This revision is compacted, by this member or by a client.
-    fn done(&mut self, now: Instant, revision: Revision) {
+    /// Records that `revision` has been compacted, by this member or by a client.
+    fn on_compacted(&mut self, now: Instant, revision: Revision) {
         self.compacted = revision;
         if let AutoCompaction::Periodic(retention) = self.policy {
             self.due = now + retention.min(PERIOD_MAX);
@@ -109,21 +109,21 @@ impl CompactionTask {
         loop {
             // A fault of the engine is reported elsewhere, and stops the node.
             if let Ok(state) = self.stores.state() {
-                let due = compactor.look(clock::now(), state.revision);
-                let leads = self.node_status.look(|status| status.leader == Some(me));
-                if let Some(due) = due.filter(|_| leads)
+                let due = compactor.poll(clock::now(), state.revision);
+                let is_leader = self.node_status.look(|status| status.leader == Some(me));
+                if let Some(due) = due.filter(|_| is_leader)
                     && let Some(revision) = self.without_gaps(policy, due).await
                 {
                     match self.writer.write(&Context::MEMBER, &Command::Compact(Compact { revision })).await {
                         Ok(_) => {
                             info!(%revision, "history compacted, see --auto-compaction-retention");
-                            compactor.done(clock::now(), revision);
+                            compactor.on_compacted(clock::now(), revision);
                         }
                         Err(Error::Rejected(Reject::Compacted)) => {
-                            compactor.done(clock::now(), revision);
+                            compactor.on_compacted(clock::now(), revision);
                         }
                         // Retried in the next iteration.
-                        Err(status) => debug!(%status, %revision, "history could not be compacted"),
+                        Err(status) => debug!(%status, %revision, "cannot compact history"),
                     }
                 }
             }
@@ -146,7 +146,7 @@ impl CompactionTask {
             found.map_err(Error::from)
         };
         // Retried in the next iteration.
-        counted.await.inspect_err(|status| debug!(%status, "revisions could not be counted")).ok()?
+        counted.await.inspect_err(|status| debug!(%status, "cannot count revisions")).ok()?
     }
 }
 
@@ -154,25 +154,26 @@ impl CompactionTask {
 mod tests {
     use super::*;
 
-    /// Looks as often as the compactor wants, with `per_look` new revisions each time; what was compacted, and when.
-    fn compactions(policy: AutoCompaction, looks: u32, per_look: i64) -> Vec<(u64, i64)> {
+    /// Polls at the compactor's interval, with `per_poll` new revisions each time; returns the time and revision of
+    /// each compaction.
+    fn compactions(policy: AutoCompaction, polls: u32, per_poll: i64) -> Vec<(u64, i64)> {
         let start = Instant::default();
         let mut compactor = AutoCompactor::new(policy, start);
         let mut found = Vec::new();
-        for look in 0..looks {
-            let now = start + compactor.interval() * look;
-            if let Some(revision) = compactor.look(now, Revision(1 + i64::from(look) * per_look)) {
+        for poll in 0..polls {
+            let now = start + compactor.interval() * poll;
+            if let Some(revision) = compactor.poll(now, Revision(1 + i64::from(poll) * per_poll)) {
                 found.push((now.since(start).as_secs(), revision.0));
-                compactor.done(now, revision);
+                compactor.on_compacted(now, revision);
             }
         }
         found
     }
 
     #[test]
-    fn what_is_older_than_the_retention_goes_and_nothing_younger() {
+    fn only_history_older_than_the_retention_is_compacted() {
         let minute = AutoCompaction::Periodic(Duration::from_secs(60));
-        // A look every six seconds, ten revisions each: at second 120 revision 101 is 60 seconds old.
+        // A poll every six seconds, ten revisions each: at second 120 revision 101 is 60 seconds old.
         assert_eq!(compactions(minute, 31, 10), [(60, 1), (120, 101), (180, 201)]);
     }
 

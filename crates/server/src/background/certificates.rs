@@ -12,10 +12,10 @@ use tracing::warn;
 
 use crate::shared::certificates::Certificates;
 
-/// How often the files are looked at.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often the files are checked for changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an expiry warning is repeated.
-const REPEAT: Duration = Duration::from_secs(24 * 3600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Reloads certificates and warns of their expiry until `stop` changes.
 pub(crate) async fn keep_current(certificates: Arc<Certificates>, mut stop: watch::Receiver<bool>) {
@@ -24,12 +24,12 @@ pub(crate) async fn keep_current(certificates: Arc<Certificates>, mut stop: watc
     }
     let mut reminders = Reminders::default();
     loop {
-        let looked_at = Arc::clone(&certificates);
+        let reloaded = Arc::clone(&certificates);
         // On a blocking thread, since the files may be on a network mount. The task fails only at shutdown.
-        drop(tokio::task::spawn_blocking(move || looked_at.refresh()).await);
-        reminders.say(certificates.kept());
+        drop(tokio::task::spawn_blocking(move || reloaded.refresh()).await);
+        reminders.log_expiry(certificates.kept());
         tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = stop.changed() => return,
         }
     }
@@ -40,30 +40,33 @@ pub(crate) async fn keep_current(certificates: Arc<Certificates>, mut stop: watc
 struct Reminders(BTreeMap<(&'static str, PathBuf), (Expiry, Instant)>);
 
 impl Reminders {
-    fn say(&mut self, kept: Vec<(&'static str, LoadedCertificate)>) {
-        for (who, kept) in kept {
-            let term = kept.facts.expiry(now());
-            if !self.is_due(who, &kept.file, term, Instant::now()) {
+    fn log_expiry(&mut self, kept: Vec<(&'static str, LoadedCertificate)>) {
+        for (used_for, kept) in kept {
+            let expiry = kept.facts.expiry(now());
+            if !self.is_due(used_for, &kept.file, expiry, Instant::now()) {
                 continue;
             }
             let (file, until) = (kept.file.display(), date(kept.facts.not_after));
-            match term {
+            match expiry {
                 Expiry::Distant => {}
-                Expiry::Soon => warn!(used_for = who, %file, %until, "a certificate ends soon: replace the file"),
-                Expiry::Expired => warn!(used_for = who, %file, %until, "a certificate has expired: replace the file"),
+                Expiry::Soon => warn!(used_for, %file, %until, "a certificate expires soon: replace the file"),
+                Expiry::Expired => warn!(used_for, %file, %until, "a certificate has expired: replace the file"),
             }
         }
     }
 
     /// Whether it is time to log a certificate's expiry state: at once when that has changed, since some are valid for
     /// a day only, and then once a day.
-    fn is_due(&mut self, who: &'static str, file: &Path, term: Expiry, at: Instant) -> bool {
-        let key = (who, file.to_owned());
-        let is_said = self.0.get(&key).is_some_and(|(said, when)| *said == term && at.duration_since(*when) < REPEAT);
-        if !is_said {
-            self.0.insert(key, (term, at));
+    fn is_due(&mut self, used_for: &'static str, file: &Path, expiry: Expiry, at: Instant) -> bool {
+        let key = (used_for, file.to_owned());
+        let is_logged = self
+            .0
+            .get(&key)
+            .is_some_and(|(logged, when)| *logged == expiry && at.duration_since(*when) < WARNING_INTERVAL);
+        if !is_logged {
+            self.0.insert(key, (expiry, at));
         }
-        !is_said
+        !is_logged
     }
 }
 
@@ -76,7 +79,7 @@ mod tests {
         let mut reminders = Reminders::default();
         let begin = Instant::now();
         let hour = Duration::from_secs(3600);
-        for (after, file, term, is_due) in [
+        for (after, file, expiry, is_due) in [
             (0, "a", Expiry::Distant, true),
             (1, "a", Expiry::Distant, false),
             (2, "a", Expiry::Soon, true),
@@ -88,8 +91,8 @@ mod tests {
             (29, "a", Expiry::Distant, true),
             (30, "a", Expiry::Soon, true),
         ] {
-            let said = reminders.is_due("clients", Path::new(file), term, begin + hour * after);
-            assert_eq!(said, is_due, "{file} after {after} hours");
+            let logged = reminders.is_due("clients", Path::new(file), expiry, begin + hour * after);
+            assert_eq!(logged, is_due, "{file} after {after} hours");
         }
     }
 }

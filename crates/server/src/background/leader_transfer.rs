@@ -1,7 +1,7 @@
-//! Hands leadership over while this member's log has no room on its disk.
+//! Transfers leadership while this member has no disk space for its log.
 //!
-//! Such a member still follows what the others decide, but applies nothing new, since that must be in its own log. As
-//! the leader it could answer no write, although a majority has it.
+//! Such a member still follows the others' decisions, but applies nothing new, since an entry must be in its own log
+//! first. As the leader it could not respond to any write, even one that a majority has persisted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,19 @@ use crate::shared::disk_space::DiskSpace;
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 
-/// How long the log must have waited. Another member may be no better off, so leadership does not move more often.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// How long the log must have lacked space. Another member may be no better off, so leadership moves at most this
+/// often.
+const TRANSFER_DELAY: Duration = Duration::from_secs(2);
 
 /// The task that transfers leadership when the disk is full.
-pub(super) struct StepBack {
+pub(super) struct LeaderTransfer {
     me: NodeId,
     node: Arc<NodeClient>,
     disk: Arc<DiskSpace>,
     node_status: Arc<NodeStatus>,
 }
 
-impl StepBack {
+impl LeaderTransfer {
     pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
             me: state.member_list.me().id,
@@ -36,24 +37,25 @@ impl StepBack {
         }
     }
 
-    /// Watches the log until `stop` changes.
+    /// Monitors the log's disk space until `stop` changes.
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
         let me = self.me;
-        let mut waited = false;
+        let mut was_full = false;
         loop {
             tokio::select! {
-                () = tokio::time::sleep(PATIENCE) => {}
+                () = tokio::time::sleep(TRANSFER_DELAY) => {}
                 _ = stop.changed() => return,
             }
-            let waits = !self.disk.log_has_space();
-            let leads = self.node_status.look(|status| status.leader == Some(me) && status.membership.nodes.len() > 1);
-            if waits && waited && leads {
-                warn!("the log has no room on its disk: another member is asked to lead");
+            let is_full = !self.disk.log_has_space();
+            let is_leader =
+                self.node_status.look(|status| status.leader == Some(me) && status.membership.nodes.len() > 1);
+            if is_full && was_full && is_leader {
+                warn!("no disk space for the log: transferring leadership to another member");
                 if let Err(status) = self.node.move_leader(None).await {
-                    debug!(%status, "nobody else leads");
+                    debug!(%status, "cannot transfer leadership");
                 }
             }
-            waited = waits;
+            was_full = is_full;
         }
     }
 }

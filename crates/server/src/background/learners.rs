@@ -13,8 +13,8 @@ use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::{NodeStatus, learns};
 use crate::state::MemberState;
 
-/// How often the leader looks for learners that may vote.
-const LOOK: Duration = Duration::from_millis(250);
+/// How often the leader checks for learners to promote.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The task that promotes learners.
 pub(super) struct Promoter {
@@ -37,7 +37,7 @@ impl Promoter {
         let me = self.member_list.me().id;
         loop {
             tokio::select! {
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 _ = stop.changed() => return,
             }
             let idle = |status: &GroupStatus| status.leader != Some(me) || status.membership.learners.is_empty();
@@ -47,9 +47,9 @@ impl Promoter {
             for Member { id, .. } in self.member_list.members().into_iter().filter(|member| member.promotes) {
                 if self.node_status.look(|status| learns(status, id)) {
                     match self.node.reconfigure(Reconfiguration::Promote(id)).await {
-                        Ok(()) => info!(id = %format_args!("{:x}", id.0), "the new member has the data and votes"),
+                        Ok(()) => info!(id = %format_args!("{:x}", id.0), "the new member was promoted to voter"),
                         // Retried in the next iteration.
-                        Err(response) => debug!(?response, "the new member does not vote yet"),
+                        Err(response) => debug!(?response, "the new member cannot be promoted yet"),
                     }
                 }
             }

@@ -1,14 +1,14 @@
 //! The leader regularly checks that all members hold the same data (`--corrupt-check-time`, as in etcd).
 //!
-//! Invariant: an alarm is raised for a member only if its hash of a revision differs from that of most others with the
+//! Invariant: an alarm is raised for a member only if its hash of a revision differs from that of the majority with the
 //! same compaction floor, or if it has applied the same log without reaching the revision. A member that could not be
-//! compared is compared the next time, and never taken for damaged. Without a majority no member is blamed: the leader
-//! waits for members that could break the tie, and if none answers, the alarm goes up for the whole cluster, as in
-//! etcd. Damage that the engine finds by itself stops the node; this finds what no checksum can, a state that is intact
-//! and wrong.
+//! compared is compared in the next round, and is never considered corrupt. Without a majority no member is blamed: the
+//! leader waits for members that could break the tie, and if none responds, it raises the alarm for the whole cluster,
+//! as in etcd. Corruption that the engine detects stops the node; this check detects what no checksum can: a state that
+//! is intact but wrong.
 //!
-//! etcd skips every member that has not reached the revision, since it may only lag. But a member that left out entries
-//! looks the same, and is skipped for ever. The applied index tells the two apart.
+//! etcd skips every member that has not reached the revision, since it may only lag. But a member that omitted entries
+//! looks the same, and is skipped forever. The applied index distinguishes the two cases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,78 +29,78 @@ use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
 use crate::store::Stores;
 
-/// A member that does not answer in this time is asked the next time.
-const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+/// A member that does not respond within this time is skipped until the next round.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for members that could break a tie. A restart takes less.
-const DOUBT_MAX: Duration = Duration::from_secs(60);
+const TIEBREAK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to compare while waiting for a member that could break a tie.
-const DOUBT_INTERVAL: Duration = Duration::from_secs(10);
+const TIEBREAK_INTERVAL: Duration = Duration::from_secs(10);
 /// The member of an alarm that concerns the whole cluster, as in etcd.
-const NOBODY: NodeId = NodeId(0);
+const WHOLE_CLUSTER: NodeId = NodeId(0);
 
-/// What a member said about a revision.
+/// A member's response for a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum HashReply {
     /// The hash of its state, and the compaction floor on which the hash depends.
     Hash { hash: u32, compacted: Revision },
-    /// It has applied the log in which the revision was reached, and did not reach it.
+    /// The member has applied the log in which the revision was reached, but has not reached it.
     NotReached,
 }
 
-/// What all answers together show.
+/// The result of comparing all responses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Verdict {
     /// All compared members agree.
     Same,
     /// These members differ from a majority that agrees.
-    Wrong(BTreeSet<NodeId>),
-    /// Members differ, and no majority agrees. `may_change`: not everybody could be compared.
-    Open { may_change: bool },
+    Diverged(BTreeSet<NodeId>),
+    /// Members differ, and no majority agrees. `may_change` is set if some members could not be compared.
+    Undecided { may_change: bool },
 }
 
-/// What follows from a comparison.
+/// The action to take after a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ComparisonStep {
     Nothing,
-    /// Compare again soon: a member that was not compared may tell who is right.
+    /// Compare again soon: a member that was not compared may break the tie.
     Wait,
     Blame(BTreeSet<NodeId>),
     /// Members differ, and no member is left to break the tie.
-    BlameNobody,
+    BlameCluster,
 }
 
-/// Whether members were seen to differ without knowing who is right.
+/// Tracks a mismatch between members that no majority has resolved.
 #[derive(Debug, Default)]
-struct Doubt {
+struct Mismatch {
     since: Option<Instant>,
     /// A member that was not compared could break the tie.
     waits: bool,
 }
 
-impl Doubt {
-    /// What follows from what was `said` at `now`, in a cluster of size `members`.
-    fn step(&mut self, now: Instant, said: &BTreeMap<NodeId, HashReply>, members: usize) -> ComparisonStep {
-        match judge(said, Some(members)) {
-            // Those who differ may be among the members that were not compared this time.
-            Verdict::Same if said.len() < members => ComparisonStep::Nothing,
+impl Mismatch {
+    /// Chooses the action for the `replies` received at `now`, in a cluster of size `members`.
+    fn step(&mut self, now: Instant, replies: &BTreeMap<NodeId, HashReply>, members: usize) -> ComparisonStep {
+        match evaluate(replies, Some(members)) {
+            // The members that differ may be among the members that were not compared this time.
+            Verdict::Same if replies.len() < members => ComparisonStep::Nothing,
             Verdict::Same => {
                 *self = Self::default();
                 ComparisonStep::Nothing
             }
-            Verdict::Wrong(wrong) => {
+            Verdict::Diverged(wrong) => {
                 *self = Self::default();
                 ComparisonStep::Blame(wrong)
             }
-            Verdict::Open { may_change } => {
+            Verdict::Undecided { may_change } => {
                 self.waits = may_change;
                 let since = *self.since.get_or_insert(now);
-                if may_change && now.duration_since(since) < DOUBT_MAX {
+                if may_change && now.duration_since(since) < TIEBREAK_TIMEOUT {
                     return ComparisonStep::Wait;
                 }
-                // Stop waiting: take the majority of the members that answered.
-                match judge(said, None) {
-                    Verdict::Wrong(wrong) => ComparisonStep::Blame(wrong),
-                    Verdict::Same | Verdict::Open { .. } => ComparisonStep::BlameNobody,
+                // Stop waiting: take the majority of the members that responded.
+                match evaluate(replies, None) {
+                    Verdict::Diverged(wrong) => ComparisonStep::Blame(wrong),
+                    Verdict::Same | Verdict::Undecided { .. } => ComparisonStep::BlameCluster,
                 }
             }
         }
@@ -108,7 +108,7 @@ impl Doubt {
 
     /// How long to wait for the next comparison.
     fn pause(&self, interval: Duration) -> Duration {
-        if self.waits { interval.min(DOUBT_INTERVAL) } else { interval }
+        if self.waits { interval.min(TIEBREAK_INTERVAL) } else { interval }
     }
 }
 
@@ -143,63 +143,63 @@ impl Comparer {
     /// Compares every `interval`, while this member leads, until `stop` changes.
     pub(super) async fn run(self, interval: Duration, mut stop: watch::Receiver<bool>) {
         let me = self.member_list.me().id;
-        let mut doubt = Doubt::default();
+        let mut mismatch = Mismatch::default();
         loop {
             tokio::select! {
-                () = tokio::time::sleep(doubt.pause(interval)) => {}
+                () = tokio::time::sleep(mismatch.pause(interval)) => {}
                 _ = stop.changed() => return,
             }
             if self.node_status.look(|status| status.leader != Some(me)) {
-                doubt = Doubt::default();
+                mismatch = Mismatch::default();
                 continue;
             }
-            match self.ask(me).await {
-                Ok((revision, said)) => {
-                    let was_known = doubt.since.is_some();
-                    let step = doubt.step(Instant::now(), &said, self.member_list.members().len());
-                    self.act(step, was_known, &Seen { revision, said }).await;
+            match self.request_hashes(me).await {
+                Ok((revision, replies)) => {
+                    let was_known = mismatch.since.is_some();
+                    let step = mismatch.step(Instant::now(), &replies, self.member_list.members().len());
+                    self.act(step, was_known, &Comparison { revision, replies }).await;
                     self.metrics.member_comparisons.add(1);
                 }
-                Err(status) => debug!(%status, "members could not be compared"),
+                Err(status) => debug!(%status, "cannot compare the members' data"),
             }
         }
     }
 
-    /// Asks all members about the latest revision.
-    async fn ask(&self, me: NodeId) -> Result<(Revision, BTreeMap<NodeId, HashReply>), Error> {
+    /// Requests every member's hash of the latest revision.
+    async fn request_hashes(&self, me: NodeId) -> Result<(Revision, BTreeMap<NodeId, HashReply>), Error> {
         self.node.read_point(OnLearner::Reject).await?;
         let own = self.reader.hash(Revision(0)).await?;
         let revision = own.revision;
         // Read after the revision was seen, so a member that has applied as much must have reached the revision.
         let reached_at = self.applied()?;
-        let mut said = BTreeMap::from([(me, HashReply::Hash { hash: own.hash, compacted: own.compacted })]);
+        let mut replies = BTreeMap::from([(me, HashReply::Hash { hash: own.hash, compacted: own.compacted })]);
         for member in self.member_list.members().into_iter().filter(|member| member.id != me) {
-            match tokio::time::timeout(ASK_TIMEOUT, self.ask_one(member.id, revision, reached_at)).await {
-                Ok(Ok(answer)) => drop(said.insert(member.id, answer)),
+            match tokio::time::timeout(REQUEST_TIMEOUT, self.request_hash(member.id, revision, reached_at)).await {
+                Ok(Ok(reply)) => drop(replies.insert(member.id, reply)),
                 // The member lags or is down, which is reported elsewhere.
                 Ok(Err(reason)) => debug!(member = %member.name, reason, "member was not compared"),
-                Err(_) => debug!(member = %member.name, "member did not answer in time and was not compared"),
+                Err(_) => debug!(member = %member.name, "member did not respond in time and was not compared"),
             }
         }
-        Ok((revision, said))
+        Ok((revision, replies))
     }
 
-    /// How far the log is applied in this member's engine.
+    /// The applied index of this member's engine.
     fn applied(&self) -> Result<Index, Error> {
         let mark = mvcc::mark(&*self.stores.cluster())?;
-        let mark = mark.ok_or_else(|| Error::unavailable("nothing was applied yet"))?;
+        let mark = mark.ok_or_else(|| Error::unavailable("no entry has been applied yet"))?;
         let mark = kernel::wire::decode_mark(mark).map_err(|error| Error::damaged(error.to_string()))?;
         Ok(mark.position.index)
     }
 
-    async fn ask_one(&self, id: NodeId, revision: Revision, reached_at: Index) -> Result<HashReply, String> {
+    async fn request_hash(&self, id: NodeId, revision: Revision, reached_at: Index) -> Result<HashReply, String> {
         let mut member = self.peers.connect(id).await?;
         // The status comes first, because the member may catch up between the two requests.
         let status = member.call("/etcdserverpb.Maintenance/Status", StatusRequest::default()).await;
         let status: StatusResponse = status.map_err(|status| status.to_string())?;
         let has_applied = status.raft_applied_index >= reached_at.0;
-        let answer = member.call("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision: revision.0 }).await;
-        match answer {
+        let response = member.call("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision: revision.0 }).await;
+        match response {
             Ok(HashKvResponse { hash, compact_revision, .. }) => {
                 Ok(HashReply::Hash { hash, compacted: Revision(compact_revision) })
             }
@@ -209,93 +209,94 @@ impl Comparer {
     }
 
     /// Raises the alarms that follow from a comparison.
-    async fn act(&self, step: ComparisonStep, was_known: bool, Seen { revision, said }: &Seen) {
-        let up = self.quota.alarms();
-        let is_up = |member| up.contains(&Alarm { member, kind: AlarmKind::Corrupt });
+    async fn act(&self, step: ComparisonStep, was_known: bool, Comparison { revision, replies }: &Comparison) {
+        let raised = self.quota.alarms();
+        let is_raised = |member| raised.contains(&Alarm { member, kind: AlarmKind::Corrupt });
         match step {
             ComparisonStep::Nothing => {}
             ComparisonStep::Wait if was_known => {}
             ComparisonStep::Wait => warn!(
-                %revision, ?said,
-                "members do not hold the same data; the others are waited for, to see which of them are wrong"
+                %revision, said = ?replies,
+                "members do not hold the same data; waiting for the remaining members to determine which are corrupt"
             ),
             ComparisonStep::Blame(wrong) => {
-                let mut all_up = true;
-                for member in wrong.into_iter().filter(|member| !is_up(*member)) {
+                let mut all_raised = true;
+                for member in wrong.into_iter().filter(|member| !is_raised(*member)) {
                     error!(
-                        member = %format_args!("{:x}", member.0), %revision, ?said,
-                        "this member does not hold what most of the others hold; the cluster refuses to serve until it is \
-                         replaced and the alarm is cleared with `sinew alarm disarm`"
+                        member = %format_args!("{:x}", member.0), %revision, said = ?replies,
+                        "this member's data differs from that of the majority; the cluster refuses requests until the \
+                         member is replaced and the alarm is cleared with `sinew alarm disarm`"
                     );
-                    all_up &= self.change(member, true).await;
+                    all_raised &= self.change(member, true).await;
                 }
                 // Alarms for specific members replace the cluster-wide one.
-                if all_up && is_up(NOBODY) {
-                    self.change(NOBODY, false).await;
+                if all_raised && is_raised(WHOLE_CLUSTER) {
+                    self.change(WHOLE_CLUSTER, false).await;
                 }
             }
             // A corruption alarm is up already; a cluster-wide one would add nothing.
-            ComparisonStep::BlameNobody if up.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {}
-            ComparisonStep::BlameNobody => {
+            ComparisonStep::BlameCluster if raised.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {}
+            ComparisonStep::BlameCluster => {
                 error!(
-                    %revision, ?said,
-                    "members do not hold the same data, and no majority of them agrees, so it is unknown which are wrong; \
-                     the cluster refuses to serve until those are replaced and the alarm is cleared with `sinew alarm \
+                    %revision, said = ?replies,
+                    "members do not hold the same data, and no majority agrees, so it is unknown which are corrupt; \
+                     the cluster refuses requests until they are replaced and the alarm is cleared with `sinew alarm \
                      disarm`"
                 );
-                self.change(NOBODY, true).await;
+                self.change(WHOLE_CLUSTER, true).await;
             }
         }
     }
 
-    /// Raises or clears an alarm; answers whether that is done.
+    /// Raises or clears an alarm; returns whether that succeeded.
     async fn change(&self, member: NodeId, raise: bool) -> bool {
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
         let changed = self.writer.write(&Context::MEMBER, &Command::Alarm(AlarmChange { alarm, raise })).await;
         if let Err(status) = &changed {
-            warn!(%status, raise, "the alarm could not be changed; it is tried again");
+            warn!(%status, raise, "cannot change the alarm; will retry");
         }
         changed.is_ok()
     }
 }
 
-/// The answers of one comparison, for log messages.
-struct Seen {
+/// The responses of one comparison, for log messages.
+struct Comparison {
     revision: Revision,
-    said: BTreeMap<NodeId, HashReply>,
+    replies: BTreeMap<NodeId, HashReply>,
 }
 
-/// Who is wrong, if more than half agree: of `out_of` members, or of those that could be compared with each other.
-fn judge(said: &BTreeMap<NodeId, HashReply>, out_of: Option<usize>) -> Verdict {
-    // Each question with its answers, and who gave them. The first is whether the revision was reached. Members with
-    // different compaction floors hash different history, so each floor is a question of its own.
-    let mut questions: BTreeMap<Option<Revision>, BTreeMap<u32, BTreeSet<NodeId>>> = BTreeMap::new();
-    let mut answer = |question, answer, member| {
-        questions.entry(question).or_default().entry(answer).or_default().insert(member);
+/// Finds the members that differ from a majority: of `out_of` members, or else of those that are comparable.
+fn evaluate(replies: &BTreeMap<NodeId, HashReply>, out_of: Option<usize>) -> Verdict {
+    // For each criterion, the reported values and the members that reported them. The first criterion is whether the
+    // revision was reached. Members with different compaction floors hash different history, so each floor is a
+    // separate criterion.
+    let mut criteria: BTreeMap<Option<Revision>, BTreeMap<u32, BTreeSet<NodeId>>> = BTreeMap::new();
+    let mut record = |criterion, value, member| {
+        criteria.entry(criterion).or_default().entry(value).or_default().insert(member);
     };
-    for (&member, said) in said {
-        match *said {
+    for (&member, reply) in replies {
+        match *reply {
             HashReply::Hash { hash, compacted } => {
-                answer(None, 1, member);
-                answer(Some(compacted), hash, member);
+                record(None, 1, member);
+                record(Some(compacted), hash, member);
             }
-            HashReply::NotReached => answer(None, 0, member),
+            HashReply::NotReached => record(None, 0, member),
         }
     }
     let (mut wrong, mut open) = (BTreeSet::new(), None);
-    for answers in questions.values().filter(|answers| answers.len() > 1) {
-        let compared = answers.values().map(BTreeSet::len).sum();
-        let voices = out_of.unwrap_or(compared);
-        match answers.iter().find(|(_, members)| members.len() * 2 > voices) {
+    for reported in criteria.values().filter(|reported| reported.len() > 1) {
+        let compared = reported.values().map(BTreeSet::len).sum();
+        let total = out_of.unwrap_or(compared);
+        match reported.iter().find(|(_, members)| members.len() * 2 > total) {
             Some((accepted, _)) => {
-                wrong.extend(answers.iter().filter(|(answer, _)| *answer != accepted).flat_map(|(_, members)| members));
+                wrong.extend(reported.iter().filter(|(value, _)| *value != accepted).flat_map(|(_, members)| members));
             }
-            None => open = Some(open.unwrap_or(false) || compared < voices),
+            None => open = Some(open.unwrap_or(false) || compared < total),
         }
     }
     match open {
-        _ if !wrong.is_empty() => Verdict::Wrong(wrong),
-        Some(may_change) => Verdict::Open { may_change },
+        _ if !wrong.is_empty() => Verdict::Diverged(wrong),
+        Some(may_change) => Verdict::Undecided { may_change },
         None => Verdict::Same,
     }
 }
@@ -305,30 +306,30 @@ mod tests {
     use super::*;
 
     /// Member, hash, compaction floor. A hash of zero stands for none.
-    type Answer = (u64, u32, i64);
+    type Reply = (u64, u32, i64);
 
-    fn said(answers: &[Answer]) -> BTreeMap<NodeId, HashReply> {
-        let said = answers.iter().map(|(member, hash, floor)| {
+    fn replies(reported: &[Reply]) -> BTreeMap<NodeId, HashReply> {
+        let replies = reported.iter().map(|(member, hash, floor)| {
             let hashed = HashReply::Hash { hash: *hash, compacted: Revision(*floor) };
             (NodeId(*member), if *hash == 0 { HashReply::NotReached } else { hashed })
         });
-        said.collect()
+        replies.collect()
     }
 
     fn blame(members: &[u64]) -> ComparisonStep {
         ComparisonStep::Blame(members.iter().copied().map(NodeId).collect())
     }
 
-    /// What follows from a single comparison in a cluster of size `members`.
-    fn step(members: usize, answers: &[Answer]) -> ComparisonStep {
-        Doubt::default().step(Instant::now(), &said(answers), members)
+    /// The action after a single comparison in a cluster of size `members`.
+    fn step(members: usize, reported: &[Reply]) -> ComparisonStep {
+        Mismatch::default().step(Instant::now(), &replies(reported), members)
     }
 
     #[test]
     fn whoever_differs_from_the_majority_is_blamed() {
         assert_eq!(step(3, &[(1, 7, 1), (2, 7, 1), (3, 7, 1)]), ComparisonStep::Nothing);
         assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]), blame(&[2]));
-        assert_eq!(step(3, &[(1, 8, 1), (2, 7, 1), (3, 7, 1)]), blame(&[1]), "also who asks");
+        assert_eq!(step(3, &[(1, 8, 1), (2, 7, 1), (3, 7, 1)]), blame(&[1]), "the leader can be blamed too");
         assert_eq!(step(5, &[(1, 8, 1), (2, 7, 1), (3, 7, 1), (4, 7, 1)]), blame(&[1]), "whatever 5 holds");
     }
 
@@ -342,37 +343,45 @@ mod tests {
     #[test]
     fn what_cannot_be_compared_is_not_blamed() {
         assert_eq!(step(3, &[(1, 7, 1)]), ComparisonStep::Nothing);
-        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 5), (3, 7, 1)]), ComparisonStep::Nothing, "its floor is another");
+        assert_eq!(
+            step(3, &[(1, 7, 1), (2, 8, 5), (3, 7, 1)]),
+            ComparisonStep::Nothing,
+            "its compaction floor differs"
+        );
     }
 
     #[test]
     fn nobody_is_blamed_while_nobody_knows_who_is_right() {
-        assert_eq!(step(2, &[(1, 7, 1), (2, 8, 1)]), ComparisonStep::BlameNobody);
-        assert_eq!(step(2, &[(1, 7, 1), (2, 0, 0)]), ComparisonStep::BlameNobody);
-        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 9, 1)]), ComparisonStep::BlameNobody);
-        assert_eq!(step(4, &[(1, 7, 1), (2, 8, 1), (3, 7, 1), (4, 8, 1)]), ComparisonStep::BlameNobody);
-        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1)]), ComparisonStep::Wait, "3 knows");
-        assert_eq!(step(3, &[(1, 7, 1), (2, 0, 0)]), ComparisonStep::Wait, "3 knows");
+        assert_eq!(step(2, &[(1, 7, 1), (2, 8, 1)]), ComparisonStep::BlameCluster);
+        assert_eq!(step(2, &[(1, 7, 1), (2, 0, 0)]), ComparisonStep::BlameCluster);
+        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 9, 1)]), ComparisonStep::BlameCluster);
+        assert_eq!(step(4, &[(1, 7, 1), (2, 8, 1), (3, 7, 1), (4, 8, 1)]), ComparisonStep::BlameCluster);
+        assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1)]), ComparisonStep::Wait, "3 can break the tie");
+        assert_eq!(step(3, &[(1, 7, 1), (2, 0, 0)]), ComparisonStep::Wait, "3 can break the tie");
         assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 7, 5)]), ComparisonStep::Wait, "its floor will be the same");
         assert_eq!(step(5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]), ComparisonStep::Wait, "4 and 5 may agree with 2");
     }
 
     #[test]
     fn a_member_that_could_tell_is_waited_for_but_not_for_ever() {
-        let (start, mut doubt) = (Instant::now(), Doubt::default());
-        let mut step = |after_s, members, answers: &[Answer]| {
-            let step = doubt.step(start + Duration::from_secs(after_s), &said(answers), members);
-            (step, doubt.pause(Duration::from_secs(3600)).as_secs())
+        let (start, mut mismatch) = (Instant::now(), Mismatch::default());
+        let mut step = |after_s, members, reported: &[Reply]| {
+            let step = mismatch.step(start + Duration::from_secs(after_s), &replies(reported), members);
+            (step, mismatch.pause(Duration::from_secs(3600)).as_secs())
         };
         let (apart, alone) = (&[(1, 7, 1), (2, 8, 1)][..], &[(1, 7, 1)][..]);
         assert_eq!(step(0, 3, apart), (ComparisonStep::Wait, 10));
         assert_eq!(step(30, 3, alone), (ComparisonStep::Nothing, 10), "it is not forgotten that 2 differs");
         assert_eq!(step(59, 3, apart), (ComparisonStep::Wait, 10));
-        assert_eq!(step(60, 3, apart), (ComparisonStep::BlameNobody, 10));
-        assert_eq!(step(90, 3, &[(1, 7, 1), (2, 8, 1), (3, 8, 1)]), (blame(&[1]), 3600), "3 came after all");
-        assert_eq!(step(95, 2, apart), (ComparisonStep::BlameNobody, 3600), "there is nobody to wait for");
+        assert_eq!(step(60, 3, apart), (ComparisonStep::BlameCluster, 10));
+        assert_eq!(step(90, 3, &[(1, 7, 1), (2, 8, 1), (3, 8, 1)]), (blame(&[1]), 3600), "3 responded late");
+        assert_eq!(step(95, 2, apart), (ComparisonStep::BlameCluster, 3600), "there is nobody to wait for");
         assert_eq!(step(99, 2, &[(1, 7, 1), (2, 7, 1)]), (ComparisonStep::Nothing, 3600));
         assert_eq!(step(100, 5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]).0, ComparisonStep::Wait);
-        assert_eq!(step(160, 5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]).0, blame(&[2]), "as far as anybody can tell");
+        assert_eq!(
+            step(160, 5, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]).0,
+            blame(&[2]),
+            "the majority of the members that responded"
+        );
     }
 }

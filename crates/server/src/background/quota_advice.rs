@@ -20,43 +20,43 @@ use crate::metrics::Metrics;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
 use crate::store::Stores;
-use load::{Load, Look, Looks};
+use load::{Load, Sample, Samples};
 
-/// How often the store is looked at.
-const LOOK: Duration = Duration::from_secs(600);
+/// How often the store is sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(600);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// A quota that lasts longer is no reason for a warning.
-const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+/// No warning is logged if the quota lasts longer than this.
+const WARNING_HORIZON: Duration = Duration::from_secs(30 * 24 * 3600);
 /// A load is extrapolated to at most this multiple of the time it was observed; after a day, without limit.
-const FORESIGHT: u32 = 8;
+const EXTRAPOLATION_FACTOR_MAX: u32 = 8;
 /// A shorter retention is never recommended: watches and snapshots need some history.
 const RETENTION_MIN: Duration = Duration::from_secs(300);
 const GIB: u64 = 1 << 30;
 
-/// Why the quota does not fit, and what would.
+/// A predicted quota overrun, and the retention that would avoid it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Misfit {
+struct Overrun {
     kept: Option<AutoCompaction>,
     quota: u64,
     /// Bytes of history that a day adds.
     daily: u64,
-    /// What data and history will take; `None` if it grows for ever.
+    /// The bytes that data and history will need; `None` if they grow without bound.
     needed: Option<u64>,
     used_up_in: Duration,
-    /// The most history that fits.
+    /// The longest retention that fits.
     fits: Option<AutoCompaction>,
 }
 
-/// Whether `stored` bytes, the history that the load adds, and what is kept of it will exceed the quota.
-fn judge(stored: u64, load: Load, kept: Option<AutoCompaction>, quota: u64) -> Option<Misfit> {
-    let Load { seen_for, daily, per_revision, revisions } = load;
+/// Predicts whether the `stored` bytes and the retained part of the history that `load` adds will exceed the quota.
+fn predict_overrun(stored: u64, load: Load, kept: Option<AutoCompaction>, quota: u64) -> Option<Overrun> {
+    let Load { observed_for, daily, per_revision, revisions } = load;
     if daily == 0 {
         return None;
     }
     let data = stored.saturating_sub(per_revision.saturating_mul(revisions));
     let history = kept.map(|kept| match kept {
-        // Compacted once per retention or period: until then there is more.
+        // History is compacted once per retention or period, and exceeds the retention in between.
         AutoCompaction::Periodic(retention) => grown(daily, retention.saturating_add(retention.min(PERIOD_MAX))),
         AutoCompaction::Revisions(count) => per_revision.saturating_mul(count.unsigned_abs()),
     });
@@ -65,21 +65,21 @@ fn judge(stored: u64, load: Load, kept: Option<AutoCompaction>, quota: u64) -> O
         return None;
     }
     let used_up_in = time_to_grow(daily, quota.saturating_sub(stored));
-    if used_up_in > SOON || seen_for < (used_up_in / FORESIGHT).min(DAY) {
+    if used_up_in > WARNING_HORIZON || observed_for < (used_up_in / EXTRAPOLATION_FACTOR_MAX).min(DAY) {
         return None;
     }
     // The alarm's first warning comes at 80 %.
-    let room = (quota / 5 * 4).saturating_sub(data);
+    let available = (quota / 5 * 4).saturating_sub(data);
     let fits = match kept {
         Some(AutoCompaction::Revisions(_)) => {
-            let count = rounded_down(room / per_revision.max(1));
+            let count = rounded_down(available / per_revision.max(1));
             i64::try_from(count).ok().filter(|count| *count >= 1000).map(AutoCompaction::Revisions)
         }
         None | Some(AutoCompaction::Periodic(_)) => {
-            retention_for(time_to_grow(daily, room)).map(AutoCompaction::Periodic)
+            retention_for(time_to_grow(daily, available)).map(AutoCompaction::Periodic)
         }
     };
-    Some(Misfit { kept, quota, daily, needed, used_up_in, fits })
+    Some(Overrun { kept, quota, daily, needed, used_up_in, fits })
 }
 
 /// Bytes that `time` adds.
@@ -105,17 +105,17 @@ fn rounded_down(number: u64) -> u64 {
     number / power * power
 }
 
-impl fmt::Display for Misfit {
+impl fmt::Display for Overrun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { kept, quota, daily, needed, used_up_in, fits } = *self;
-        write!(f, "the quota of {} has no room for the history that is kept: ", Bytes(quota))?;
+        write!(f, "the quota of {} is too small for the retained history: ", Bytes(quota))?;
         match kept {
-            None => write!(f, "all of it is, and it grows by {} a day", Bytes(daily))?,
+            None => write!(f, "it is never compacted, and grows by {} a day", Bytes(daily))?,
             Some(AutoCompaction::Periodic(retention)) => {
-                write!(f, "it grows by {} a day, and that of {} is kept", Bytes(daily), Span(retention))?;
+                write!(f, "it grows by {} a day, and is retained for {}", Bytes(daily), FlagDuration(retention))?;
             }
             Some(AutoCompaction::Revisions(count)) => {
-                write!(f, "it grows by {} a day, and {count} revisions are kept", Bytes(daily))?;
+                write!(f, "it grows by {} a day, and {count} revisions are retained", Bytes(daily))?;
             }
         }
         match used_up_in.as_secs() / 3600 {
@@ -124,7 +124,7 @@ impl fmt::Display for Misfit {
             hours => write!(f, "; writes will be refused in about {} days", hours / 24)?,
         }
         let most = fits.map(|fits| match fits {
-            AutoCompaction::Periodic(most) => Span(most).to_string(),
+            AutoCompaction::Periodic(most) => FlagDuration(most).to_string(),
             AutoCompaction::Revisions(most) => most.to_string(),
         });
         let enough = needed.map(|needed| (needed / 4).saturating_add(needed).div_ceil(GIB).saturating_mul(GIB));
@@ -152,10 +152,10 @@ impl fmt::Display for Bytes {
     }
 }
 
-/// A time as the flags take it.
-struct Span(Duration);
+/// A duration in the syntax of the command-line flags.
+struct FlagDuration(Duration);
 
-impl fmt::Display for Span {
+impl fmt::Display for FlagDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_secs() {
             seconds if seconds % 3600 == 0 => write!(f, "{}h", seconds / 3600),
@@ -177,26 +177,26 @@ impl QuotaAdvisor {
         Self { stores: Arc::clone(&state.stores), quota: Arc::clone(&state.quota), metrics: Arc::clone(&state.metrics) }
     }
 
-    /// Looks at the load, and warns once a day at most, until `stop` changes.
+    /// Samples the load, and warns at most once a day, until `stop` changes.
     pub(super) async fn run(self, kept: Option<AutoCompaction>, mut stop: watch::Receiver<bool>) {
         let Some(quota) = self.quota.quota_bytes else { return };
-        let mut looks = Looks::default();
+        let mut samples = Samples::default();
         let mut warned: Option<Instant> = None;
         loop {
             tokio::select! {
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
                 _ = stop.changed() => return,
             }
             // A fault of the engine is reported elsewhere, and stops the node.
             let Ok(mvcc::State { revision, compacted, keys, .. }) = self.stores.state() else { continue };
             let (at, command_bytes) = (clock::now(), self.metrics.command_bytes.get());
-            looks.add(Look { at, revision, compacted, keys, command_bytes });
+            samples.add(Sample { at, revision, compacted, keys, command_bytes });
             if warned.is_some_and(|warned| at.since(warned) < DAY) {
                 continue;
             }
             let stored = self.quota.sizes.taken();
-            if let Some(misfit) = looks.load(kept).and_then(|load| judge(stored, load, kept, quota)) {
-                warn!("{misfit}");
+            if let Some(overrun) = samples.load(kept).and_then(|load| predict_overrun(stored, load, kept, quota)) {
+                warn!("{overrun}");
                 warned = Some(at);
             }
         }
@@ -210,12 +210,12 @@ mod tests {
     const MB: u64 = 1_000_000;
     const QUOTA: u64 = 2 * GIB;
 
-    /// Megabytes stored, of which 100 are history; time seen; megabytes of history a day; what is kept; parts of the
-    /// warning.
+    /// Megabytes stored, of which 100 are history; observation time; megabytes of history a day; what is kept; parts of
+    /// the warning.
     type Row = (u64, Duration, u64, Option<AutoCompaction>, &'static [&'static str]);
 
     fn load(seen: Duration, daily_mb: u64) -> Load {
-        Load { seen_for: seen, daily: daily_mb * MB, per_revision: 500, revisions: 200_000 }
+        Load { observed_for: seen, daily: daily_mb * MB, per_revision: 500, revisions: 200_000 }
     }
 
     fn hours(hours: u32) -> Option<AutoCompaction> {
@@ -227,7 +227,13 @@ mod tests {
         let revisions = |count| Some(AutoCompaction::Revisions(count));
         let table: [Row; 16] = [
             (200, HOUR, 0, None, &[]),
-            (200, HOUR, 24_000, None, &["all of it is, and it grows by 24.0 GB a day", "in about 1 h", "to 48m or"]),
+            (
+                200,
+                HOUR,
+                24_000,
+                None,
+                &["it is never compacted, and grows by 24.0 GB a day", "in about 1 h", "to 48m or"],
+            ),
             (200, HOUR, 6000, None, &["in about 7 h", "retention to 5h or less"]),
             // Observed too briefly to extrapolate that far.
             (200, HOUR, 4000, None, &[]),
@@ -242,18 +248,18 @@ mod tests {
                 DAY,
                 2100,
                 hours(24),
-                &["2.1 GB a day, and that of 24h is kept", "to 17h or less, or", " 3221225472 or"],
+                &["2.1 GB a day, and is retained for 24h", "to 17h or less, or", " 3221225472 or"],
             ),
             (200, DAY, 100, hours(24), &[]),
             (200, DAY, 1000, revisions(4_000_000), &[]),
-            (200, DAY, 1000, revisions(5_000_000), &["5000000 revisions are kept", "to 3000000 or less, or"]),
+            (200, DAY, 1000, revisions(5_000_000), &["5000000 revisions are retained", "to 3000000 or less, or"]),
             // The data alone is too much.
             (1900, DAY, 6000, hours(1), &["within an hour", "set --quota-backend-bytes to 3221225472 or"]),
             (2200, DAY, 6000, hours(24), &["within an hour"]),
             (u64::MAX / MB, DAY, u64::MAX / MB, hours(u32::MAX), &["--quota-backend-bytes"]),
         ];
         for (stored, seen, daily, kept, expected) in table {
-            let found = judge(stored * MB, load(seen, daily), kept, QUOTA).map(|misfit| misfit.to_string());
+            let found = predict_overrun(stored * MB, load(seen, daily), kept, QUOTA).map(|overrun| overrun.to_string());
             let text = found.clone().unwrap_or_default();
             assert_eq!(found.is_some(), !expected.is_empty(), "{stored} {seen:?} {daily} {kept:?}: {text}");
             for part in expected {
@@ -267,9 +273,9 @@ mod tests {
         for daily in [3000, 10_000, 50_000, 200_000] {
             let load = load(DAY, daily);
             for kept in [None, hours(1000), Some(AutoCompaction::Revisions(i64::MAX))] {
-                let misfit = judge(200 * MB, load, kept, QUOTA).expect("it does not fit");
-                let advised = misfit.fits.expect("there is room");
-                assert_eq!(judge(200 * MB, load, Some(advised), QUOTA), None, "{daily} {kept:?} {advised:?}");
+                let overrun = predict_overrun(200 * MB, load, kept, QUOTA).expect("it does not fit");
+                let advised = overrun.fits.expect("some retention fits");
+                assert_eq!(predict_overrun(200 * MB, load, Some(advised), QUOTA), None, "{daily} {kept:?} {advised:?}");
             }
         }
     }

@@ -1,12 +1,12 @@
-//! Raises this member's alarm when its quota is used up or its disk is nearly full, and clears it when there is room
-//! again.
+//! Raises this member's alarm when its quota is used up or its disk is nearly full, and clears it when space is
+//! available again.
 //!
 //! ```text
 //! 80 %   a warning, and a full compaction of the engine, which frees the space of deleted data
 //! 100 %  the alarm
 //! 90 %   on the way down: the alarm is cleared
 //! ```
-//! The bounds of the disk are in [`crate::shared::disk_space`].
+//! The disk space thresholds are in [`crate::shared::disk_space`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,14 +24,14 @@ use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
 
-/// How often the figures are looked at while no write exceeds the quota.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often usage is checked while no write exceeds the quota.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The action that a check of quota and disk calls for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AlarmAction {
     Nothing,
-    /// Warn that space gets tight, and try to make room.
+    /// Warn that space is running low, and try to reclaim some.
     Warn,
     Raise,
     Clear,
@@ -39,19 +39,19 @@ enum AlarmAction {
 
 /// State kept between two checks.
 #[derive(Debug, Default)]
-struct Memory {
+struct CheckState {
     /// A warning about low space was logged.
     warned: bool,
-    /// The compaction floor when room was last made. Nothing was freed since unless it has moved.
-    made_room_at: Option<Revision>,
+    /// The compaction floor when space was last reclaimed. Nothing was freed since unless it has moved.
+    reclaimed_at: Option<Revision>,
     /// The first measurement that counts after the start, once everything in the log is applied again.
     known_from: Option<u64>,
 }
 
-impl Memory {
+impl CheckState {
     /// Whether the measured size is complete. After a start it is too small until the log is applied again, and the
     /// alarm must not be cleared because of that.
-    fn knows_what_is_stored(&mut self, quota: &StorageQuota, node_status: &NodeStatus) -> bool {
+    fn is_size_known(&mut self, quota: &StorageQuota, node_status: &NodeStatus) -> bool {
         let measured = quota.sizes.measurements();
         if self.known_from.is_none() {
             let has_caught_up = |status: &Status| status.leader.is_some() && status.applied >= status.commit;
@@ -62,21 +62,22 @@ impl Memory {
     }
 }
 
-/// What the disk and the quota lead to together. `taken` is what is stored; `None` if that is not known yet.
-fn step(disk: SpaceLevel, taken: Option<u64>, quota: Option<u64>, is_up: bool, warned: bool) -> AlarmAction {
+/// Chooses the action for the disk and the quota together. `taken` is the stored size, or `None` if it is not known
+/// yet.
+fn step(disk: SpaceLevel, taken: Option<u64>, quota: Option<u64>, is_raised: bool, warned: bool) -> AlarmAction {
     match (disk, quota, taken) {
-        (SpaceLevel::Low | SpaceLevel::Short, ..) if is_up => AlarmAction::Nothing,
+        (SpaceLevel::Low | SpaceLevel::Short, ..) if is_raised => AlarmAction::Nothing,
         (SpaceLevel::Low | SpaceLevel::Short, ..) => AlarmAction::Raise,
-        (SpaceLevel::Ample, None, _) if is_up => AlarmAction::Clear,
+        (SpaceLevel::Ample, None, _) if is_raised => AlarmAction::Clear,
         (SpaceLevel::Ample, None, _) | (SpaceLevel::Ample, _, None) => AlarmAction::Nothing,
-        (SpaceLevel::Ample, Some(quota), Some(taken)) => step_of_quota(taken, quota, is_up, warned),
+        (SpaceLevel::Ample, Some(quota), Some(taken)) => step_of_quota(taken, quota, is_raised, warned),
     }
 }
 
-fn step_of_quota(taken: u64, quota: u64, is_up: bool, warned: bool) -> AlarmAction {
+fn step_of_quota(taken: u64, quota: u64, is_raised: bool, warned: bool) -> AlarmAction {
     // Not `taken * 10`: quotas are arbitrary numbers.
     let percent = |percent: u64| quota / 100 * percent + quota % 100 * percent / 100;
-    if is_up {
+    if is_raised {
         return if taken <= percent(90) { AlarmAction::Clear } else { AlarmAction::Nothing };
     }
     if taken >= quota {
@@ -111,38 +112,38 @@ impl QuotaAlarm {
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
         let (storage, maintenance) = (&self.quota, &self.maintenance);
         let quota = storage.quota_bytes;
-        let mine = Alarm { member: self.me, kind: AlarmKind::NoSpace };
-        let mut memory = Memory::default();
+        let own_alarm = Alarm { member: self.me, kind: AlarmKind::NoSpace };
+        let mut state = CheckState::default();
         loop {
-            let called = tokio::select! {
+            let is_exceeded = tokio::select! {
                 () = storage.exceeded.notified() => true,
-                () = tokio::time::sleep(LOOK) => false,
+                () = tokio::time::sleep(POLL_INTERVAL) => false,
                 _ = stop.changed() => return,
             };
-            let is_up = storage.alarms().contains(&mine);
+            let is_raised = storage.alarms().contains(&own_alarm);
             // A write that does not fit means that the quota is used up.
-            let taken = match called {
+            let taken = match is_exceeded {
                 true => quota,
-                false => memory.knows_what_is_stored(storage, &self.node_status).then(|| storage.sizes.taken()),
+                false => state.is_size_known(storage, &self.node_status).then(|| storage.sizes.taken()),
             };
             let disk = self.disk.room();
-            match step(disk, taken, quota, is_up, memory.warned) {
+            match step(disk, taken, quota, is_raised, state.warned) {
                 AlarmAction::Nothing => {}
                 AlarmAction::Warn => {
                     warn!(
                         taken,
-                        quota, "space gets tight: compact history and delete keys, or raise --quota-backend-bytes"
+                        quota, "quota nearly used up: compact history and delete keys, or raise --quota-backend-bytes"
                     );
-                    memory.warned = true;
+                    state.warned = true;
                     maintenance.make_room();
                 }
-                AlarmAction::Raise => self.change(mine, true, disk).await,
+                AlarmAction::Raise => self.change(own_alarm, true, disk).await,
                 AlarmAction::Clear => {
-                    memory.warned = false;
-                    self.change(mine, false, disk).await;
+                    state.warned = false;
+                    self.change(own_alarm, false, disk).await;
                 }
             }
-            make_room(maintenance, is_up, &mut memory);
+            maybe_reclaim_space(maintenance, is_raised, &mut state);
         }
     }
 
@@ -151,28 +152,28 @@ impl QuotaAlarm {
         match self.writer.write(&Context::MEMBER, &Command::Alarm(AlarmChange { alarm, raise })).await {
             Ok(_) if raise && disk > SpaceLevel::Ample => warn!(
                 member = %format_args!("{member:x}"),
-                "disk nearly full: all members refuse writes until there is room again"
+                "disk nearly full: all members refuse writes until space is freed"
             ),
             Ok(_) if raise => warn!(
                 member = %format_args!("{member:x}"),
-                "quota used up: writes are refused until there is room again; delete keys and compact history"
+                "quota used up: writes are refused until space is freed; delete keys and compact history"
             ),
-            Ok(_) => info!(member = %format_args!("{member:x}"), "there is room again: writes are taken"),
+            Ok(_) => info!(member = %format_args!("{member:x}"), "space is available again: writes are accepted"),
             // Retried in the next iteration.
-            Err(status) => debug!(%status, raise, "the alarm could not be changed"),
+            Err(status) => debug!(%status, raise, "cannot change the alarm"),
         }
     }
 }
 
-/// While the alarm is up, frees the space of compacted history at once.
-fn make_room(maintenance: &Maintenance, is_up: bool, memory: &mut Memory) {
+/// While the alarm is raised, frees the space of compacted history at once.
+fn maybe_reclaim_space(maintenance: &Maintenance, is_raised: bool, state: &mut CheckState) {
     let swept = maintenance.swept_to();
-    if is_up && memory.made_room_at != Some(swept) {
-        memory.made_room_at = Some(swept);
+    if is_raised && state.reclaimed_at != Some(swept) {
+        state.reclaimed_at = Some(swept);
         maintenance.make_room();
     }
-    if !is_up {
-        memory.made_room_at = None;
+    if !is_raised {
+        state.reclaimed_at = None;
     }
 }
 
@@ -181,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_alarm_goes_up_at_the_quota_and_down_only_when_there_is_room() {
+    fn the_alarm_is_raised_at_the_quota_and_cleared_at_90_percent() {
         let table = [
             (0, false, false, AlarmAction::Nothing),
             (801, false, false, AlarmAction::Warn),
@@ -192,17 +193,17 @@ mod tests {
             (901, true, true, AlarmAction::Nothing),
             (900, true, true, AlarmAction::Clear),
         ];
-        for (taken, is_up, warned, expected) in table {
-            let found = step(SpaceLevel::Ample, Some(taken), Some(1000), is_up, warned);
-            assert_eq!(found, expected, "{taken} {is_up} {warned}");
+        for (taken, is_raised, warned, expected) in table {
+            let found = step(SpaceLevel::Ample, Some(taken), Some(1000), is_raised, warned);
+            assert_eq!(found, expected, "{taken} {is_raised} {warned}");
         }
         assert_eq!(step_of_quota(u64::MAX - 1, u64::MAX, false, false), AlarmAction::Warn);
     }
 
     #[test]
-    fn a_full_disk_raises_the_alarm_whatever_the_quota_says() {
+    fn a_full_disk_raises_the_alarm_regardless_of_the_quota() {
         for quota in [None, Some(1000)] {
-            for (disk, taken, is_up, expected) in [
+            for (disk, taken, is_raised, expected) in [
                 (SpaceLevel::Low, Some(0), false, AlarmAction::Raise),
                 (SpaceLevel::Low, None, false, AlarmAction::Raise),
                 (SpaceLevel::Short, Some(0), false, AlarmAction::Raise),
@@ -210,13 +211,17 @@ mod tests {
                 (SpaceLevel::Ample, Some(0), true, AlarmAction::Clear),
                 (SpaceLevel::Ample, Some(0), false, AlarmAction::Nothing),
             ] {
-                assert_eq!(step(disk, taken, quota, is_up, false), expected, "{disk:?} {taken:?} {quota:?} {is_up}");
+                assert_eq!(
+                    step(disk, taken, quota, is_raised, false),
+                    expected,
+                    "{disk:?} {taken:?} {quota:?} {is_raised}"
+                );
             }
         }
         assert_eq!(
             step(SpaceLevel::Ample, None, Some(1000), true, false),
             AlarmAction::Nothing,
-            "what is stored is not known yet"
+            "the stored size is not known yet"
         );
     }
 }

@@ -1,6 +1,6 @@
-//! Takes the frontier of this member past revisions that were given out and never used.
+//! Advances this member's frontier past revisions that were allocated but never used.
 //!
-//! Serializable reads use the frontier ([`node::revision_oracle::Frontier`]) when there is no leader to ask, and on a
+//! Serializable reads use the frontier ([`node::revision_oracle::Frontier`]) when there is no leader to query, and on a
 //! learner.
 //!
 //! Invariant: without a gap there is no timer and no message.
@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use crate::shared::mailbox::Mailbox;
 use crate::store::Stores;
 
-/// Most gaps are commands on their way. Only one that lasts this long gets a read barrier.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Most gaps are commands in flight. Only a gap that lasts this long triggers a read barrier.
+const GAP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs until `stop` changes.
 pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: watch::Receiver<bool>) {
@@ -25,7 +25,7 @@ pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: wa
                 stores.gap_found.notified().await;
                 continue;
             };
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(GAP_TIMEOUT).await;
             if stores.gap() == Some(gap) {
                 pass(&stores, &mailbox).await;
             }
@@ -37,8 +37,8 @@ pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: wa
     }
 }
 
-/// Waits until all partitions have what was confirmed before; false if that takes too long. It does not go through the
-/// node client, which rejects a learner's reads.
+/// Waits until all partitions have applied everything acknowledged before the call; returns false if that times out. It
+/// bypasses the node client, which rejects a learner's reads.
 pub(super) async fn pass(stores: &Stores, mailbox: &Arc<Mailbox>) -> bool {
     let groups = stores.groups(Reach::All);
     mailbox.read_partitions(groups.clone()).await.map(|revision| stores.completed(&groups, revision)).is_ok()

@@ -1,4 +1,4 @@
-//! Finds out when a starting member is ready, that is, when clients' requests will succeed at once.
+//! Detects when a starting member is ready, that is, when clients' requests will succeed at once.
 //!
 //! Invariant: a member is reported ready once, and only after the leader has confirmed its reads and it has become a
 //! voter, unless it is to stay a learner. What happens to the member later is reported by `/readyz`, which checks each
@@ -21,9 +21,9 @@ use crate::store::{Layout, Stores};
 
 /// Reads that must succeed one after the other. The first waits until the member has caught up, which may take seconds;
 /// the second for what was written meanwhile, which is what the first client would have to wait for.
-const READS: u32 = 2;
+const CONSECUTIVE_READS: u32 = 2;
 /// Time between two checks.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The task that follows the member's startup.
 pub(super) struct Startup {
@@ -47,12 +47,12 @@ impl Startup {
 
     /// Follows the start of the member until it is ready or `stop` changes.
     pub(super) async fn follow(self, mut stop: watch::Receiver<bool>) {
-        let reached = self.reach();
+        let reached = self.wait_until_ready();
         tokio::pin!(reached);
         loop {
             let now = tokio::select! {
                 now = &mut reached => now,
-                () = tokio::time::sleep(LOOK) => match self.node_status.look(|status| status.leader) {
+                () = tokio::time::sleep(POLL_INTERVAL) => match self.node_status.look(|status| status.leader) {
                     None => Readiness::NoLeader,
                     Some(_) => Readiness::CatchingUp,
                 },
@@ -66,17 +66,17 @@ impl Startup {
     }
 
     /// Returns when the member is ready.
-    async fn reach(&self) -> Readiness {
+    async fn wait_until_ready(&self) -> Readiness {
         let mut reads = 0;
         loop {
             reads = if self.has_caught_up().await { reads + 1 } else { 0 };
-            if reads >= READS
-                && let Some(ready) = self.place()
+            if reads >= CONSECUTIVE_READS
+                && let Some(ready) = self.final_readiness()
             {
                 return ready;
             }
             if reads != 1 {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -92,8 +92,8 @@ impl Startup {
             }
     }
 
-    /// What the member is ready for, if its role is final; `None` if it is still to become a voter.
-    fn place(&self) -> Option<Readiness> {
+    /// The member's readiness, if its role is final; `None` if it has yet to become a voter.
+    fn final_readiness(&self) -> Option<Readiness> {
         let me = self.member_list.me().id;
         let (votes, learns) = self.node_status.look(|status| (votes(status, me), learns(status, me)));
         let is_promoted = || self.member_list.member(me).is_some_and(|member| member.promotes);

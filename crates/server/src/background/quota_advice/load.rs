@@ -10,18 +10,18 @@ use base::{Instant, Revision};
 use crate::config::AutoCompaction;
 
 /// Samples that are kept: one day's worth.
-const LOOKS_MAX: usize = 145;
+const SAMPLES_MAX: usize = 145;
 /// Intervals needed for an estimate: one hour's worth.
 const INTERVALS_MIN: usize = 6;
 /// How many of the busiest intervals are discarded. A burst of a few minutes spans at most two.
 const BURSTS: usize = 2;
-/// What a change takes in history beside its command: the event, the key once more, and numbers.
+/// The bytes that a change adds to history beyond its command: the event, a second copy of the key, and numbers.
 const CHANGE_BYTES: u64 = 64;
 const DAY_S: u64 = 24 * 3600;
 
 /// One sample of the store's counters.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Look {
+pub(super) struct Sample {
     pub(super) at: Instant,
     pub(super) revision: Revision,
     /// The compaction floor.
@@ -34,7 +34,7 @@ pub(super) struct Look {
 /// The load that a member sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Load {
-    pub(super) seen_for: Duration,
+    pub(super) observed_for: Duration,
     /// Bytes of history that a day adds.
     pub(super) daily: u64,
     /// Bytes of history that a revision adds.
@@ -43,53 +43,53 @@ pub(super) struct Load {
     pub(super) revisions: u64,
 }
 
-impl Look {
+impl Sample {
     fn changes_since(&self, earlier: &Self) -> u64 {
         u64::try_from(self.revision.0 - earlier.revision.0).unwrap_or(0)
     }
 
-    /// Bytes of history that were added: a change that makes a key leaves none behind.
+    /// Bytes of history that were added: a change that creates a key adds none.
     fn history_since(&self, earlier: &Self) -> u64 {
         let changes = self.changes_since(earlier);
-        let made = self.keys.saturating_sub(earlier.keys).min(changes);
+        let created = self.keys.saturating_sub(earlier.keys).min(changes);
         let written = self.command_bytes.saturating_sub(earlier.command_bytes);
-        (written / changes.max(1) + CHANGE_BYTES).saturating_mul(changes - made)
+        (written / changes.max(1) + CHANGE_BYTES).saturating_mul(changes - created)
     }
 }
 
 /// The samples of the last day, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Looks(VecDeque<Look>);
+pub(super) struct Samples(VecDeque<Sample>);
 
-impl Looks {
-    pub(super) fn add(&mut self, look: Look) {
-        if self.0.len() == LOOKS_MAX {
+impl Samples {
+    pub(super) fn add(&mut self, sample: Sample) {
+        if self.0.len() == SAMPLES_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(look);
+        self.0.push_back(sample);
     }
 
-    /// The load; `None` as long as too little was seen of it, and if clients compact history more than `kept` does, as
-    /// Kubernetes does every five minutes.
+    /// Estimates the load. Returns `None` if there are too few samples, or if clients compact more history than `kept`
+    /// does, as Kubernetes does every five minutes.
     pub(super) fn load(&self, kept: Option<AutoCompaction>) -> Option<Load> {
         let (first, last) = (self.0.front()?, self.0.back()?);
         if self.0.len() <= INTERVALS_MIN || self.clients_compact(kept) {
             return None;
         }
         let intervals = || self.0.iter().zip(self.0.iter().skip(1));
-        let daily = |(one, next): (&Look, &Look)| {
+        let daily = |(one, next): (&Sample, &Sample)| {
             next.history_since(one).saturating_mul(DAY_S) / next.at.since(one.at).as_secs().max(1)
         };
         let mut growth: Vec<u64> = intervals().map(daily).collect();
         growth.sort_unstable();
         growth.truncate(growth.len() - BURSTS);
         let history = intervals().map(|(one, next)| next.history_since(one)).fold(0, u64::saturating_add);
-        let made = if last.compacted.0 < 0 { last.keys } else { 0 };
+        let created = if last.compacted.0 < 0 { last.keys } else { 0 };
         Some(Load {
-            seen_for: last.at.since(first.at),
+            observed_for: last.at.since(first.at),
             daily: growth.iter().copied().fold(0, u64::saturating_add) / growth.len() as u64,
             per_revision: history / last.changes_since(first).max(1),
-            revisions: u64::try_from(last.revision.0 - last.compacted.0.max(0)).unwrap_or(0).saturating_sub(made),
+            revisions: u64::try_from(last.revision.0 - last.compacted.0.max(0)).unwrap_or(0).saturating_sub(created),
         })
     }
 
@@ -101,7 +101,7 @@ impl Looks {
             // Never compacted is -1, and there may be fewer revisions than are to be kept.
             Some(AutoCompaction::Revisions(count)) => last.compacted.0 > last.revision.0.saturating_sub(count).max(0),
             Some(AutoCompaction::Periodic(retention)) => {
-                self.0.iter().any(|look| last.at.since(look.at) < retention && look.revision < last.compacted)
+                self.0.iter().any(|sample| last.at.since(sample.at) < retention && sample.revision < last.compacted)
             }
         }
     }
@@ -113,12 +113,12 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// Looks every ten minutes at a store of 1000 keys; `changes` says how many keys are overwritten before each.
-    fn overwritten(changes: &[i64], compacted: impl Fn(i64) -> i64) -> Looks {
-        let (mut looks, mut revision) = (Looks::default(), 1001);
+    /// Samples a store of 1000 keys every ten minutes; `changes` is the number of keys overwritten before each sample.
+    fn overwritten(changes: &[i64], compacted: impl Fn(i64) -> i64) -> Samples {
+        let (mut samples, mut revision) = (Samples::default(), 1001);
         for (at, changes) in (0..).zip(changes) {
             revision += changes;
-            looks.add(Look {
+            samples.add(Sample {
                 at: Instant::default() + Duration::from_secs(600 * at),
                 revision: Revision(revision),
                 compacted: Revision(compacted(revision)),
@@ -126,7 +126,7 @@ mod tests {
                 command_bytes: revision.unsigned_abs() * 436,
             });
         }
-        looks
+        samples
     }
 
     const NEVER: fn(i64) -> i64 = |_| -1;
@@ -135,10 +135,10 @@ mod tests {
     fn a_steady_load_is_measured_after_an_hour() {
         assert_eq!(overwritten(&[600; 6], NEVER).load(None), None);
         let load = overwritten(&[600; 7], NEVER).load(None).expect("an hour was seen");
-        assert_eq!(load, Load { seen_for: HOUR, daily: 500 * 86_400, per_revision: 500, revisions: 7 * 600 + 1 });
-        // Looks older than a day are forgotten.
+        assert_eq!(load, Load { observed_for: HOUR, daily: 500 * 86_400, per_revision: 500, revisions: 7 * 600 + 1 });
+        // Samples older than a day are discarded.
         let load = overwritten(&[600; 1000], NEVER).load(None).expect("more than a day was seen");
-        assert_eq!((load.seen_for, load.daily), (24 * HOUR, 500 * 86_400));
+        assert_eq!((load.observed_for, load.daily), (24 * HOUR, 500 * 86_400));
     }
 
     #[test]
@@ -151,11 +151,11 @@ mod tests {
 
     #[test]
     fn new_keys_leave_no_history() {
-        let mut looks = Looks::default();
+        let mut samples = Samples::default();
         for at in 0..20 {
             let revision = Revision(1 + i64::try_from(at).expect("small") * 1000);
             let at = Instant::default() + Duration::from_secs(600 * at);
-            looks.add(Look {
+            samples.add(Sample {
                 at,
                 revision,
                 keys: revision.0.unsigned_abs(),
@@ -163,12 +163,12 @@ mod tests {
                 command_bytes: 0,
             });
         }
-        let load = looks.load(None).expect("hours were seen");
+        let load = samples.load(None).expect("hours were seen");
         assert_eq!((load.daily, load.revisions), (0, 0));
     }
 
     #[test]
-    fn who_compacts_more_than_the_retention_is_left_alone() {
+    fn no_load_is_reported_if_clients_compact_more_than_the_retention() {
         let hours = |hours| Some(AutoCompaction::Periodic(HOUR * hours));
         // Ten minutes of 600 changes are kept.
         let by_clients = overwritten(&[600; 50], |revision| revision - 600);
