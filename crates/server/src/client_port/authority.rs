@@ -1,13 +1,13 @@
-//! Clients may name this server as they like: the pseudo header `:authority` is overwritten on its way in.
+//! Overwrites the `:authority` pseudo-header of incoming requests, so that clients may send any value.
 //!
-//! gRPC clients send the address that they were told to connect to as `:authority`: `http://host:2379/`, for example,
-//! or several addresses with commas between them. etcd ignores it, and so does this server. But `h2` refuses a value
-//! that is no authority of a URI with PROTOCOL_ERROR, before any code of ours sees the call, and this cannot be
-//! switched off. So the value is replaced as it arrives with one that every parser accepts.
+//! gRPC clients send the address that they were configured with as `:authority`: `http://host:2379/`, for example, or
+//! several addresses with commas between them. etcd ignores it, and so does this server. But `h2` refuses a value that
+//! is not a valid URI authority with PROTOCOL_ERROR, before any code of ours sees the call, and this cannot be switched
+//! off. So the value is replaced as it arrives with one that every parser accepts.
 //!
-//! Invariant: only the bytes of such values change, never their number. Client and server keep equal tables of past
-//! fields, from which the oldest are dropped when the table is full (RFC 7541, section 4). Since no value becomes
-//! longer, every field that the client refers to is still in the server's table.
+//! Invariant: only the bytes of such values change, never their number. Client and server keep identical dynamic
+//! tables, from which the oldest fields are evicted when the table is full (RFC 7541, section 4). Since no value
+//! becomes longer, every field that the client refers to is still in the server's table.
 
 use std::io;
 use std::pin::Pin;
@@ -28,8 +28,8 @@ const AUTHORITY: &[u8] = b":authority";
 const AUTHORITY_INDEX: u8 = 1;
 /// "x", and "X" in the Huffman code, which takes eight bits there as well.
 const LETTER: (u8, u8) = (b'x', 0xfc);
-/// "!!!!" in Huffman's code: four letters in five bytes. Brackets take 13 bits, so a short IPv6 address may have fewer
-/// letters than bytes, and the new value must not have more letters than the old one.
+/// "!!!!" in the Huffman code: four letters in five bytes. Brackets take 13 bits, so a short IPv6 address may have
+/// fewer letters than bytes, and the new value must not have more letters than the old one.
 const FOUR_IN_FIVE: [u8; 5] = [0xfe, 0x3f, 0x8f, 0xe3, 0xf8];
 
 /// A connection, or its receiving half.
@@ -74,18 +74,18 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for AnyAuthority<W> {
 /// The position in a client's stream of frames.
 #[derive(Debug, Default)]
 struct Frames {
-    at: At,
-    /// Bytes of the preface, or of a frame's head, that have come.
-    begun: usize,
+    at: FramePart,
+    /// The number of bytes received of the preface, or of a frame header.
+    received: usize,
     head: [u8; HEAD_BYTES],
-    /// Bytes of the payload that are to come, and how many of them stand before its fields.
+    /// The remaining bytes of the payload, and how many of them precede its fields.
     payload: usize,
     before_fields: usize,
     fields: Fields,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
-enum At {
+enum FramePart {
     #[default]
     Preface,
     /// HTTP/1, which has no frames.
@@ -98,44 +98,44 @@ impl Frames {
     fn pass(&mut self, mut bytes: &mut [u8]) {
         while let Some(&first) = bytes.first() {
             let passed = match self.at {
-                At::NoFrames => return,
-                At::Preface => self.preface(first),
-                At::Head => self.head(bytes),
-                At::Payload => self.payload(bytes),
+                FramePart::NoFrames => return,
+                FramePart::Preface => self.preface(first),
+                FramePart::Head => self.head(bytes),
+                FramePart::Payload => self.payload(bytes),
             };
             bytes = &mut bytes[passed..];
         }
     }
 
     fn preface(&mut self, byte: u8) -> usize {
-        self.at = if byte == PREFACE[self.begun] { At::Preface } else { At::NoFrames };
-        self.begun += 1;
-        if self.begun == PREFACE.len() {
-            (self.at, self.begun) = (At::Head, 0);
+        self.at = if byte == PREFACE[self.received] { FramePart::Preface } else { FramePart::NoFrames };
+        self.received += 1;
+        if self.received == PREFACE.len() {
+            (self.at, self.received) = (FramePart::Head, 0);
         }
         1
     }
 
     fn head(&mut self, bytes: &[u8]) -> usize {
-        let here = bytes.len().min(HEAD_BYTES - self.begun);
-        self.head[self.begun..][..here].copy_from_slice(&bytes[..here]);
-        self.begun += here;
-        if self.begun == HEAD_BYTES {
+        let here = bytes.len().min(HEAD_BYTES - self.received);
+        self.head[self.received..][..here].copy_from_slice(&bytes[..here]);
+        self.received += here;
+        if self.received == HEAD_BYTES {
             let [high, middle, low, _, flags, ..] = self.head;
             let flag = |flag, bytes| if flags & flag != 0 { bytes } else { 0 };
-            self.begun = 0;
+            self.received = 0;
             self.payload = u32::from_be_bytes([0, high, middle, low]) as usize;
             self.before_fields = flag(PADDED, 1) + flag(PRIORITY, 5);
             self.fields = Fields::default();
-            self.at = if self.payload == 0 { At::Head } else { At::Payload };
+            self.at = if self.payload == 0 { FramePart::Head } else { FramePart::Payload };
         }
         here
     }
 
     fn payload(&mut self, bytes: &mut [u8]) -> usize {
         let here = self.payload.min(bytes.len());
-        // Fields that do not fit into this frame go on in others, but pseudo headers come first. Padding is zeros,
-        // which read like empty fields.
+        // Fields that do not fit into this frame continue in later frames, but pseudo-headers come first. Padding is
+        // zeros, which read like empty fields.
         if self.head[3] == HEADERS {
             let skipped = self.before_fields.min(here);
             self.before_fields -= skipped;
@@ -143,7 +143,7 @@ impl Frames {
         }
         self.payload -= here;
         if self.payload == 0 {
-            self.at = At::Head;
+            self.at = FramePart::Head;
         }
         here
     }
@@ -155,15 +155,15 @@ struct Fields {
     part: Part,
     /// Whether the current field is `:authority`.
     is_authority: bool,
-    /// Of the current text: whether it is in Huffman's code, its bytes, and how many of them have arrived.
+    /// For the current string: whether it is in the Huffman code, its bytes, and how many of them have arrived.
     is_coded: bool,
     length: usize,
-    come: usize,
+    received: usize,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
 enum Part {
-    /// The first byte of a field, which tells its kind.
+    /// The first byte of a field, which determines its kind.
     #[default]
     First,
     /// The rest of a number, and whether a value follows it.
@@ -193,7 +193,7 @@ impl Fields {
                 Part::Number { has_value: true } => Part::Length(Text::Value),
                 Part::Number { has_value: false } => Part::First,
                 Part::Length(text) => {
-                    (self.is_coded, self.length, self.come) = (has_more, usize::from(byte & 0x7f), 0);
+                    (self.is_coded, self.length, self.received) = (has_more, usize::from(byte & 0x7f), 0);
                     if self.length == 0x7f { Part::LongLength(text, 0) } else { self.rest_of(text) }
                 }
                 Part::LongLength(text, shift) => {
@@ -203,7 +203,7 @@ impl Fields {
                     if has_more { Part::LongLength(text, shift + 7) } else { self.rest_of(text) }
                 }
                 Part::Bytes(text) => {
-                    passed = bytes.len().min(self.length - self.come);
+                    passed = bytes.len().min(self.length - self.received);
                     self.text(text, &mut bytes[..passed]);
                     self.rest_of(text)
                 }
@@ -233,10 +233,10 @@ impl Fields {
         }
     }
 
-    /// What follows the bytes of a text that have arrived.
+    /// The next state, given how much of the current string has arrived.
     fn rest_of(&mut self, text: Text) -> Part {
         match text {
-            _ if self.come < self.length => Part::Bytes(text),
+            _ if self.received < self.length => Part::Bytes(text),
             Text::Name => Part::Length(Text::Value),
             Text::Value => Part::First,
         }
@@ -246,18 +246,18 @@ impl Fields {
         match text {
             // Some clients write the name out instead of using the static table.
             Text::Name => {
-                let rest = AUTHORITY.get(self.come..).unwrap_or_default();
-                let is_so_far = self.is_authority || self.come == 0;
+                let rest = AUTHORITY.get(self.received..).unwrap_or_default();
+                let is_so_far = self.is_authority || self.received == 0;
                 self.is_authority = is_so_far && self.length == AUTHORITY.len() && rest.starts_with(bytes);
             }
             Text::Value if self.is_authority => {
-                for (at, byte) in (self.come..).zip(&mut *bytes) {
+                for (at, byte) in (self.received..).zip(&mut *bytes) {
                     *byte = letter(self.is_coded, at, self.length);
                 }
             }
             Text::Value => {}
         }
-        self.come += bytes.len();
+        self.received += bytes.len();
     }
 }
 
@@ -289,7 +289,7 @@ mod tests {
     use crate::client_port::connection;
     use crate::config::ClientPing;
 
-    /// `http://127.0.0.1:2379/` in Huffman's code, as the Go client sends it.
+    /// `http://127.0.0.1:2379/` in the Huffman code, as the Go client sends it.
     const CODED: [u8; 16] =
         [0x9d, 0x29, 0xae, 0xe3, 0x0c, 0x04, 0x4e, 0xae, 0x05, 0xc0, 0xb8, 0x6e, 0x09, 0x97, 0x5f, 0x63];
 
@@ -303,9 +303,9 @@ mod tests {
         frame(HEADERS, 0x05, stream, &[&[0x82, 0x86, 0x84], name].concat())
     }
 
-    /// The paths and fields that a server reads, however the client's bytes are cut.
-    async fn served(sent: &[u8], requests: usize, room: usize) -> Vec<(String, usize)> {
-        let (near, far) = tokio::io::duplex(room);
+    /// The paths and fields that a server reads, when the client's bytes arrive in chunks of `chunk_bytes`.
+    async fn served(sent: &[u8], requests: usize, chunk_bytes: usize) -> Vec<(String, usize)> {
+        let (near, far) = tokio::io::duplex(chunk_bytes);
         let (reader, writer) = tokio::io::split(far);
         let (seen, mut requested) = mpsc::unbounded_channel();
         let service = service_fn(move |request: Request<Incoming>| {
@@ -315,8 +315,8 @@ mod tests {
         let io = TokioIo::new(tokio::io::join(AnyAuthority::new(reader), writer));
         let builder = connection::builder(100, ClientPing::default());
         let serving = tokio::spawn(async move { builder.serve_connection(io, service).await });
-        let (mut answers, mut near) = tokio::io::split(near);
-        let listening = tokio::spawn(async move { answers.read_to_end(&mut Vec::new()).await });
+        let (mut responses, mut near) = tokio::io::split(near);
+        let listening = tokio::spawn(async move { responses.read_to_end(&mut Vec::new()).await });
         near.write_all(sent).await.expect("taken");
         let mut found = Vec::new();
         while found.len() < requests {
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_may_be_called_anything() {
+    async fn any_authority_is_accepted() {
         let named = |name: &[u8]| [&[u8::try_from(name.len()).expect("short")], name].concat();
         let raw = named(b"ipv4:127.0.0.1:1,127.0.0.1:2");
         let names = [
@@ -344,16 +344,16 @@ mod tests {
             // Looks like a request, and is not one.
             sent.extend(frame(0xee, 0, 0, &get(3, name)));
             sent.extend(get(3, if name[0] & 0x40 != 0 { &[0x80 | 62] } else { name }));
-            for room in [1, 7, 1000] {
-                let served = served(&sent, 2, room).await;
-                assert_eq!(served, [("/".to_owned(), 0), ("/".to_owned(), 0)], "{name:x?} by {room}");
+            for chunk_bytes in [1, 7, 1000] {
+                let served = served(&sent, 2, chunk_bytes).await;
+                assert_eq!(served, [("/".to_owned(), 0), ("/".to_owned(), 0)], "{name:x?} by {chunk_bytes}");
             }
         }
     }
 
-    /// Fields of all lengths and kinds, of which none is a name of a server: nothing of them may change.
+    /// Fields of all lengths and kinds other than `:authority` must pass through unchanged.
     #[test]
-    fn everything_else_stays_as_it_is() {
+    fn other_fields_are_unchanged() {
         let mut random = Prng::new(7);
         let mut sent = PREFACE.to_vec();
         for _ in 0..2000 {
@@ -393,10 +393,9 @@ mod tests {
         assert_eq!(plain, b"PRI is no method\r\nHost: /\r\n");
     }
 
-    /// The client's table of past fields is full to the last byte, with `[::1]`, five letters in six bytes, as the
-    /// oldest.
+    /// The client's dynamic table is full to the last byte, with `[::1]`, five letters in six bytes, as the oldest.
     #[tokio::test]
-    async fn a_name_stays_known_as_long_as_the_client_thinks() {
+    async fn a_rewritten_authority_is_not_evicted_early() {
         let name = [0x41, 0x80 | 6, 0xff, 0xdd, 0xcb, 0x81, 0xff, 0xe7];
         let left = 4096 - (32 + AUTHORITY.len() + 5) - (32 + 1);
         let mut filling = vec![0x40, 1, b'a', 0x7f, (left - 127) as u8 | 0x80, ((left - 127) >> 7) as u8];

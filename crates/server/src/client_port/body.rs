@@ -1,4 +1,4 @@
-//! The body of an answer to a client.
+//! The body of a response to a client.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,11 +9,11 @@ use tonic::Status;
 
 use crate::client_port::unary::UnaryBody;
 
-/// What is sent to a client.
+/// The body of a response.
 pub(crate) enum AnswerBody {
-    /// One message.
+    /// The single message of a unary call.
     Unary(UnaryBody),
-    /// Anything else.
+    /// Any other body, such as a stream.
     Other(tonic::body::Body),
 }
 

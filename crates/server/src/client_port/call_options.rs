@@ -28,10 +28,10 @@ static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 static NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 /// etcd's Go client sends its major and minor version here.
 pub(super) static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
-/// Digits of a timeout, by the protocol of gRPC.
+/// The maximum number of digits in a timeout, according to the gRPC protocol.
 const DIGITS_MAX: usize = 8;
 
-/// The future that makes an answer.
+/// The future that produces a response.
 pub(crate) type Serving<'a> = Pin<Box<dyn Future<Output = Response<AnswerBody>> + Send + 'a>>;
 
 /// The conditions of one call.
@@ -64,7 +64,7 @@ impl CallOptions {
         (timeout.is_some() || needs_leader || is_before_3_6).then_some(Self { timeout, needs_leader, is_before_3_6 })
     }
 
-    /// Serves a call under its conditions, or answers with the error that one of them demands.
+    /// Serves a call under its conditions, or responds with the error of the condition that fails.
     pub(crate) async fn serve(self, leader: &LeaderWait, is_unary: bool, call: Serving<'_>) -> Response<AnswerBody> {
         self.try_serve(leader, is_unary, call).await.unwrap_or_else(Status::into_http)
     }
@@ -75,34 +75,34 @@ impl CallOptions {
         is_unary: bool,
         call: Serving<'_>,
     ) -> Result<Response<AnswerBody>, Status> {
-        let timeout = self.timeout.as_ref().map(duration_of).transpose()?;
-        // A timeout beyond the range of the clock is none.
-        let ends_at = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let timeout = self.timeout.as_ref().map(parse_timeout).transpose()?;
+        // A timeout beyond the range of the clock is treated as no timeout.
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (leadership, election_timeout) = (&leader.node_status.leadership, leader.election_timeout);
-        let answering = async {
+        let responding = async {
             if self.needs_leader && !leadership.is_known() && (is_unary || !leadership.begins(election_timeout).await) {
                 return Err(Status::from(errors::no_leader()));
             }
             Ok(call.await)
         };
-        let answer = match ends_at {
-            Some(at) => timeout_at(at, answering).await.map_err(|_| errors::deadline_exceeded())??,
-            None => answering.await?,
+        let response = match deadline {
+            Some(at) => timeout_at(at, responding).await.map_err(|_| errors::deadline_exceeded())??,
+            None => responding.await?,
         };
-        if self.is_before_3_6 && answer.extensions().get::<Status>().is_some_and(errors::is_learner) {
+        if self.is_before_3_6 && response.extensions().get::<Status>().is_some_and(errors::is_learner) {
             return Err(errors::learner_before_3_6());
         }
         if is_unary {
-            return Ok(answer);
+            return Ok(response);
         }
         let missed = self.needs_leader.then(|| leadership.is_missed(election_timeout));
         let end = Box::pin(async move {
             tokio::select! {
-                () = if_any(ends_at.map(sleep_until)) => errors::deadline_exceeded(),
+                () = if_any(deadline.map(sleep_until)) => errors::deadline_exceeded(),
                 () = if_any(missed) => Status::from(errors::no_leader()),
             }
         });
-        Ok(answer.map(|inner| AnswerBody::from(tonic::body::Body::new(Ending { inner: Some(inner), end }))))
+        Ok(response.map(|inner| AnswerBody::from(tonic::body::Body::new(ConditionalBody { inner: Some(inner), end }))))
     }
 }
 
@@ -114,7 +114,7 @@ async fn if_any(event: Option<impl Future<Output = ()>>) {
 }
 
 /// Parses a timeout: `100m` is a tenth of a second.
-fn duration_of(timeout: &HeaderValue) -> Result<Duration, Status> {
+fn parse_timeout(timeout: &HeaderValue) -> Result<Duration, Status> {
     let read = || {
         let (digits, unit) = timeout.to_str().ok()?.split_at_checked(timeout.len().checked_sub(1)?)?;
         if digits.len() > DIGITS_MAX || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
@@ -134,14 +134,14 @@ fn duration_of(timeout: &HeaderValue) -> Result<Duration, Status> {
     read().ok_or_else(|| Status::internal(format!("malformed grpc-timeout: {timeout:?}")))
 }
 
-/// A streamed answer, which ends early if a condition of its call demands it.
-struct Ending<E> {
-    /// `None` once the answer has ended: dropping it ends everything that waits in it.
+/// A streamed response that is terminated early if a condition of its call fails.
+struct ConditionalBody<E> {
+    /// `None` once the response has ended; dropping the body cancels everything that waits in it.
     inner: Option<AnswerBody>,
     end: Pin<Box<E>>,
 }
 
-impl<E: Future<Output = Status>> Body for Ending<E> {
+impl<E: Future<Output = Status>> Body for ConditionalBody<E> {
     type Data = Bytes;
     type Error = Status;
 
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     fn read(timeout: &'static str) -> Result<Duration, Code> {
-        duration_of(&HeaderValue::from_static(timeout)).map_err(|status| status.code())
+        parse_timeout(&HeaderValue::from_static(timeout)).map_err(|status| status.code())
     }
 
     #[test]
@@ -187,7 +187,7 @@ mod tests {
         ] {
             assert_eq!(read(text), Ok(duration), "{text}");
         }
-        // The longest there is: beyond all clocks, and no overflow.
+        // The largest possible timeout does not overflow.
         assert!(read("99999999H").is_ok_and(|longest| longest > Duration::from_secs(1 << 38)));
         for text in ["", "S", "5", "5s", "+5S", "-5S", "1.5S", "5 S", "123456789S"] {
             assert_eq!(read(text), Err(Code::Internal), "{text:?}");
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn most_clients_ask_nothing() {
+    fn most_calls_have_no_options() {
         let headers = |name: &HeaderName, value| HeaderMap::from_iter([(name.clone(), value)]);
         assert!(CallOptions::read(&HeaderMap::new()).is_none());
         assert!(CallOptions::read(&headers(&NEEDS_LEADER, HeaderValue::from_static("false"))).is_none());
@@ -204,12 +204,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_is_ended_says_why_and_lets_go_of_what_waits_in_it() {
+    async fn a_terminated_stream_reports_its_status_and_drops_its_source() {
         let (sender, messages) = tokio::sync::mpsc::channel::<Result<api::etcdserverpb::WatchResponse, Status>>(1);
         sender.send(Ok(api::etcdserverpb::WatchResponse::default())).await.expect("room");
-        let (_, inner) = streaming::answer(tokio_stream::wrappers::ReceiverStream::new(messages)).into_parts();
+        let (_, inner) = streaming::response(tokio_stream::wrappers::ReceiverStream::new(messages)).into_parts();
         let end = Box::pin(async { Status::from(errors::no_leader()) });
-        let mut body = Ending { inner: Some(inner.into()), end };
+        let mut body = ConditionalBody { inner: Some(inner.into()), end };
         let first = body.frame().await.expect("a message").expect("no error");
         assert!(first.is_data() && !sender.is_closed());
         let last = body.frame().await.expect("trailers").expect("no error");

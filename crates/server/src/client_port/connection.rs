@@ -21,24 +21,25 @@ pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes a client may send ahead on one call: a large value arrives without waiting for a window update.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 /// The flow control window for all calls of a connection together. No memory is allocated for it, but `h2` derives from
-/// it how many small frames may wait to be read: each counts with the bytes that it lacks to [`SMALL_FRAME_BYTES`], and
-/// when the sum exceeds half of this window, `h2` closes the connection. The window is large enough that a burst of
-/// lease renewals fills the window of its own call first, and then waits, as with any other server.
+/// it how many small frames may wait to be read: each counts with the bytes by which it falls short of
+/// [`SMALL_FRAME_BYTES`], and when the sum exceeds half of this window, `h2` closes the connection. The window is large
+/// enough that a burst of lease renewals fills the window of its own call first, and then waits, as with any other
+/// server.
 const CONNECTION_WINDOW: u32 = 36 * 1024 * 1024;
 const SMALL_FRAME_BYTES: u32 = 256;
 /// A renewal of a lease whose id a server chose, with the five bytes that gRPC puts before a message.
 const RENEWAL_BYTES: u32 = 15;
 const _: () = assert!(STREAM_WINDOW / RENEWAL_BYTES * (SMALL_FRAME_BYTES - RENEWAL_BYTES) <= CONNECTION_WINDOW / 2);
-/// Bytes of an answer buffered per stream beyond the client's window.
+/// Bytes of a response buffered per stream beyond the client's window.
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
 /// The largest frame a client may send: the smallest that HTTP/2 allows to set, and what gRPC clients send anyway. With
 /// larger ones a small request would wait longer behind a large one.
 const FRAME_BYTES_MAX: u32 = 16 * 1024;
-/// Calls that a client may cancel before this thread has looked at them. A client that cancels many does so in one
-/// packet; only one that does nothing else reaches this. Each call keeps its headers until the thread comes to it.
+/// Calls that a client may cancel before this thread has accepted them. A client that cancels many does so in one
+/// packet; only one that does nothing else reaches this. Each call keeps its headers until the thread processes it.
 const CANCELLED_AHEAD_MAX: usize = 65_536;
 /// Calls that `h2` itself may reset during the whole life of a connection, which may be months. Most are reset because
-/// the client was still sending when it had its answer.
+/// the client was still sending when its response was complete.
 const REFUSED_STREAMS_MAX: usize = 100_000;
 
 /// Wraps a client's socket for HTTP.
@@ -55,11 +56,11 @@ pub(crate) fn is_tls(first: &[u8]) -> bool {
     first.first() == Some(&tls::socket::HANDSHAKE)
 }
 
-/// Go's answer to HTTP/1 where TLS is spoken.
+/// Go's response to a plaintext HTTP/1 request on a TLS port.
 const NOT_HTTPS: &str = "Client sent an HTTP request to an HTTPS server.\n";
 
-/// The error reply to a plaintext client on a TLS port. A client that speaks HTTP/2 gets the reason with the end of the
-/// connection (RFC 9113, section 6.8): settings, which must come first, then GOAWAY with INADEQUATE_SECURITY.
+/// The error reply to a plaintext client on a TLS port. An HTTP/2 client receives the reason when the connection is
+/// closed (RFC 9113, section 6.8): settings, which must come first, then GOAWAY with INADEQUATE_SECURITY.
 pub(crate) fn wants_tls(first: &[u8]) -> Vec<u8> {
     if !first.starts_with(b"PRI") {
         return format!("HTTP/1.0 400 Bad Request\r\n\r\n{NOT_HTTPS}").into_bytes();
@@ -84,7 +85,7 @@ pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecut
         .max_frame_size(FRAME_BYTES_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(REQUEST_HEADER_BYTES_MAX)
-        // Nobody reads the date of a gRPC answer.
+        // gRPC clients do not use the `date` header.
         .auto_date_header(false)
         .keep_alive_interval(ping.interval)
         .keep_alive_timeout(ping.timeout);
@@ -93,7 +94,7 @@ pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecut
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(REQUEST_HEADER_BYTES_MAX as usize)
-        // A probe made of a shell and `nc` closes its sending side before it reads the answer.
+        // A probe made of a shell and `nc` closes its sending side before it reads the response.
         .half_close(true);
     builder
 }

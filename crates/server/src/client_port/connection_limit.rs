@@ -1,29 +1,29 @@
 //! Limits client connections, so that log, engine and peers keep the open files that they need.
 //!
 //! Without the limit, a flush that finds no file descriptor stops the node, and does so again after each restart, since
-//! the clients come back.
+//! the clients reconnect.
 
 use base::limits;
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
-/// With fewer connections the operator is warned: the API servers of one Kubernetes cluster take some hundred.
-const FEW: usize = 1000;
+/// A lower connection limit causes a warning: the API servers of one Kubernetes cluster use several hundred.
+const LOW_LIMIT_THRESHOLD: usize = 1000;
 
-/// One permit for each client connection of a node that may have this many open files and connections.
+/// Creates a semaphore with one permit for each client connection that a limit of `descriptors` open files allows.
 pub(crate) fn of_clients(descriptors: u64) -> Semaphore {
-    let places = count(descriptors);
-    if places < FEW {
+    let permits = count(descriptors);
+    if permits < LOW_LIMIT_THRESHOLD {
         warn!(
             open_files = descriptors,
-            client_connections = places,
-            "the system allows this node few open files, clients beyond this number are refused: raise the hard limit \
+            client_connections = permits,
+            "the open file limit is low, and client connections beyond this number are refused: raise the hard limit \
              (LimitNOFILE=, ulimit -Hn)"
         );
     } else {
-        info!(open_files = descriptors, client_connections = places, "what the system allows this node");
+        info!(open_files = descriptors, client_connections = permits, "open file and client connection limits");
     }
-    Semaphore::new(places)
+    Semaphore::new(permits)
 }
 
 /// The connection limit. With a very low descriptor limit, the node keeps half of the descriptors for itself.
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_keeps_what_it_needs() {
+    fn descriptors_are_reserved_for_the_node() {
         let counts = [300, 1024, 4096, 524_288, u64::MAX].map(count);
         assert_eq!(counts, [150, 512, 3584, limits::CONNECTIONS_MAX, limits::CONNECTIONS_MAX]);
     }

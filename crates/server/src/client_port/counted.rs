@@ -12,7 +12,7 @@ use crate::client_port::body::AnswerBody;
 use crate::client_port::messages::{Found, Messages};
 use crate::metrics::calls::{Call, Incoming};
 
-/// The code in the headers of an answer: a status without a message.
+/// The gRPC status code in a response's headers or trailers, if any.
 pub(crate) fn code_of(headers: &HeaderMap) -> Option<Code> {
     headers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()))
 }
@@ -127,10 +127,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_is_handled_once_with_what_the_client_was_told() {
+    async fn a_call_is_counted_once_with_its_status_code() {
         let all = AllCalls::default();
         let (one, two) = (all.for_thread(), all.for_thread());
-        let answered = |headers: &[(&'static str, &'static str)]| {
+        let respond = |headers: &[(&'static str, &'static str)]| {
             let mut response =
                 Response::new(AnswerBody::Unary(UnaryBody::new(Bytes::from_static(&[0, 0, 0, 0, 1, 9]))));
             for (name, value) in headers {
@@ -138,12 +138,12 @@ mod tests {
             }
             response
         };
-        drop(response(one.start("/etcdserverpb.KV/Range", None), answered(&[])));
-        drop(response(two.start("/etcdserverpb.KV/Range", None), answered(&[("grpc-status", "11")])));
+        drop(response(one.start("/etcdserverpb.KV/Range", None), respond(&[])));
+        drop(response(two.start("/etcdserverpb.KV/Range", None), respond(&[("grpc-status", "11")])));
         drop(two.start("/etcdserverpb.KV/Range", None).expect("known"));
         assert!(one.start("/etcdserverpb.KV/Rage", None).is_none());
-        let (mut all_bytes, mut asked) = (0, request(one.start("/etcdserverpb.KV/Put", None).as_ref(), put()));
-        while let Some(frame) = asked.frame().await {
+        let (mut all_bytes, mut received) = (0, request(one.start("/etcdserverpb.KV/Put", None).as_ref(), put()));
+        while let Some(frame) = received.frame().await {
             all_bytes += frame.expect("nothing fails").data_ref().map_or(0, Bytes::len);
         }
         assert_eq!(all_bytes, 12);

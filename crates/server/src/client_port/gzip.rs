@@ -1,4 +1,4 @@
-//! Messages compressed with gzip. A client that compresses its requests gets compressed answers, as from etcd.
+//! Messages compressed with gzip. A client that compresses its requests gets compressed responses, as from etcd.
 //!
 //! Invariant: a message is never decompressed beyond the size limit, whatever its compression ratio.
 
@@ -14,15 +14,15 @@ use tonic::metadata::MetadataValue;
 
 use crate::client_port::unary::PREFIX_BYTES;
 
-/// Metadata that names the compression of a call's messages, or of its answer's.
+/// Metadata that names the compression of a call's messages, or of its response's.
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const ACCEPTED: &str = "grpc-accept-encoding";
 const GZIP: &str = "gzip";
-/// An answer up to this size is packed on the client thread; a larger one on a blocking thread, so that it does not
-/// delay other clients.
+/// A response up to this size is compressed on the client thread; a larger one on a blocking thread, so that it does
+/// not delay other clients.
 const INLINE_BYTES: usize = 64 * 1024;
 
-/// Whether a client compresses its messages with gzip. Other encodings are refused, in grpc-go's words.
+/// Whether a client compresses its messages with gzip. Other encodings are refused, with grpc-go's error message.
 pub(crate) fn is_used(headers: &HeaderMap) -> Result<bool, Status> {
     match headers.get(&ENCODING) {
         None => Ok(false),
@@ -37,13 +37,13 @@ pub(crate) fn is_used(headers: &HeaderMap) -> Result<bool, Status> {
     }
 }
 
-/// Whether a client reads what is compressed with gzip.
+/// Whether a client accepts gzip-compressed responses.
 pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
     let accepted = headers.get(ACCEPTED).and_then(|accepted| accepted.to_str().ok());
     accepted.is_some_and(|accepted| accepted.split(',').any(|encoding| encoding.trim() == GZIP))
 }
 
-/// Unpacks a message, which may be `bytes_max` long.
+/// Decompresses a message to at most `bytes_max` bytes.
 pub(crate) fn unpack(packed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     let mut message = Vec::new();
     let one_more = u64::try_from(bytes_max).unwrap_or(u64::MAX).saturating_add(1);
@@ -58,13 +58,13 @@ pub(crate) fn unpack(packed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     Ok(message.into())
 }
 
-/// Packs a message that is ready to be sent, and marks it as compressed.
+/// Compresses a message that is ready to be sent, and marks it as compressed.
 pub(crate) async fn pack(framed: Bytes) -> Bytes {
     if framed.len() <= INLINE_BYTES {
         return packed(&framed);
     }
     let large = framed.clone();
-    // Fails only while the node stops. Then the message is sent uncompressed: it may report a write that was done.
+    // Fails only while the node stops. Then the message is sent uncompressed: it may report a write that was applied.
     tokio::task::spawn_blocking(move || packed(&large)).await.unwrap_or(framed)
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn packed(framed: &[u8]) -> Bytes {
     // The fastest level saves most of the bytes already.
     let mut encoder = GzEncoder::new(&mut prefixed, Compression::fast());
     let done = encoder.write_all(&framed[PREFIX_BYTES..]).and_then(|()| encoder.try_finish());
-    done.expect("a Vec takes everything");
+    done.expect("writing to a Vec cannot fail");
     drop(encoder);
     let length = u32::try_from(prefixed.len() - PREFIX_BYTES);
     // A message that was at the limit and did not shrink is sent uncompressed.
@@ -84,7 +84,7 @@ pub(crate) fn packed(framed: &[u8]) -> Bytes {
     prefixed.into()
 }
 
-/// Says that an answer is compressed.
+/// Marks a response as compressed.
 pub(crate) fn mark(headers: &mut HeaderMap) {
     headers.insert(&ENCODING, HeaderValue::from_static(GZIP));
 }

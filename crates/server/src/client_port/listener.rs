@@ -40,7 +40,7 @@ use crate::client_port::body::AnswerBody;
 use crate::client_port::call_options::{CallOptions, LeaderWait};
 use crate::client_port::counted::{self, Received};
 use crate::client_port::open_calls::{self, OpenBody, OpenCalls};
-use crate::client_port::slow_calls::{SlowLog, Watched};
+use crate::client_port::slow_calls::{SlowLog, TimedCall};
 use crate::client_port::{connection, gzip, streaming, unary};
 use crate::config::{ClientPing, Config, Listen};
 use crate::errors;
@@ -73,18 +73,18 @@ const JOBS: &str = "/sinew.v1.Jobs/";
 const HEALTH: &str = "/grpc.health.v1.Health/";
 const REFLECTION: &str = "/grpc.reflection.";
 
-/// The compression that clients may use. Answers on streams are not compressed, because that would delay the other
+/// The compression that clients may use. Streamed responses are not compressed, because that would delay the other
 /// clients of the thread.
 const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 
 /// How long open requests may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The future that makes an answer. It is boxed, since it is moved several times before it begins.
-type Answering = Pin<Box<dyn Future<Output = Result<Response<AnswerBody>, Infallible>> + Send>>;
+/// The future that produces a response. It is boxed, since it is moved several times before it is polled.
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<AnswerBody>, Infallible>> + Send>>;
 /// What a handler of one of the generated traits returns.
-type Handling<'a, R> = Pin<Box<dyn Future<Output = Result<tonic::Response<R>, tonic::Status>> + Send + 'a>>;
-type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> Handling<'a, R>;
+type HandlerFuture<'a, R> = Pin<Box<dyn Future<Output = Result<tonic::Response<R>, tonic::Status>> + Send + 'a>>;
+type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> HandlerFuture<'a, R>;
 
 /// Everything a client thread serves.
 pub(crate) struct Services {
@@ -176,14 +176,14 @@ impl Services {
         }
     }
 
-    /// Has gRPC's health service report `NOT_SERVING` until the member is ready.
+    /// Makes gRPC's health service report `NOT_SERVING` until the member is ready.
     pub(crate) async fn report_health(&self, readiness: watch::Receiver<Readiness>) {
         self.health.set_service_status("", ServingStatus::NotServing).await;
         tokio::spawn(report_readiness(self.health.clone(), readiness));
     }
 
-    /// Answers a request that came on a connection.
-    fn answer(
+    /// Serves a request received on a connection.
+    fn respond(
         self: Arc<Self>,
         connection: &Arc<Connection>,
         request: Request<Incoming>,
@@ -195,14 +195,14 @@ impl Services {
         if let Some(call) = &call {
             connection.calls(call.begun());
         }
-        let watched = call.as_ref().and_then(|call| Watched::begin(&self.slow_log, connection, call));
-        let answering = open.map(|open| (open, self.dispatch(connection.id, request, call)));
+        let timed = call.as_ref().and_then(|call| TimedCall::begin(&self.slow_log, connection, call));
+        let responding = open.map(|open| (open, self.dispatch(connection.id, request, call)));
         async move {
-            let Some((open, answering)) = answering else { return Ok(open_calls::refusal()) };
-            let Some(mut watched) = watched else { return answering.await.map(|answer| open.hold(answer, None)) };
-            let Ok(answer) = call_timing::follow(Arc::clone(&watched.timing), answering).await;
-            watched.answered(&answer);
-            Ok(open.hold(answer, Some(watched)))
+            let Some((open, responding)) = responding else { return Ok(open_calls::refusal()) };
+            let Some(mut timed) = timed else { return responding.await.map(|response| open.hold(response, None)) };
+            let Ok(response) = call_timing::follow(Arc::clone(&timed.timing), responding).await;
+            timed.on_response(&response);
+            Ok(open.hold(response, Some(timed)))
         }
     }
 
@@ -211,23 +211,23 @@ impl Services {
         connection: ConnectionId,
         request: Request<Incoming>,
         call: Option<Call>,
-    ) -> Answering {
+    ) -> ResponseFuture {
         if request.method() != http::Method::POST {
             return self.other(request, call);
         }
         match request.uri().path() {
-            "/etcdserverpb.KV/Range" => self.unary(request, call, |services, asked| services.kv_calls.range(asked)),
-            "/etcdserverpb.KV/Put" => self.unary(request, call, |services, asked| services.kv_calls.put(asked)),
-            "/etcdserverpb.KV/Txn" => self.unary(request, call, |services, asked| services.kv_calls.txn(asked)),
+            "/etcdserverpb.KV/Range" => self.unary(request, call, |services, input| services.kv_calls.range(input)),
+            "/etcdserverpb.KV/Put" => self.unary(request, call, |services, input| services.kv_calls.put(input)),
+            "/etcdserverpb.KV/Txn" => self.unary(request, call, |services, input| services.kv_calls.txn(input)),
             "/etcdserverpb.KV/DeleteRange" => {
-                self.unary(request, call, |services, asked| services.kv_calls.delete_range(asked))
+                self.unary(request, call, |services, input| services.kv_calls.delete_range(input))
             }
-            "/etcdserverpb.KV/Compact" => self.unary(request, call, |services, asked| services.kv_calls.compact(asked)),
+            "/etcdserverpb.KV/Compact" => self.unary(request, call, |services, input| services.kv_calls.compact(input)),
             "/etcdserverpb.Lease/LeaseGrant" => {
-                self.unary(request, call, |services, asked| services.lease_calls.lease_grant(asked))
+                self.unary(request, call, |services, input| services.lease_calls.lease_grant(input))
             }
             "/etcdserverpb.Lease/LeaseRevoke" => {
-                self.unary(request, call, |services, asked| services.lease_calls.lease_revoke(asked))
+                self.unary(request, call, |services, input| services.lease_calls.lease_revoke(input))
             }
             "/etcdserverpb.Watch/Watch" => self.watch(connection, request, call),
             _ => self.other(request, call),
@@ -235,7 +235,12 @@ impl Services {
     }
 
     /// Serves one of the most frequent calls.
-    fn unary<M, R>(self: Arc<Self>, request: Request<Incoming>, call: Option<Call>, handler: Handler<M, R>) -> Answering
+    fn unary<M, R>(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        call: Option<Call>,
+        handler: Handler<M, R>,
+    ) -> ResponseFuture
     where
         M: prost::Message + Default + 'static,
         R: prost::Message + 'static,
@@ -243,20 +248,25 @@ impl Services {
         Box::pin(async move {
             let options = CallOptions::read(request.headers());
             let request = request.map(|body| counted::request(call.as_ref(), body));
-            let serving = unary::serve(request, self.receive_max, |asked| handler(&self, asked));
-            let answer = match options {
+            let serving = unary::serve(request, self.receive_max, |input| handler(&self, input));
+            let response = match options {
                 None => serving.await.map(AnswerBody::Unary),
                 Some(options) => {
                     let serving = async { serving.await.map(AnswerBody::Unary) };
                     Box::pin(options.serve(&self.leader_wait, true, Box::pin(serving))).await
                 }
             };
-            Ok(counted::response(call, answer))
+            Ok(counted::response(call, response))
         })
     }
 
-    /// A stream of watches.
-    fn watch(self: Arc<Self>, connection: ConnectionId, request: Request<Incoming>, call: Option<Call>) -> Answering {
+    /// Serves a watch stream.
+    fn watch(
+        self: Arc<Self>,
+        connection: ConnectionId,
+        request: Request<Incoming>,
+        call: Option<Call>,
+    ) -> ResponseFuture {
         Box::pin(async move {
             let options = CallOptions::read(request.headers());
             let open = async {
@@ -266,18 +276,18 @@ impl Services {
                 let decoder = ProstCodec::<pb::WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
                 let body = counted::request(call.as_ref(), request.into_body());
                 let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
-                Ok(streaming::answer(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?))
+                Ok(streaming::response(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?))
             };
             let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(AnswerBody::from) };
-            let answer = match options {
+            let response = match options {
                 None => opening.await,
                 Some(options) => options.serve(&self.leader_wait, false, Box::pin(opening)).await,
             };
-            Ok(counted::response(call, answer))
+            Ok(counted::response(call, response))
         })
     }
 
-    fn other(self: Arc<Self>, request: Request<Incoming>, call: Option<Call>) -> Answering {
+    fn other(self: Arc<Self>, request: Request<Incoming>, call: Option<Call>) -> ResponseFuture {
         Box::pin(async move {
             let grpc = request.method() == http::Method::POST;
             let options = if grpc { CallOptions::read(request.headers()) } else { None };
@@ -291,17 +301,17 @@ impl Services {
                         return tonic::Status::from(refused).into_http();
                     }
                 }
-                let Ok(answer) = self.any(request, grpc).await;
-                answer
+                let Ok(response) = self.any(request, grpc).await;
+                response
             };
-            let answer = match options {
+            let response = match options {
                 None => serving.await,
                 Some(options) => {
                     let is_unary = call.as_ref().is_some_and(Call::is_unary);
                     options.serve(&self.leader_wait, is_unary, Box::pin(serving)).await
                 }
             };
-            Ok(counted::response(call, answer))
+            Ok(counted::response(call, response))
         })
     }
 
@@ -338,9 +348,9 @@ impl Services {
     }
 }
 
-/// Has gRPC's health service of one client thread report when the member is ready.
+/// Makes gRPC's health service of one client thread report when the member is ready.
 async fn report_readiness(health: HealthReporter, mut readiness: watch::Receiver<Readiness>) {
-    // The sender lives as long as anybody is served.
+    // The sender lives as long as clients are served.
     if readiness.wait_for(|readiness| readiness.is_reached()).await.is_ok() {
         health.set_service_status("", ServingStatus::Serving).await;
     }
@@ -382,10 +392,13 @@ pub(crate) fn bind(address: SocketAddr) -> std::io::Result<std::net::TcpListener
     Ok(socket.into())
 }
 
-/// Puts the ports that the system picked into `urls`, in which 0 stands for them.
-pub(crate) fn with_ports(urls: &[String], asked: &[Listen], bound: &[SocketAddr]) -> Vec<String> {
-    let mut picked =
-        asked.iter().zip(bound).filter(|(asked, _)| asked.address.port() == 0).map(|(_, bound)| bound.port());
+/// Replaces port 0 in `urls` with the ports that the operating system assigned.
+pub(crate) fn with_ports(urls: &[String], configured: &[Listen], bound: &[SocketAddr]) -> Vec<String> {
+    let mut picked = configured
+        .iter()
+        .zip(bound)
+        .filter(|(configured, _)| configured.address.port() == 0)
+        .map(|(_, bound)| bound.port());
     let last = picked.clone().next_back();
     let with_port = |url: &String| match (url.strip_suffix(":0"), last) {
         (Some(host), Some(last)) => format!("{host}:{}", picked.next().unwrap_or(last)),
@@ -404,7 +417,7 @@ pub(crate) async fn serve(
     mut stop: watch::Receiver<bool>,
 ) {
     let tasks = tokio_util::task::TaskTracker::new();
-    // The warning is logged once until there is room again, not once per client that tries.
+    // The warning is logged once until a permit is available again, not once per refused client.
     let mut is_full = false;
     loop {
         let accepted = tokio::select! {
@@ -414,12 +427,11 @@ pub(crate) async fn serve(
         match accepted {
             Ok((stream, address)) => {
                 let metrics = &services.metrics;
-                // Without a free permit the connection is closed at once, so that the client can turn to another
-                // member.
-                let Ok(place) = Arc::clone(&connections).try_acquire_owned() else {
+                // Without a free permit the connection is closed at once, so that the client can try another member.
+                let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else {
                     metrics.client_connections_refused.add(1);
                     if !std::mem::replace(&mut is_full, true) {
-                        warn!(%address, "too many client connections: this one is refused, and more until one ends");
+                        warn!(%address, "too many client connections: new connections are refused until one is closed");
                     }
                     continue;
                 };
@@ -429,11 +441,12 @@ pub(crate) async fn serve(
                 let (port, stop) = (Arc::clone(&port), stop.clone());
                 tasks.spawn(async move {
                     connection(services, stream, address, &port, streams_max, stop).await;
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(error) => {
-                // Out of file descriptors, for one: the listener stays, the next attempt may work.
+                // The process may be out of file descriptors, for example. Keep the listener: the next attempt may
+                // succeed.
                 warn!(%error, "cannot accept client connections");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -442,7 +455,7 @@ pub(crate) async fn serve(
     drop(listener);
     tasks.close();
     if tokio::time::timeout(DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
-        warn!(open = tasks.len(), "connections still open at shutdown are cut");
+        warn!(open = tasks.len(), "closing connections that are still open at shutdown");
     }
 }
 
@@ -455,7 +468,7 @@ async fn connection(
     mut stop: watch::Receiver<bool>,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
-        debug!(%address, %error, "client connection is gone already");
+        debug!(%address, %error, "client connection is already closed");
         return;
     }
     let greeting = port.greet(stream, address, connection::HEADER_TIMEOUT, &connection::CLIENTS);
@@ -475,7 +488,7 @@ async fn connection(
                 request.extensions_mut().insert(certificate.clone());
             }
         }
-        Arc::clone(&services).answer(&connected.connection, request)
+        Arc::clone(&services).respond(&connected.connection, request)
     });
     let serving = builder.serve_connection(TokioIo::new(connection::io(stream)), service);
     tokio::pin!(serving);
@@ -505,16 +518,16 @@ mod tests {
     #[test]
     fn clients_are_told_the_port_that_the_system_picked() {
         let address = |text: &str| text.parse::<SocketAddr>().expect("an address");
-        let asked = ["127.0.0.1:2379", "127.0.0.1:0"];
-        let asked = asked.map(|text| Listen { address: address(text), tls_mode: TlsMode::Plain });
+        let configured = ["127.0.0.1:2379", "127.0.0.1:0"];
+        let configured = configured.map(|text| Listen { address: address(text), tls_mode: TlsMode::Plain });
         let bound = [address("127.0.0.1:2379"), address("127.0.0.1:40001")];
         let urls = ["http://127.0.0.1:0", "http://one.example:2379", "http://one.example:0"].map(String::from);
         let expected = ["http://127.0.0.1:40001", "http://one.example:2379", "http://one.example:40001"];
-        assert_eq!(super::with_ports(&urls, &asked, &bound), expected);
+        assert_eq!(super::with_ports(&urls, &configured, &bound), expected);
         assert_eq!(
-            super::with_ports(&urls, &asked[..1], &bound[..1]),
+            super::with_ports(&urls, &configured[..1], &bound[..1]),
             urls,
-            "a port of another program, in front of this one"
+            "the port belongs to a proxy in front of this server"
         );
     }
 }

@@ -2,25 +2,25 @@
 
 use bytes::Buf as _;
 
-/// Before each message: a flag and its length.
+/// The size of a message's prefix: the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// What was found in some bytes of a stream.
+/// The counts for one chunk of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Found {
-    /// Messages that begin there.
+    /// The number of messages that start in the chunk.
     pub(crate) begun: u64,
     /// Bytes of messages, without their prefixes.
     pub(crate) bytes: u64,
 }
 
-/// Reads a stream piece by piece.
+/// Parses a stream incrementally.
 #[derive(Debug, Default)]
 pub(crate) struct Messages {
-    /// Bytes of a prefix that have come, and the length they make.
+    /// The number of prefix bytes received, and the length decoded from them.
     prefix: usize,
     length: usize,
-    /// Bytes of the message that are still to come.
+    /// The remaining bytes of the current message.
     left: usize,
 }
 

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! listener ── accepts connections, finds the service of a call
-//!   connection_limit, open_calls ── how many connections a node takes, and how many calls a thread
+//!   connection_limit, open_calls ── limits on connections per node and on calls per thread
 //!   connection ── HTTP settings of one connection, over `authority` (reads) and `tls::Coalesced` (writes)
-//!     call_options ── what the metadata asks of any call: a deadline, a leader
+//!     call_options ── conditions that metadata sets for any call: a deadline, a leader
 //!       unary, streaming ── gRPC messages in and out, with `gzip`; `counted` for the metrics, `slow_calls` for the log
 //! probes ── ports that serve only health and metrics (`crate::http`)
 //! ```

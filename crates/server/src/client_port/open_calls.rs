@@ -1,4 +1,4 @@
-//! How many calls the clients of one thread have open, from the request's headers to the end of the answer.
+//! Counts the open calls of one client thread, from the request's headers to the end of the response.
 //!
 //! Invariant: there are never more than [`CALLS_PER_THREAD_MAX`], however they are spread over connections; one more is
 //! refused.
@@ -14,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
 use crate::client_port::body::AnswerBody;
-use crate::client_port::slow_calls::Watched;
+use crate::client_port::slow_calls::TimedCall;
 use crate::errors;
 
 /// The count of one client thread.
@@ -37,9 +37,9 @@ impl OpenCalls {
 }
 
 impl OpenCall {
-    /// The answer, which holds the call open until its end.
-    pub(crate) fn hold<B>(self, answer: Response<B>, watched: Option<Watched>) -> Response<OpenBody<B>> {
-        answer.map(|inner| OpenBody { inner, _call: Some(self), _watched: watched })
+    /// Keeps the call open until the end of `response`.
+    pub(crate) fn hold<B>(self, response: Response<B>, timed: Option<TimedCall>) -> Response<OpenBody<B>> {
+        response.map(|inner| OpenBody { inner, _call: Some(self), _timed: timed })
     }
 }
 
@@ -49,20 +49,20 @@ impl Drop for OpenCall {
     }
 }
 
-/// The answer to a call that is one too many.
+/// The response to a call that exceeds the limit.
 pub(crate) fn refusal() -> Response<OpenBody<AnswerBody>> {
     Status::from(errors::overloaded()).into_http().map(|body| OpenBody {
         inner: AnswerBody::Unary(body),
         _call: None,
-        _watched: None,
+        _timed: None,
     })
 }
 
-/// The body of an answer.
+/// A response body that keeps its call counted as open.
 pub(crate) struct OpenBody<B> {
     inner: B,
     _call: Option<OpenCall>,
-    _watched: Option<Watched>,
+    _timed: Option<TimedCall>,
 }
 
 impl<B: Body + Unpin> Body for OpenBody<B> {
@@ -99,9 +99,9 @@ mod tests {
         let mut open: Vec<_> = std::iter::from_fn(|| calls.begin(&call)).collect();
         assert_eq!(open.len(), CALLS_PER_THREAD_MAX);
         assert!(calls.begin(&probe).is_some());
-        let answer = open.pop().expect("many").hold(Response::new(Full::<bytes::Bytes>::default()), None);
-        assert!(calls.begin(&call).is_none(), "its answer is still to be sent");
-        drop(answer);
+        let response = open.pop().expect("many").hold(Response::new(Full::<bytes::Bytes>::default()), None);
+        assert!(calls.begin(&call).is_none(), "its response has not been sent yet");
+        drop(response);
         assert!(calls.begin(&call).is_some());
         let refusal = refusal();
         let status = Status::from_header_map(refusal.headers()).expect("a status");

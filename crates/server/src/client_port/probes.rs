@@ -1,7 +1,7 @@
-//! Ports for health and metrics alone, for clients that must not reach the data.
+//! Ports that serve only health and metrics, for clients that must not reach the data.
 //!
-//! Orchestrators kill a member whose probe gets no answer, so these ports take connections of their own: clients that
-//! use up the client port's do not shut them out.
+//! Orchestrators kill a member whose probe gets no response, so these ports have their own connection limit: clients
+//! that exhaust the client port's limit do not block probes.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -21,12 +21,12 @@ use crate::client_port::connection;
 use crate::http::Endpoints;
 use crate::shared::port::{Port, PortProtocol};
 
-/// Connections at a time, per port; more wait until one ends.
+/// The maximum number of concurrent connections per port; further ones wait until one is closed.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection must send its next request within this time.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait when the system has no socket left.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// How long to wait after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The protocols of the health and metrics ports.
 const PROBES: PortProtocol =
@@ -39,10 +39,10 @@ pub(crate) async fn serve(
     port: Arc<Port>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let accept = async || {
-        let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes it");
-        listener.accept().await.map(|accepted| (accepted, place))
+        let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
+        listener.accept().await.map(|accepted| (accepted, permit))
     };
     loop {
         let accepted = tokio::select! {
@@ -50,22 +50,22 @@ pub(crate) async fn serve(
             _ = stop.changed() => return,
         };
         match accepted {
-            Ok(((stream, address), place)) => {
+            Ok(((stream, address), permit)) => {
                 let (endpoints, port) = (Arc::clone(&endpoints), Arc::clone(&port));
                 tokio::spawn(async move {
-                    converse(endpoints, stream, address, &port).await;
-                    drop(place);
+                    serve_connection(endpoints, stream, address, &port).await;
+                    drop(permit);
                 });
             }
             Err(error) => {
                 warn!(%error, "cannot accept connections for health and metrics");
-                tokio::time::sleep(RETRY_AFTER).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
-async fn converse(endpoints: Arc<Endpoints>, stream: TcpStream, address: SocketAddr, port: &Port) {
+async fn serve_connection(endpoints: Arc<Endpoints>, stream: TcpStream, address: SocketAddr, port: &Port) {
     let Some(stream) = port.greet(stream, address, HEADER_TIMEOUT, &PROBES).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
         let endpoints = Arc::clone(&endpoints);

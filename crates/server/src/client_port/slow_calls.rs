@@ -1,4 +1,4 @@
-//! One line in the log for a request that took long: what it was, who asked, and where its time went.
+//! Logs one line for each slow request: its method and keys, its client, and where the time was spent.
 //!
 //! Invariant: a line names keys and sizes, never values.
 
@@ -25,7 +25,7 @@ use crate::shared::call_timing::{CallTiming, Stage};
 use crate::shared::clients::Connection;
 use crate::state::MemberState;
 
-/// Keys named in a line, and how much of each.
+/// The maximum number of keys in a line, and the maximum length of each.
 const KEYS_MAX: usize = 3;
 const KEY_BYTES_MAX: usize = 128;
 
@@ -41,18 +41,18 @@ impl SlowLog {
     }
 }
 
-/// A call that should be quick. When it is dropped, the client has its answer or has given up.
-pub(crate) struct Watched {
+/// A call that is expected to be fast. It is dropped when the response has been sent or the client has cancelled.
+pub(crate) struct TimedCall {
     log: Arc<SlowLog>,
     connection: Arc<Connection>,
     pub(crate) timing: Arc<CallTiming>,
     method: (&'static str, &'static str),
-    /// The status code of the answer; `None` until there is one.
+    /// The status code of the response; `None` until there is one.
     code: Option<Code>,
     answer_bytes: u64,
 }
 
-impl Watched {
+impl TimedCall {
     /// Starts timing a call; `None` if the call is not expected to be quick.
     pub(crate) fn begin(log: &Arc<SlowLog>, connection: &Arc<Connection>, call: &Call) -> Option<Self> {
         call.should_be_quick().then(|| Self {
@@ -65,16 +65,16 @@ impl Watched {
         })
     }
 
-    /// Records the code and size of the answer.
-    pub(crate) fn answered(&mut self, answer: &Response<AnswerBody>) {
+    /// Records the code and size of the response.
+    pub(crate) fn on_response(&mut self, response: &Response<AnswerBody>) {
         self.timing.passed(Stage::Reading);
-        self.code = Some(counted::code_of(answer.headers()).unwrap_or(Code::Ok));
-        if let AnswerBody::Unary(body) = answer.body() {
+        self.code = Some(counted::code_of(response.headers()).unwrap_or(Code::Ok));
+        if let AnswerBody::Unary(body) = response.body() {
             self.answer_bytes = body.message_bytes();
         }
     }
 
-    fn tell(&self, left_out: u64) {
+    fn log_line(&self, left_out: u64) {
         let (service, name) = self.method;
         let ms = |stage| self.timing.spent_ms(stage);
         let request = self.timing.request();
@@ -98,7 +98,7 @@ impl Watched {
     }
 }
 
-impl Drop for Watched {
+impl Drop for TimedCall {
     fn drop(&mut self) {
         if self.timing.begun.elapsed() < self.log.threshold {
             return;
@@ -107,12 +107,12 @@ impl Drop for Watched {
         let metrics = &self.log.metrics;
         metrics.slow_calls.add(1);
         if let Some(left_out) = metrics.slow_call_lines.take(Instant::now()) {
-            self.tell(left_out);
+            self.log_line(left_out);
         }
     }
 }
 
-/// The keys in a request, read once more from its message.
+/// The keys in a request, decoded again from its message.
 fn named_keys(method: &str, message: &Bytes) -> String {
     let mut named = Vec::new();
     let mut name = |access: KeyAccess<'_>| named.push((access.key.clone(), access.range_end.clone()));
@@ -140,19 +140,19 @@ fn named_keys(method: &str, message: &Bytes) -> String {
     let mut text = String::new();
     for (key, range_end) in named.iter().take(KEYS_MAX) {
         let space = if text.is_empty() { "" } else { " " };
-        write!(text, "{space}{}", shown(key)).expect("a String takes everything");
+        write!(text, "{space}{}", display_key(key)).expect("writing to a String cannot fail");
         if !range_end.is_empty() {
-            write!(text, "..{}", shown(range_end)).expect("a String takes everything");
+            write!(text, "..{}", display_key(range_end)).expect("writing to a String cannot fail");
         }
     }
     if let Some(more) = named.len().checked_sub(KEYS_MAX).filter(|more| *more > 0) {
-        write!(text, " and {more} more").expect("a String takes everything");
+        write!(text, " and {more} more").expect("writing to a String cannot fail");
     }
     text
 }
 
 /// A key, truncated and escaped for the log.
-fn shown(key: &Bytes) -> String {
+fn display_key(key: &Bytes) -> String {
     let cut = if key.len() > KEY_BYTES_MAX { "..." } else { "" };
     format!("{}{cut}", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())
 }

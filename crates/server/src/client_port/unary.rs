@@ -3,7 +3,7 @@
 //! Most calls of a busy node are unary, and tonic's general machinery for streams of messages (boxes, buffers,
 //! adapters) costs more than reading and writing the one message. The bytes on the wire are the same.
 //!
-//! Invariant: a call is answered by its handler, or with a status that says what is wrong with the request; a message
+//! Invariant: a call gets its handler's response, or a status that describes what is wrong with the request; a message
 //! is never decoded before it is complete, nor buffered beyond the limit.
 
 use std::pin::Pin;
@@ -21,10 +21,10 @@ use crate::client_port::gzip;
 use crate::request::ResponsePermit;
 use crate::shared::call_timing::{self, Stage};
 
-/// Before each message: whether it is compressed, and its length.
+/// The size of a message's prefix: the compression flag and the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// Reads the request's message of at most `bytes_max`, calls the handler, writes its answer.
+/// Reads the request's message of at most `bytes_max`, calls the handler, and encodes its response.
 pub(crate) async fn serve<B, M, R, F>(
     request: http::Request<B>,
     bytes_max: usize,
@@ -49,8 +49,8 @@ where
     };
     let request = Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message);
     match handler(request).await {
-        Ok(response) if compresses => Box::pin(compressed_answer(response)).await,
-        Ok(response) => answer(response),
+        Ok(response) if compresses => Box::pin(compressed_response(response)).await,
+        Ok(response) => encode_response(response),
         Err(status) => status.into_http(),
     }
 }
@@ -71,7 +71,7 @@ where
         check_prefix(&whole, bytes_max, is_compressed)?;
     }
     if whole.is_empty() {
-        return Err(Status::internal("a call without a message"));
+        return Err(Status::internal("the request contains no message"));
     }
     if whole.len() < PREFIX_BYTES || whole.len() < PREFIX_BYTES + length(&whole) {
         return Err(Status::internal("the request ended in the middle of its message"));
@@ -82,7 +82,7 @@ where
         whole = gzip::unpack(&whole, bytes_max)?;
     }
     call_timing::received(&whole);
-    M::decode(whole).map_err(|error| Status::internal(format!("the request's message cannot be read: {error}")))
+    M::decode(whole).map_err(|error| Status::internal(format!("cannot decode the request message: {error}")))
 }
 
 fn joined(first: Bytes, second: &Bytes) -> Bytes {
@@ -106,13 +106,13 @@ fn check_prefix(whole: &[u8], bytes_max: usize, is_compressed: bool) -> Result<(
     }
     let length = length(whole);
     if length > bytes_max {
-        // In the words of grpc-go, which clients of etcd know.
+        // This is grpc-go's error message, which etcd clients recognize.
         return Err(Status::resource_exhausted(format!(
             "grpc: received message larger than max ({length} vs. {bytes_max})"
         )));
     }
     if whole.len() > PREFIX_BYTES + length {
-        return Err(Status::internal("a call with more than one message"));
+        return Err(Status::internal("the request contains more than one message"));
     }
     Ok(())
 }
@@ -120,66 +120,67 @@ fn check_prefix(whole: &[u8], bytes_max: usize, is_compressed: bool) -> Result<(
 /// A message as it goes on the wire.
 pub(crate) fn framed(message: &impl Message) -> Result<Bytes, Status> {
     let length = message.encoded_len();
-    let announced = u32::try_from(length)
-        .map_err(|_| Status::resource_exhausted(format!("an answer of {length} bytes is more than gRPC can carry")))?;
+    let announced = u32::try_from(length).map_err(|_| {
+        Status::resource_exhausted(format!("a response of {length} bytes exceeds gRPC's message size limit"))
+    })?;
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.put_u8(0);
     bytes.put_u32(announced);
-    message.encode(&mut bytes).expect("there is room for its length");
+    message.encode(&mut bytes).expect("the buffer has capacity for the message");
     Ok(bytes.into())
 }
 
-fn answer<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
+fn encode_response<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
     let (metadata, message, mut extensions) = response.into_parts();
     let message = match framed(&message) {
         Ok(message) => message,
         Err(status) => return status.into_http(),
     };
     let permit = extensions.remove::<ResponsePermit>();
-    let mut answer = http::Response::new(UnaryBody { _permit: permit, ..UnaryBody::new(message) });
-    *answer.headers_mut() = metadata.into_headers();
-    answer.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    answer
+    let mut reply = http::Response::new(UnaryBody { _permit: permit, ..UnaryBody::new(message) });
+    *reply.headers_mut() = metadata.into_headers();
+    reply.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    reply
 }
 
-/// Like `answer`, but compresses the message.
-async fn compressed_answer<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
-    let mut answer = answer(response);
-    if let Left::Message(message) = std::mem::take(&mut answer.body_mut().left) {
-        answer.body_mut().left = Left::Message(gzip::pack(message).await);
-        gzip::mark(answer.headers_mut());
+/// Like `encode_response`, but compresses the message.
+async fn compressed_response<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
+    let mut reply = encode_response(response);
+    if let Remaining::Message(message) = std::mem::take(&mut reply.body_mut().remaining) {
+        reply.body_mut().remaining = Remaining::Message(gzip::pack(message).await);
+        gzip::mark(reply.headers_mut());
     }
-    answer
+    reply
 }
 
-/// What is still to be sent.
+/// The part of the body that has not been sent yet.
 #[derive(Debug, Default)]
-enum Left {
+enum Remaining {
     Message(Bytes),
     Trailers,
     #[default]
     Nothing,
 }
 
-/// The answer to a unary call; without a message it is a status, which is in the headers.
+/// The response to a unary call; without a message it is a status, which is in the headers.
 #[derive(Default)]
 pub(crate) struct UnaryBody {
-    left: Left,
-    /// A large answer keeps its permit until the last byte is taken by the client.
+    remaining: Remaining,
+    /// A large response keeps its permit until the client has received the last byte.
     _permit: Option<ResponsePermit>,
 }
 
 impl UnaryBody {
     /// One message as it goes on the wire.
     pub(crate) fn new(message: Bytes) -> Self {
-        Self { left: Left::Message(message), _permit: None }
+        Self { remaining: Remaining::Message(message), _permit: None }
     }
 
     /// Bytes of the message that is still to be sent.
     pub(crate) fn message_bytes(&self) -> u64 {
-        match &self.left {
-            Left::Message(message) => (message.len() - PREFIX_BYTES) as u64,
-            Left::Trailers | Left::Nothing => 0,
+        match &self.remaining {
+            Remaining::Message(message) => (message.len() - PREFIX_BYTES) as u64,
+            Remaining::Trailers | Remaining::Nothing => 0,
         }
     }
 }
@@ -189,22 +190,22 @@ impl Body for UnaryBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Poll::Ready(match std::mem::take(&mut self.left) {
-            Left::Message(message) => {
-                self.left = Left::Trailers;
+        Poll::Ready(match std::mem::take(&mut self.remaining) {
+            Remaining::Message(message) => {
+                self.remaining = Remaining::Trailers;
                 Some(Ok(Frame::data(message)))
             }
-            Left::Trailers => {
+            Remaining::Trailers => {
                 let mut trailers = HeaderMap::with_capacity(1);
                 trailers.insert("grpc-status", HeaderValue::from_static("0"));
                 Some(Ok(Frame::trailers(trailers)))
             }
-            Left::Nothing => None,
+            Remaining::Nothing => None,
         })
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self.left, Left::Nothing)
+        matches!(self.remaining, Remaining::Nothing)
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -233,7 +234,7 @@ mod tests {
         [&[flag], &u32::try_from(message.len()).expect("small").to_be_bytes()[..], message].concat()
     }
 
-    /// Sends a body in these pieces to a handler that answers with the request.
+    /// Sends a body in these pieces to a handler that echoes the request.
     async fn echoed(pieces: Vec<&[u8]>) -> http::Response<UnaryBody> {
         echoed_with(&[], pieces).await
     }
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_is_taken_however_it_is_cut() {
+    async fn a_message_is_accepted_however_it_is_split() {
         let wanted = put(40);
         let whole = framed(0, &wanted.encode_to_vec());
         for cut in 0..=whole.len() {
@@ -272,45 +273,45 @@ mod tests {
                 assert_eq!(response.headers()["content-type"], "application/grpc");
                 assert_eq!(response.headers()["told"], "yes");
                 assert!(!response.headers().contains_key("grpc-status"));
-                let answer = response.into_body().collect().await.expect("nothing fails");
-                assert_eq!(answer.trailers().expect("trailers")["grpc-status"], "0");
-                assert_eq!(answer.to_bytes(), whole, "cut at {cut} and {second}");
+                let reply = response.into_body().collect().await.expect("nothing fails");
+                assert_eq!(reply.trailers().expect("trailers")["grpc-status"], "0");
+                assert_eq!(reply.to_bytes(), whole, "cut at {cut} and {second}");
             }
         }
     }
 
     #[tokio::test]
-    async fn what_is_not_one_message_is_refused_in_words() {
+    async fn anything_but_one_message_is_rejected_with_a_reason() {
         let good = framed(0, &put(10).encode_to_vec());
         let large = framed(0, &put(BYTES_MAX).encode_to_vec());
-        let words = |of: (Code, String), code, part: &str| assert!(of.0 == code && of.1.contains(part), "{of:?}");
-        words(refusal(vec![]).await, Code::Internal, "without a message");
-        words(refusal(vec![b""]).await, Code::Internal, "without a message");
-        words(refusal(vec![&good[..3]]).await, Code::Internal, "in the middle");
-        words(refusal(vec![&good[..good.len() - 1]]).await, Code::Internal, "in the middle");
-        words(refusal(vec![&good, &good]).await, Code::Internal, "more than one");
-        words(refusal(vec![&good, b"\0"]).await, Code::Internal, "more than one");
-        words(refusal(vec![&framed(1, b"zip")]).await, Code::Internal, "compressed");
-        words(refusal(vec![&framed(0, b"\xff\xff\xff")]).await, Code::Internal, "cannot be read");
+        let check = |of: (Code, String), code, part: &str| assert!(of.0 == code && of.1.contains(part), "{of:?}");
+        check(refusal(vec![]).await, Code::Internal, "no message");
+        check(refusal(vec![b""]).await, Code::Internal, "no message");
+        check(refusal(vec![&good[..3]]).await, Code::Internal, "in the middle");
+        check(refusal(vec![&good[..good.len() - 1]]).await, Code::Internal, "in the middle");
+        check(refusal(vec![&good, &good]).await, Code::Internal, "more than one");
+        check(refusal(vec![&good, b"\0"]).await, Code::Internal, "more than one");
+        check(refusal(vec![&framed(1, b"zip")]).await, Code::Internal, "compressed");
+        check(refusal(vec![&framed(0, b"\xff\xff\xff")]).await, Code::Internal, "cannot decode");
         // The rest of a message that is too large is not waited for.
-        let said = format!("({} vs. {BYTES_MAX})", large.len() - PREFIX_BYTES);
-        words(refusal(vec![&large[..5]]).await, Code::ResourceExhausted, &said);
+        let sizes = format!("({} vs. {BYTES_MAX})", large.len() - PREFIX_BYTES);
+        check(refusal(vec![&large[..5]]).await, Code::ResourceExhausted, &sizes);
     }
 
     #[tokio::test]
-    async fn who_compresses_is_answered_in_kind() {
+    async fn a_compressed_request_gets_a_compressed_response() {
         let wanted = put(60);
         let plain = Bytes::from(framed(0, &wanted.encode_to_vec()));
         let packed = gzip::pack(plain.clone()).await;
         for (accepted, flag) in [("identity,gzip", 1), ("identity", 0)] {
-            // A client may leave single messages as they are.
+            // A client may send individual messages uncompressed.
             for sent in [&packed, &plain] {
                 let headers = [("grpc-encoding", "gzip"), ("grpc-accept-encoding", accepted)];
                 let response = echoed_with(&headers, vec![sent]).await;
                 assert_eq!(response.headers().contains_key("grpc-encoding"), flag == 1);
-                let answer = response.into_body().collect().await.expect("nothing fails").to_bytes();
-                assert_eq!(answer[0], flag);
-                let message = answer.slice(PREFIX_BYTES..);
+                let reply = response.into_body().collect().await.expect("nothing fails").to_bytes();
+                assert_eq!(reply[0], flag);
+                let message = reply.slice(PREFIX_BYTES..);
                 let message = if flag == 1 { gzip::unpack(&message, BYTES_MAX).expect("gzip") } else { message };
                 assert_eq!(PutRequest::decode(message), Ok(wanted.clone()));
             }
@@ -320,7 +321,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_too_large_once_it_is_unpacked_is_refused() {
         let large = gzip::pack(framed(0, &put(BYTES_MAX).encode_to_vec()).into()).await;
-        assert!(large.len() < BYTES_MAX, "one byte again and again shrinks");
+        assert!(large.len() < BYTES_MAX, "repeated bytes compress well");
         let response = echoed_with(&[("grpc-encoding", "gzip")], vec![&large]).await;
         let status = Status::from_header_map(response.headers()).expect("a status");
         assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
