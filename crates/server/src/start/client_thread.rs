@@ -32,9 +32,9 @@ pub(super) struct ClientThread {
     pub(super) node: mpsc::UnboundedSender<Vec<Event>>,
     pub(super) batches: mpsc::UnboundedReceiver<AnswerBatch>,
     pub(super) listeners: Vec<Bound>,
-    /// For health and metrics alone.
+    /// Listeners that serve only health and metrics.
     pub(super) http_listeners: Vec<Bound>,
-    /// What other members ask; one thread answers them.
+    /// Calls from other members; only one thread serves them.
     pub(super) questions: Option<mpsc::Receiver<Asked>>,
     pub(super) connections: Arc<Semaphore>,
     pub(super) stop: watch::Receiver<bool>,
@@ -68,14 +68,14 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                             stop.clone(),
                         ));
                     }),
-                    Err(fault) => return warn!(%fault, "health and metrics cannot be served"),
+                    Err(fault) => return warn!(%fault, "cannot serve health and metrics"),
                 }
                 let services = Arc::new(Services::new(&config, &state, &path, &hub));
                 services.report_health(state.readiness.subscribe()).await;
                 let mut serving = tokio::task::JoinSet::new();
                 let listeners = match to_async(thread.listeners) {
                     Ok(listeners) => listeners,
-                    Err(fault) => return warn!(%fault, "a client thread cannot serve"),
+                    Err(fault) => return warn!(%fault, "a client thread cannot accept connections"),
                 };
                 for (listener, port) in listeners {
                     serving.spawn(listener::serve(

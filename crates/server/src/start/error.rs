@@ -1,11 +1,11 @@
-//! Why a server does not start.
+//! Errors that prevent a server from starting.
 
 use std::net::SocketAddr;
 
 use base::Fault;
 use thiserror::Error;
 
-/// Why a server did not start. The text says what to do.
+/// The reason why a server did not start. The message describes what to do.
 #[derive(Debug, Error)]
 pub enum StartError {
     /// The flags contradict each other.
@@ -21,7 +21,7 @@ pub enum StartError {
         /// The operating system's error.
         cause: std::io::Error,
     },
-    /// A thread or a runtime cannot be made.
+    /// A thread or a runtime cannot be created.
     #[error("cannot start the {0} thread: {1}")]
     Thread(&'static str, std::io::Error),
     /// The data directory cannot be used.

@@ -39,8 +39,9 @@ use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
 use crate::store::{Layout, Stores};
 
-/// The events that load the stores' leases, transactions, clock and levels into the node, before any other event.
-fn known_to_node(stores: &Stores) -> Result<Vec<Event>, Fault> {
+/// The events that load the stores' leases, transactions, revision reservations and cluster versions into the node,
+/// before any other event.
+fn initial_events(stores: &Stores) -> Result<Vec<Event>, Fault> {
     let mut events = Vec::new();
     for (group, store) in stores.each() {
         let view = store.view();
@@ -81,10 +82,10 @@ impl HostThreads<'_> {
         };
         let known = KnownPeers::open(data.disk())?;
         let starts = Starts::begin(data.disk(), member_list.me().id, introduction::start_id())?;
-        let (met, data) = (PeerRecords { known, starts }, Arc::new(data));
-        let known = known_to_node(&stores)?;
+        let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
+        let known = initial_events(&stores)?;
         member_list.reached(mvcc::level(&*stores.cluster())?);
-        let clock_start = matches!(stores.layout(), Layout::Partitioned(_)).then_some(stores.partitioning().start);
+        let oracle_start = matches!(stores.layout(), Layout::Partitioned(_)).then_some(stores.partitioning().start);
         let (log_jobs, log_receiver) = std_mpsc::channel();
         let (apply_jobs, mut apply_receiver) = mpsc::unbounded_channel();
         let (io_jobs, io_receiver) = std_mpsc::channel();
@@ -121,7 +122,7 @@ impl HostThreads<'_> {
 
         let io = IoThread::new(Arc::clone(stores.engine()), reader, node_sender.clone(), apply_jobs);
         threads.push(self.spawn("io", move || {
-            // The lock on the data directory is held as long as anything works in it.
+            // The lock on the data directory is held as long as any thread uses it.
             let _data = data;
             io.run(&io_receiver)
         })?);
@@ -140,7 +141,7 @@ impl HostThreads<'_> {
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
             version_max: ClusterVersion::LATEST,
-            partitions: clock_start.map(|start| PartitionConfig { start, window: WINDOW, is_colocated: true }),
+            partitions: oracle_start.map(|start| PartitionConfig { start, window: WINDOW, is_colocated: true }),
         };
         let mut node = Node::new(node_config, groups, first_lsn, clock::now())?;
         known.into_iter().for_each(|event| node.handle(clock::now(), event));
@@ -169,7 +170,7 @@ impl HostThreads<'_> {
                     certificates,
                     questions,
                 };
-                let transport = Transport::start(dependencies, met, own, listeners, Rc::clone(&inbox));
+                let transport = Transport::start(dependencies, peer_records, own, listeners, Rc::clone(&inbox));
                 NodeThread {
                     node,
                     events,
@@ -186,14 +187,14 @@ impl HostThreads<'_> {
                     link_meter,
                     stop,
                     removed: None,
-                    has_partitions: clock_start.is_some(),
+                    has_partitions: oracle_start.is_some(),
                     leader_changes: None,
                     replicas_due: base::Instant::default(),
                 }
                 .run()
                 .await
             });
-            // A name that is being looked up must not delay the report of how the thread ended.
+            // A pending DNS lookup must not delay the report of how the thread ended.
             runtime.shutdown_background();
             ended
         })?);
@@ -212,7 +213,8 @@ impl HostThreads<'_> {
             .spawn(move || match std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)) {
                 Ok(Ok(())) => {}
                 Ok(Err(fault)) => failure.fail(name, fault),
-                Err(_) => failure.fail(name, Fault::Refused(format!("a bug: the {name} thread panicked, see the log"))),
+                Err(_) => failure
+                    .fail(name, Fault::Refused(format!("internal error: the {name} thread panicked; see the log"))),
             })
             .map_err(|error| StartError::Thread(name, error))
     }

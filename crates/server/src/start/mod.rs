@@ -65,7 +65,7 @@ pub struct Server {
     stopping: Arc<AtomicBool>,
 }
 
-/// The server's own way to ask its node for something.
+/// The handles through which the server sends its own requests to the node.
 struct Control {
     mailbox: Arc<Mailbox>,
     node: mpsc::UnboundedSender<Vec<Event>>,
@@ -83,7 +83,7 @@ impl Server {
     /// have a leader yet.
     ///
     /// # Errors
-    /// Anything that keeps the node from running, said before any client is accepted.
+    /// Returns any error that prevents the node from running, before a client is accepted.
     pub fn start(config: Config) -> Result<Self, StartError> {
         let config = Arc::new(config);
         recover::before_start(&config)?;
@@ -143,8 +143,8 @@ impl Server {
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
         });
-        let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
-        let mut asked = Some(asked);
+        let (questions, calls) = mpsc::channel(QUESTIONS_MAX);
+        let mut calls = Some(calls);
         let host = HostThreads { failure: &failure, metrics: &metrics, maintenance: &maintenance, state: &state };
         let host_threads = host.start(
             &config,
@@ -176,7 +176,7 @@ impl Server {
                     batches,
                     listeners,
                     http_listeners,
-                    questions: asked.take(),
+                    questions: calls.take(),
                     connections: Arc::clone(&connections),
                     stop: stop.clone(),
                 },
@@ -219,7 +219,7 @@ impl Server {
         move || failure.wait()
     }
 
-    /// Hands leadership over, lets open requests finish, stops all threads. Blocks until everything is closed.
+    /// Transfers leadership, lets open requests finish, stops all threads. Blocks until everything is closed.
     pub fn shutdown(mut self) {
         self.stop();
     }
@@ -237,14 +237,14 @@ impl Server {
         info!("stopped");
     }
 
-    /// Hands leadership over, so that clients need not wait for an election when this node stops.
+    /// Transfers leadership, so that clients need not wait for an election when this node stops.
     fn hand_over(&self) {
         let until = Instant::now() + HANDOVER_TIMEOUT;
         self.transfer([GroupId::META], None, until);
         let MemberState { stores, member_list, node_status, .. } = &*self.control.state;
         if let Layout::Partitioned(_) = stores.layout() {
-            // Partition leaders belong on the leader of group 0, the clock. They would move there in time, but this
-            // node is stopping.
+            // Partition leaders belong on the leader of the meta group, which runs the revision oracle. They would move
+            // there in time, but this node is stopping.
             let (me, leaders) = (member_list.me().id, node_status.leaders());
             let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
             let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));
@@ -279,7 +279,7 @@ impl Drop for Server {
 fn join(threads: impl Iterator<Item = JoinHandle<()>>) {
     for thread in threads {
         if thread.join().is_err() {
-            warn!("a thread had panicked");
+            warn!("a thread panicked");
         }
     }
 }

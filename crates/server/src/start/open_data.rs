@@ -1,4 +1,4 @@
-//! Opens the data directory: the engine's state, and the log that goes on from there.
+//! Opens the data directory: the engine's state, and the log that continues from it.
 
 use std::sync::Arc;
 
@@ -18,17 +18,17 @@ use crate::shared::certificates::Certificates;
 use crate::shared::member_list::MemberList;
 use crate::store::{self, Stores};
 
-/// What was found on disk, opened.
+/// The opened contents of the data directory.
 pub(super) struct Opened {
     pub(super) stores: Arc<Stores>,
     pub(super) wal: Wal,
-    /// The recovered groups, group 0 first.
+    /// The recovered groups, the meta group first.
     pub(super) groups: Vec<GroupStart>,
     /// Keeps the directory locked while the node runs.
     pub(super) data: DataDir,
 }
 
-/// Opens the data directory, or makes it at the first start.
+/// Opens the data directory, or creates it at the first start.
 pub(super) fn open(
     config: &Config,
     certificates: &Certificates,
@@ -39,7 +39,8 @@ pub(super) fn open(
     let replica = ReplicaId(me.id.0);
     let protocol = match (config.consensus, member.protocol) {
         (Some(wanted), Some(theirs)) if wanted != theirs => {
-            let advice = format!("--consensus {wanted}, but the cluster to join runs {theirs}: leave the flag out");
+            let advice =
+                format!("--consensus {wanted} was given, but the cluster to join runs {theirs}: omit the flag");
             return Err(StartError::Config(advice));
         }
         (Some(protocol), _) | (None, Some(protocol)) => protocol,
@@ -57,12 +58,12 @@ pub(super) fn open(
     wal_dir::check(&config.data_dir)?;
     ReserveFile::of(&config.data_dir).make_room_for_start()?;
     let mut data = DataDir::open_or_create(&config.data_dir, &expected, mode)?;
-    if let Some(place) = &config.wal_dir {
-        wal_dir::keep_in(&data, place)?;
+    if let Some(path) = &config.wal_dir {
+        wal_dir::keep_in(&data, path)?;
     }
     let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
     let engine = LsmEngine::open(data.engine(), options)?;
-    // The state may come from a snapshot with a higher level.
+    // The state may come from a snapshot with a higher cluster version.
     data.raise_format(mvcc::level(&*mvcc::Engine::view(&engine))?)?;
     member_list.load(mvcc::members(&*mvcc::Engine::view(&engine))?);
     if !data.is_fresh() {
@@ -71,7 +72,7 @@ pub(super) fn open(
     let options = WalOptions { may_create: data.is_fresh(), ..Default::default() };
     let (mut wal, log) = Wal::open(data.disk(), data.identity().wal(), options)?;
     if let Some(torn) = log.torn() {
-        warn!(file = %torn.file, offset = torn.offset, "cut an unfinished write off the end of the log");
+        warn!(file = %torn.file, offset = torn.offset, "truncated an incomplete write at the end of the log");
     }
     let stores = Arc::new(Stores::new(Arc::new(engine), member.partitioning.clone())?);
     let mut groups = Vec::new();
@@ -81,7 +82,7 @@ pub(super) fn open(
             None if member_list.is_founder() => {
                 kernel::Mark { membership: initial_membership(member_list).into(), ..Default::default() }
             }
-            // The first entry of the log names the first members.
+            // The first entry of the log names the initial members.
             None => kernel::Mark::default(),
         };
         let recovered = log.group(&mut wal, group, mark)?;

@@ -1,8 +1,8 @@
-//! Makes a cluster of one out of the data directory of one member, because the others are lost for good.
+//! Creates a single-member cluster from the data directory of one member, after the others are permanently lost.
 //!
-//! Invariant: the data stays as it is, and is kept. The state is taken to the end of the log on a copy of the engine;
-//! the new directory is made from that copy, and takes the place of the data in one step. A recovery that fails or is
-//! interrupted has lost nothing, and can be repeated.
+//! Invariant: the original data is kept unchanged. The log is replayed to its end on a copy of the engine; the new
+//! directory is built from that copy, and replaces the original in one step. A recovery that fails or is interrupted
+//! loses nothing, and can be repeated.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -21,13 +21,13 @@ use storage::{DataDir, EngineOptions, FirstMembers, Identity, LsmEngine, OsDisk,
 use tracing::warn;
 
 use super::error::StartError;
-use super::identity::understood;
-use super::seed_data::Founder;
+use super::identity::parse_partitioning;
+use super::seed_data::InitialMember;
 use crate::clock::random;
 use crate::config::{Config, INITIAL_CLUSTER_TOKEN};
 use crate::store::{Layout, Stores, groups};
 
-/// By how much the revision grows at a start with `--force-new-cluster`, as by `sinew recover`.
+/// The revision increment of a start with `--force-new-cluster`; `sinew recover` uses the same value.
 const BUMP_REVISION: i64 = 1_000_000_000;
 
 /// What a recovery found, and what it did.
@@ -41,7 +41,7 @@ pub struct Recovered {
     pub keys: u64,
     /// The last revision in its data.
     pub revision: Revision,
-    /// The revision at which the new cluster goes on.
+    /// The revision at which the new cluster continues.
     pub continues_at: Revision,
     /// Where the old data was moved; `None` after a dry run.
     pub before: Option<PathBuf>,
@@ -49,11 +49,11 @@ pub struct Recovered {
     pub log_was_in: Option<PathBuf>,
 }
 
-/// Makes a cluster of one out of the data directory of a stopped member. With `dry_run` it says what that would give,
-/// and changes nothing.
+/// Creates a single-member cluster from the data directory of a stopped member. With `dry_run` it only reports the
+/// result, and changes nothing.
 ///
 /// # Errors
-/// [`Fault::Refused`] if this is no such directory, or it is in use; [`Fault::Corrupt`]; [`Fault::Io`].
+/// [`Fault::Refused`] if the path is not a member's data directory, or it is in use; [`Fault::Corrupt`]; [`Fault::Io`].
 pub fn recover(data_dir: &Path, bump: i64, dry_run: bool) -> Result<Recovered, Fault> {
     let is_interrupted = recovery_swap::is_interrupted(data_dir)?;
     if !is_interrupted {
@@ -65,8 +65,8 @@ pub fn recover(data_dir: &Path, bump: i64, dry_run: bool) -> Result<Recovered, F
         recovery_swap::resume(data_dir)?;
     } else if is_interrupted {
         return Err(Fault::Refused(format!(
-            "a recovery of {} was interrupted when it was nearly done: the next start of the member ends it, or the same \
-             command without --dry-run",
+            "a recovery of {} was interrupted shortly before completion: start the member to finish it, or run the \
+             same command without --dry-run",
             data_dir.display()
         )));
     }
@@ -84,10 +84,10 @@ pub fn recover(data_dir: &Path, bump: i64, dry_run: bool) -> Result<Recovered, F
             log_was_in: std::fs::read_link(data_dir.join("wal")).ok(),
         };
         if !dry_run {
-            let made = staging.join("new");
-            survivor.write_data_dir(&made, &backup, bump)?;
+            let new_dir = staging.join("new");
+            survivor.write_data_dir(&new_dir, &backup, bump)?;
             drop((backup, survivor));
-            recovered.before = Some(recovery_swap::swap_in(data_dir, &made)?);
+            recovered.before = Some(recovery_swap::swap_in(data_dir, &new_dir)?);
         }
         Ok(recovered)
     });
@@ -95,8 +95,8 @@ pub fn recover(data_dir: &Path, bump: i64, dry_run: bool) -> Result<Recovered, F
     recovered
 }
 
-/// Runs before the data directory is opened: finishes an interrupted recovery, and does the one that
-/// `--force-new-cluster` asks for.
+/// Runs before the data directory is opened: finishes an interrupted recovery, and performs the one that
+/// `--force-new-cluster` requests.
 pub(super) fn before_start(config: &Config) -> Result<(), StartError> {
     let data_dir = &config.data_dir;
     if recovery_swap::is_interrupted(data_dir)? {
@@ -111,22 +111,22 @@ pub(super) fn before_start(config: &Config) -> Result<(), StartError> {
         return Ok(());
     }
     if let Some(reason) = reason_to_skip(data_dir)? {
-        warn!("--force-new-cluster: nothing is done, because {reason}; leave the flag out from now on");
+        warn!("--force-new-cluster is ignored, because {reason}; remove the flag");
         return Ok(());
     }
-    if let Ok(place) = std::fs::read_link(data_dir.join("wal")) {
+    if let Ok(log_dir) = std::fs::read_link(data_dir.join("wal")) {
         return Err(StartError::Config(format!(
-            "--force-new-cluster: the log is in {}, where a new one has no room beside it: use `sinew recover {}`, which \
-             says how to go on",
-            place.display(),
+            "--force-new-cluster: the log is in {}, where a new log cannot be created beside it: run `sinew recover \
+             {}`, which explains the next steps",
+            log_dir.display(),
             data_dir.display()
         )));
     }
     let Recovered { revision, continues_at, before, .. } = recover(data_dir, BUMP_REVISION, false)?;
     warn!(
         %revision, %continues_at, before = %before.unwrap_or_default().display(),
-        "this member is a new cluster of its own now; what the lost members wrote after this revision is missing. Leave \
-         --force-new-cluster out from now on"
+        "this member has formed a new single-member cluster; writes of the lost members after this revision are \
+         missing. Remove --force-new-cluster before the next start"
     );
     Ok(())
 }
@@ -137,8 +137,8 @@ fn reason_to_skip(data_dir: &Path) -> Result<Option<String>, Fault> {
     let first = FirstMembers::read(&OsDisk::new(data_dir, SyncMode::Durable))?;
     if first.is_some_and(|first| first.token.is_some() && first.members.len() <= 1) {
         return Ok(Some(format!(
-            "this cluster began with this member alone, perhaps at an earlier start with this flag. If it has grown since \
-             and the others are lost: sinew recover {}",
+            "this cluster was created with only this member, perhaps by an earlier start with this flag. If it has \
+             grown since and the other members are lost, run: sinew recover {}",
             data_dir.display()
         )));
     }
@@ -150,16 +150,16 @@ fn reason_to_skip(data_dir: &Path) -> Result<Option<String>, Fault> {
     Ok(is_last?.then(|| "this member is the only one of its cluster".to_owned()))
 }
 
-/// The data of the member that is left.
+/// The data of the surviving member.
 struct Survivor {
     identity: Identity,
-    /// The first members, if the directory names them.
+    /// The initial members, if the directory names them.
     first: Option<FirstMembers>,
-    /// How its keys are spread.
+    /// How its keys are partitioned.
     partitioning: Partitioning,
-    /// A copy: the original stays as it is.
+    /// A copy of the engine; the original is not modified.
     engine: Arc<LsmEngine>,
-    /// What the log has of each group; that of group 0 is the first.
+    /// The log contents of each group, the meta group first.
     remains: Vec<(GroupId, Remains)>,
 }
 
@@ -167,7 +167,7 @@ impl Survivor {
     /// Opens the data without changing it, with a copy of the engine in `staging`.
     fn open(data_dir: &Path, staging: &Path) -> Result<Self, Fault> {
         let identity = identity(data_dir)?;
-        let partitioning = understood(identity.partitioning.as_deref()).map_err(Fault::Refused)?;
+        let partitioning = parse_partitioning(identity.partitioning.as_deref()).map_err(Fault::Refused)?;
         wal_dir::check(data_dir)?;
         let disk = Arc::new(OsDisk::new(data_dir, SyncMode::Durable));
         let first = FirstMembers::read(&*disk)?;
@@ -195,8 +195,8 @@ impl Survivor {
         }
         if !has_data {
             return Err(Fault::Refused(String::from(
-                "this member holds nothing: no write has reached it. Look at the data of the others; if nothing is left of \
-                 them either, begin again with an empty data directory",
+                "this member has no data: no write has reached it. Check the data directories of the other members; if \
+                 they have no data either, start again with an empty data directory",
             )));
         }
         self.backup()
@@ -234,17 +234,17 @@ impl Survivor {
         Backup::new(cluster, partitions, &self.partitioning, WINDOW)
     }
 
-    /// Makes the data directory of the new cluster. The cluster gets another identity, so that members of the old one
-    /// that come back are refused; the member keeps its own, and its address.
-    fn write_data_dir(&self, made: &Path, backup: &Backup, bump: i64) -> Result<(), Fault> {
+    /// Creates the data directory of the new cluster. The cluster gets a new ID, so that returning members of the old
+    /// cluster are rejected; the member keeps its ID and its address.
+    fn write_data_dir(&self, new_dir: &Path, backup: &Backup, bump: i64) -> Result<(), Fault> {
         let node = self.identity.node;
         let known = mvcc::members(&*self.engine.view())?;
         let named = self.first.iter().flat_map(|first| &first.members);
         let me = known.iter().chain(named).find(|member| member.id == node && !member.peer_urls.is_empty());
         let me = me.map(|me| MemberRecord { name: self.identity.name.clone(), promotes: false, ..me.clone() });
-        // Flags of the old cluster may go on naming its token.
+        // Keep the old cluster's token, since the flags may still specify it.
         let token = self.first.as_ref().and_then(|first| first.token.clone());
-        let founder = Founder {
+        let member = InitialMember {
             cluster: ClusterId(random()),
             node,
             name: self.identity.name.clone(),
@@ -257,7 +257,7 @@ impl Survivor {
             },
             wal_dir: None,
         };
-        founder.write_data_dir(made, &backup.origin, bump, |take| {
+        member.write_data_dir(new_dir, &backup.origin, bump, |take| {
             for row in backup.rows.scan(Bound::Unbounded, Bound::Unbounded) {
                 let (key, value) = row?;
                 take(key, value)?;
@@ -270,7 +270,8 @@ impl Survivor {
 fn identity(data_dir: &Path) -> Result<Identity, Fault> {
     DataDir::identity_of(data_dir)?.ok_or_else(|| {
         Fault::Refused(format!(
-            "{} is no data directory of a member, or the member never started: name the directory that --data-dir named",
+            "{} is not a member's data directory, or the member never started: specify the directory that was given as \
+             --data-dir",
             data_dir.display()
         ))
     })

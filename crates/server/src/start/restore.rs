@@ -1,4 +1,4 @@
-//! Makes the data directory of a member of a new cluster from a snapshot.
+//! Creates the data directory of a member of a new cluster from a snapshot.
 //!
 //! Invariant: all members that are restored from one file with the same flags start from the same state. The directory
 //! appears complete or not at all.
@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::shared::member_list::MemberList;
 use crate::start::StartError;
 use crate::start::open_data::initial_membership;
-use crate::start::seed_data::Founder;
+use crate::start::seed_data::InitialMember;
 
 /// What a snapshot holds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -33,7 +33,7 @@ pub struct Summary {
     pub bytes: u64,
     /// The cluster that was saved. Files of releases up to `b16d0fc` do not describe it.
     pub origin: Option<Origin>,
-    /// It holds no history, as is true of every snapshot of several partitions.
+    /// Whether the snapshot has no history, which is true of every snapshot of several partitions.
     pub is_compacted: bool,
 }
 
@@ -44,7 +44,7 @@ fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
 /// Reads a whole snapshot, row by row, and verifies that a member can start from it.
 pub(super) fn read(file: &Path, mut each: impl FnMut(Bytes, Bytes) -> Result<(), Fault>) -> Result<Summary, Fault> {
     let input = File::open(file).map_err(|error| io("open", file, &error))?;
-    let bytes = input.metadata().map_err(|error| io("look at", file, &error))?.len();
+    let bytes = input.metadata().map_err(|error| io("stat", file, &error))?.len();
     let mut snapshot = SnapshotFile::open(BufReader::new(input), &file.display().to_string())?;
     let (mut hash, mut keys, mut state) = (0, 0, None);
     let mut verifier = mvcc::Verifier::default();
@@ -59,7 +59,8 @@ pub(super) fn read(file: &Path, mut each: impl FnMut(Bytes, Bytes) -> Result<(),
             each(key, value)?;
         }
     }
-    let state = state.ok_or_else(|| Fault::Refused(format!("{} holds no state of a store", file.display())))?;
+    let state =
+        state.ok_or_else(|| Fault::Refused(format!("{} does not contain the state of a store", file.display())))?;
     verifier.finish().map_err(|fault| unusable(file, fault))?;
     // An older release restores the row as data, and saves it again with its own snapshots.
     let origin = origin.filter(|origin| origin.revision == state.revision);
@@ -74,10 +75,10 @@ fn unusable(file: &Path, fault: Fault) -> Fault {
     Fault::Corrupt { place: file.display().to_string(), detail }
 }
 
-/// Verifies a snapshot and says what it holds.
+/// Verifies a snapshot and summarizes its contents.
 ///
 /// # Errors
-/// [`Fault::Refused`] if the file is no snapshot; [`Fault::Corrupt`] if it is cut short or altered, or if no member
+/// [`Fault::Refused`] if the file is not a snapshot; [`Fault::Corrupt`] if it is truncated or altered, or if no member
 /// can start from it; [`Fault::Io`].
 pub fn summary(file: &Path) -> Result<Summary, Fault> {
     read(file, |_, _| Ok(()))
@@ -85,37 +86,37 @@ pub fn summary(file: &Path) -> Result<Summary, Fault> {
 
 /// The name of the restore's working directory inside an existing target, since a mounted volume cannot be replaced. If
 /// the target does not exist, the working directory is its sibling with this suffix.
-const MAKING: &str = ".restoring";
+const STAGING_NAME: &str = ".restoring";
 /// The parts of a data directory. `IDENTITY` is moved last, since nothing is a data directory without it.
 const PARTS: [&str; 5] = ["wal", "engine", "snapshot", "MEMBERS", "IDENTITY"];
 
-/// Makes the data directory of one member of a new cluster with this `layout`, from a snapshot of `origin`. The
-/// new cluster begins at [`Origin::start`].
+/// Creates the data directory of one member of a new cluster with this `layout`, from a snapshot of `origin`. The new
+/// cluster begins at [`Origin::start`].
 ///
 /// # Errors
-/// The directory has something in it, the flags make no sense, or the snapshot cannot be used; nothing is left behind
-/// then.
+/// The directory is not empty, the flags are invalid, or the snapshot cannot be used. Nothing is left behind in these
+/// cases.
 pub fn restore(config: &Config, file: &Path, origin: &Origin, layout: Layout, bump: i64) -> Result<NodeId, StartError> {
     let target = &config.data_dir;
     let member_list = MemberList::founding(config).map_err(StartError::Config)?;
-    let making = if target.exists() {
+    let staging = if target.exists() {
         clear(target)?;
-        target.join(MAKING)
+        target.join(STAGING_NAME)
     } else {
-        let mut making = target.clone().into_os_string();
-        making.push(MAKING);
-        PathBuf::from(making)
+        let mut staging = target.clone().into_os_string();
+        staging.push(STAGING_NAME);
+        PathBuf::from(staging)
     };
-    remove(&making)?;
-    let founder = founder(config, &member_list, layout);
-    if let Err(fault) = founder.write_data_dir(&making, origin, bump, |each| read(file, each)) {
-        remove(&making)?;
+    remove(&staging)?;
+    let member = initial_member(config, &member_list, layout);
+    if let Err(fault) = member.write_data_dir(&staging, origin, bump, |each| read(file, each)) {
+        remove(&staging)?;
         return Err(fault.into());
     }
     if target.exists() {
-        move_up(&making, target)?;
+        move_up(&staging, target)?;
     } else {
-        std::fs::rename(&making, target).map_err(|error| io("rename", &making, &error))?;
+        std::fs::rename(&staging, target).map_err(|error| io("rename", &staging, &error))?;
         sync_name(target)?;
     }
     Ok(member_list.me().id)
@@ -124,7 +125,7 @@ pub fn restore(config: &Config, file: &Path, origin: &Origin, layout: Layout, bu
 /// Makes sure that an existing directory contains no data, and removes what an interrupted restore has left there. If
 /// that left its working directory and no identity, the parts beside it are its own.
 fn clear(target: &Path) -> Result<(), StartError> {
-    let is_left_over = target.join(MAKING).exists() && !target.join("IDENTITY").exists();
+    let is_left_over = target.join(STAGING_NAME).exists() && !target.join("IDENTITY").exists();
     let entries = std::fs::read_dir(target).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     for entry in entries.map_err(|error| io("list", target, &error))? {
         let name = entry.file_name();
@@ -134,8 +135,8 @@ fn clear(target: &Path) -> Result<(), StartError> {
         }
         if !is_left_over || !PARTS.iter().any(|part| name == *part) {
             return Err(StartError::Config(format!(
-                "{} exists and is not empty (it contains {}): name an empty directory, or one that is not there; a restore \
-                 never writes over data",
+                "{} exists and is not empty (it contains {}): specify an empty or nonexistent directory; a restore \
+                 never overwrites data",
                 target.display(),
                 name.display()
             )));
@@ -145,32 +146,32 @@ fn clear(target: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-fn move_up(making: &Path, target: &Path) -> Result<(), Fault> {
+fn move_up(staging: &Path, target: &Path) -> Result<(), Fault> {
     for part in PARTS {
         if part == "IDENTITY" {
             sync_name(&target.join(part))?;
         }
-        let from = making.join(part);
+        let from = staging.join(part);
         std::fs::rename(&from, target.join(part)).map_err(|error| io("rename", &from, &error))?;
     }
     sync_name(&target.join("IDENTITY"))?;
-    remove(making)
+    remove(staging)
 }
 
 /// Removes what an interrupted restore has left.
-fn remove(left: &Path) -> Result<(), Fault> {
-    let removed = match left.is_dir() {
-        true => std::fs::remove_dir_all(left),
-        false if left.exists() => std::fs::remove_file(left),
+fn remove(path: &Path) -> Result<(), Fault> {
+    let removed = match path.is_dir() {
+        true => std::fs::remove_dir_all(path),
+        false if path.exists() => std::fs::remove_file(path),
         false => Ok(()),
     };
-    removed.map_err(|error| io("remove", left, &error))
+    removed.map_err(|error| io("remove", path, &error))
 }
 
-fn founder(config: &Config, member_list: &MemberList, layout: Layout) -> Founder {
+fn initial_member(config: &Config, member_list: &MemberList, layout: Layout) -> InitialMember {
     let me = member_list.me();
     let token = Some(config.initial_cluster_token.clone());
-    Founder {
+    InitialMember {
         cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),

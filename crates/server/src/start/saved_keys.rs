@@ -1,6 +1,6 @@
 //! Keys in a snapshot, read as from a member that holds this state.
 //!
-//! Invariant: the whole file has been verified before the first answer, and only the asked keys stay in memory.
+//! Invariant: the whole file has been verified before the first response, and only the requested keys stay in memory.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::errors::Error;
 use crate::grpc::convert;
 use crate::start::restore::read;
 
-/// Some keys of a snapshot, with all that it holds of their past.
+/// Some keys of a snapshot, with all of their history that it contains.
 #[derive(Debug)]
 pub struct SavedKeys {
     rows: MemEngine,
@@ -25,7 +25,8 @@ impl SavedKeys {
     /// Reads the keys that `key` and `range_end` name, as in a request.
     ///
     /// # Errors
-    /// [`Fault::Refused`] if the file is no snapshot; [`Fault::Corrupt`] if it is cut short or altered; [`Fault::Io`].
+    /// [`Fault::Refused`] if the file is not a snapshot; [`Fault::Corrupt`] if it is truncated or altered;
+    /// [`Fault::Io`].
     pub fn open(file: &Path, key: &Bytes, range_end: &Bytes) -> Result<Self, Fault> {
         let span = Span::new(key, range_end);
         let mut batch = Batch::default();
@@ -41,10 +42,10 @@ impl SavedKeys {
         Ok(Self { rows, span })
     }
 
-    /// Answers a request for these keys. The header has only the revision.
+    /// Serves a range request for these keys. The header has only the revision.
     ///
     /// # Errors
-    /// What a member would answer.
+    /// The error that a member would return for the same request.
     pub fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let found = mvcc::range(&*self.rows.view(), &convert::range_request(request));
         let found = found.map_err(Error::from)?;
@@ -55,16 +56,16 @@ impl SavedKeys {
     /// The oldest revision that can be read; 0 if nothing was ever compacted.
     ///
     /// # Errors
-    /// The file holds something else than a state.
+    /// The file does not contain a valid state.
     pub fn floor(&self) -> Result<i64, Status> {
         let state = mvcc::state(&*self.rows.view()).map_err(Error::from)?;
         Ok(state.compacted.0.max(0))
     }
 
-    /// What happened to these keys from revision `from` on, in order.
+    /// The events of these keys from revision `from` on, in order.
     ///
     /// # Errors
-    /// What a member would answer.
+    /// The error that a member would return for the same request.
     pub fn events(&self, from: i64) -> Result<Vec<mvccpb::Event>, Status> {
         let query = EventQuery { span: self.span.clone(), from: Revision(from), prev_kv: false };
         let budget = EventBudget { events_max: usize::MAX, bytes_max: usize::MAX };

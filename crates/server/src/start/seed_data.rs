@@ -1,7 +1,7 @@
-//! Makes the data directory of a member of a new cluster that begins with the rows of an old one.
+//! Creates the data directory for a member of a new cluster, seeded with the rows of an old cluster.
 //!
-//! Invariant: the state stands at the first position of logs whose beginning is compacted. So a member that joins
-//! later is sent that state, and never the log alone.
+//! Invariant: the state corresponds to the first log position, and the logs are compacted up to it. So a member that
+//! joins later receives that state as a snapshot, and never the log alone.
 
 use std::path::{Path, PathBuf};
 
@@ -20,11 +20,11 @@ use crate::store::groups;
 /// Bytes of rows that are written to the engine at a time.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Takes one row of the old cluster, in key order.
+/// Receives one row of the old cluster, in key order.
 pub(super) type TakeRow<'a> = &'a mut dyn FnMut(Bytes, Bytes) -> Result<(), Fault>;
 
-/// A member that a new cluster begins with.
-pub(super) struct Founder {
+/// An initial member of a new cluster.
+pub(super) struct InitialMember {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) name: String,
@@ -32,16 +32,16 @@ pub(super) struct Founder {
     pub(super) layout: Layout,
     pub(super) membership: Membership,
     pub(super) first: FirstMembers,
-    /// Where the log goes if not into the directory.
+    /// The log's directory, if it is outside the data directory.
     pub(super) wal_dir: Option<PathBuf>,
 }
 
-impl Founder {
-    /// Makes the directory `making` from the rows that `rows` gives; returns the result of `rows`. The new cluster
-    /// begins at [`Origin::start`].
+impl InitialMember {
+    /// Creates the directory `staging` from the rows that `rows` produces; returns the result of `rows`. The new
+    /// cluster begins at [`Origin::start`].
     pub(super) fn write_data_dir<T>(
         self,
-        making: &Path,
+        staging: &Path,
         origin: &Origin,
         bump: i64,
         rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
@@ -56,7 +56,7 @@ impl Founder {
             partitioning: self.layout.partitioning(start).agreement(),
             replicas: groups.iter().map(|group| (*group, self.protocol, ReplicaId(self.node.0))).collect(),
         };
-        let mut data = DataDir::open_or_create(making, &identity, SyncMode::Durable)?;
+        let mut data = DataDir::open_or_create(staging, &identity, SyncMode::Durable)?;
         // Any ballot below that of the first leader; the same on all members.
         let position = Position { index: Index(1), stamp: Ballot::new(1, NodeId(0)) };
         let mark = Mark { position, max_origin: position.stamp, membership: self.membership.into() };
@@ -67,9 +67,9 @@ impl Founder {
             true => fill_several(&engine, &mark, &self.layout, start, rows)?,
         };
 
-        // This comes late, because the cleanup after a failure removes only `making`, not a log outside it.
-        if let Some(place) = &self.wal_dir {
-            wal_dir::keep_in(&data, place)?;
+        // This comes late, because the cleanup after a failure removes only `staging`, not a log outside it.
+        if let Some(path) = &self.wal_dir {
+            wal_dir::keep_in(&data, path)?;
         }
         begin_logs(&data, &identity, &groups, position)?;
         self.first.write(&*data.disk())?;
@@ -78,7 +78,7 @@ impl Founder {
     }
 }
 
-/// The one partition gets the rows as they are.
+/// Copies the rows into a store with a single partition.
 fn fill_one<T>(
     engine: &LsmEngine,
     mark: &Mark,
@@ -94,7 +94,7 @@ fn fill_one<T>(
     Ok(found)
 }
 
-/// Each partition gets its part.
+/// Distributes the rows over several partitions.
 fn fill_several<T>(
     engine: &LsmEngine,
     mark: &Mark,

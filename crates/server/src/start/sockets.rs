@@ -22,7 +22,7 @@ pub(super) fn listen(
     let listen = |Listen { address, tls_mode }: &Listen| {
         if *tls_mode != TlsMode::Plain && !tls.is_some_and(|tls| tls.serves()) {
             return Err(StartError::Config(format!(
-                "{address} is to speak TLS for {who}, but there is no certificate"
+                "{address} is configured to use TLS for {who}, but no certificate is configured"
             )));
         }
         let listener = bind(*address).map_err(|cause| StartError::Listen { address: *address, who, cause })?;
