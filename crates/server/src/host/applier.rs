@@ -1,5 +1,5 @@
 //! Runs decided commands on the state machines, and reports the results to clients, watches and the node. The apply
-//! thread does this; the node thread may run a command that costs little, see [`ApplyDispatcher`].
+//! thread does this; the node thread may run an inexpensive command, see [`ApplyDispatcher`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::shared::quota::StorageQuota;
 use crate::store::Stores;
 use crate::watch::Publisher;
 
-/// The node thread runs no command longer than this.
+/// The largest command, in bytes, that the node thread runs itself.
 const SMALL_BYTES_MAX: usize = 4096;
 
 /// Decided commands of one group, and its position after them.
@@ -33,17 +33,17 @@ pub(crate) struct Decided {
     pub(crate) group: GroupId,
     pub(crate) commands: Vec<CommittedCommand>,
     pub(crate) mark: Mark,
-    /// Since when they wait to be run.
+    /// When the commands were queued.
     pub(crate) since: Instant,
 }
 
 impl Decided {
-    /// Whether the command may take much memory; then it is applied alone.
+    /// Whether the command may use a lot of memory; then it is applied alone.
     pub(crate) fn is_heavy(&self) -> bool {
         matches!(&self.commands[..], [task] if mvcc::weigh(&task.payload) >= limits::APPLY_BYTES_MAX)
     }
 
-    /// Whether the commands cost little, however much the store holds.
+    /// Whether the commands are inexpensive, regardless of the size of the store.
     fn is_small(&self) -> bool {
         match &self.commands[..] {
             [] => true,
@@ -59,7 +59,7 @@ impl Decided {
 pub(crate) enum ApplyJob {
     /// Run these commands.
     Apply(Decided),
-    /// Make a received snapshot the group's state. Runs after everything handed out before it.
+    /// Make a received snapshot the group's state. Runs after all earlier jobs.
     Install { group: GroupId, id: SnapshotId, built: Built },
 }
 
@@ -93,7 +93,7 @@ impl Applier {
             let machine = Machine::open(&**store)?;
             dependencies.stores.learn_rules(group, machine.rules())?;
             dependencies.stores.applied(group, &[], &machine.state());
-            // Only group 0 decides alarms, users, members and the cluster level.
+            // Only the meta group decides alarms, users, members and the cluster version.
             if group == GroupId::META {
                 dependencies.quota.alarmed(machine.alarms());
                 dependencies.auth.publish(machine.auth());
@@ -114,7 +114,7 @@ impl Applier {
         self.dependencies.maintenance.wake();
     }
 
-    /// Runs the commands of each group in one atomic batch and answers the clients that wait for them.
+    /// Runs the commands of each group in one atomic batch and responds to the clients that wait for them.
     pub(crate) fn apply(&self, round: Vec<Decided>, outbox: &mut Outbox) -> Result<(), Fault> {
         self.apply_on(&mut self.machines.lock(), round, outbox)
     }
@@ -133,25 +133,25 @@ impl Applier {
         self.dependencies.key_waits.anything();
         self.dependencies.stores.applied(group, &[], &machine.state());
         self.dependencies.stores.report_applied();
-        let level = machine.level();
+        let version = machine.level();
         if group == GroupId::META {
             self.dependencies.quota.alarmed(machine.alarms());
             self.dependencies.member_list.load(mvcc::members(&*store.view())?);
-            self.dependencies.data.raise_format(level)?;
-            self.dependencies.member_list.reached(level);
+            self.dependencies.data.raise_format(version)?;
+            self.dependencies.member_list.reached(version);
         }
         machines.insert(group, machine);
         self.dependencies.applied.push_and_wake([
             Event::LeasesLoaded { group, leases },
             Event::TransactionsLoaded { group, kept },
             Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? },
-            Event::ClusterVersionReached { group, version: level },
+            Event::ClusterVersionReached { group, version },
             Event::SnapshotInstalled { id },
         ]);
         Ok(())
     }
 
-    /// The client threads and the node are woken once for all groups.
+    /// Applies a round with the machines locked. The client threads and the node are woken once for all groups.
     fn apply_on(
         &self,
         machines: &mut Machines<'_>,
@@ -188,7 +188,7 @@ impl Applier {
         let index = mark.position.index;
         let mut encoded = Vec::new();
         kernel::wire::encode_mark(&mark, &mut encoded);
-        let (before, level_before) = (machine.state().revision, machine.level());
+        let (before, version_before) = (machine.state().revision, machine.level());
         let rules_before = Arc::clone(machine.rules());
         let mut apply = machine.begin(store.view())?;
         let waited_for = self.dependencies.key_waits.any();
@@ -203,13 +203,13 @@ impl Applier {
         }
         let (after, compacted) = (apply.state().revision, apply.state().compacted);
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
-        let (members_changed, level) = (apply.members_changed(), apply.level());
-        if level > level_before && group == GroupId::META {
-            self.dependencies.data.raise_format(level)?;
-            self.dependencies.member_list.reached(level);
-            info!(%level, "all members understand this cluster level: it holds from now on");
+        let (members_changed, version) = (apply.members_changed(), apply.level());
+        if version > version_before && group == GroupId::META {
+            self.dependencies.data.raise_format(version)?;
+            self.dependencies.member_list.reached(version);
+            info!(level = %version, "the cluster version was raised: all members support it");
         }
-        // Before anybody can see what was written under it.
+        // Publish the auth state before any write made under it becomes visible.
         self.publish_auth(group, apply.auth(), index);
         if !Arc::ptr_eq(&rules_before, apply.rules()) {
             self.publish_rules(group, &rules_before, apply.rules())?;
@@ -247,12 +247,13 @@ impl Applier {
         let changed = (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases });
         let stepped = (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps });
         let changed = changed.into_iter().chain(stepped);
-        let raised = (level > level_before).then_some(Event::ClusterVersionReached { group, version: level });
+        let raised = (version > version_before).then_some(Event::ClusterVersionReached { group, version });
         events.extend(changed.chain(raised).chain([Event::Applied { group, index }]));
         Ok(())
     }
 
-    /// Watches that are not allowed any more end before they hear of later changes.
+    /// Publishes users and roles. Watches that have lost their permission are cancelled before they receive later
+    /// changes.
     fn publish_auth(&self, group: GroupId, auth: &Arc<Auth>, index: Index) {
         if group != GroupId::META {
             return;
@@ -263,7 +264,8 @@ impl Applier {
         self.dependencies.auth.reached(index);
     }
 
-    /// A store has heard of rules for where keys lie. Watches of those keys look everywhere before any is written.
+    /// Publishes a store's new partition rules. Watches of the affected keys switch to all partitions before any such
+    /// key is written.
     fn publish_rules(&self, group: GroupId, before: &AddedRules, rules: &AddedRules) -> Result<(), Fault> {
         self.dependencies.stores.learn_rules(group, rules)?;
         let new = rules.all().iter().skip(before.all().len());
@@ -284,7 +286,7 @@ fn position(machine: &Machine) -> Result<Index, Fault> {
 #[derive(Default)]
 struct Order {
     /// The last position of each group that the apply thread was given and has not reported yet.
-    handed: BTreeMap<GroupId, Index>,
+    dispatched: BTreeMap<GroupId, Index>,
     /// Commands that the node thread is to run.
     small: Option<Decided>,
 }
@@ -292,30 +294,30 @@ struct Order {
 impl Order {
     /// Adds decided commands; returns those that go to the apply thread now.
     fn take(&mut self, decided: Decided, may_wait: bool) -> Vec<Decided> {
-        let is_next = self.small.is_none() && !self.handed.contains_key(&decided.group);
+        let is_next = self.small.is_none() && !self.dispatched.contains_key(&decided.group);
         if is_next && may_wait && decided.is_small() {
             self.small = Some(decided);
             return Vec::new();
         }
         let before = self.small.take();
-        let given: Vec<_> = before.into_iter().chain([decided]).collect();
-        given.iter().for_each(|decided| self.give(decided));
-        given
+        let ready: Vec<_> = before.into_iter().chain([decided]).collect();
+        ready.iter().for_each(|decided| self.mark_dispatched(decided));
+        ready
     }
 
-    /// Notes that these commands go to the apply thread.
-    fn give(&mut self, decided: &Decided) {
-        self.handed.insert(decided.group, decided.mark.position.index);
+    /// Records that these commands go to the apply thread.
+    fn mark_dispatched(&mut self, decided: &Decided) {
+        self.dispatched.insert(decided.group, decided.mark.position.index);
     }
 
     fn applied(&mut self, group: GroupId, index: Index) {
-        if self.handed.get(&group).is_some_and(|handed| *handed <= index) {
-            self.handed.remove(&group);
+        if self.dispatched.get(&group).is_some_and(|dispatched| *dispatched <= index) {
+            self.dispatched.remove(&group);
         }
     }
 }
 
-/// The node thread's side of the applier. While the disk is quick, the node thread runs a single small command itself:
+/// The node thread's side of the applier. While the disk is fast, the node thread runs a single small command itself:
 /// waking the apply thread would take longer.
 pub(crate) struct ApplyDispatcher {
     applier: Arc<Applier>,
@@ -328,10 +330,10 @@ impl ApplyDispatcher {
         Self { applier, thread, order: Order::default() }
     }
 
-    /// Takes the commands that the node wants to have run.
-    pub(crate) fn take(&mut self, decided: Decided, disk_is_quick: bool) {
-        for given in self.order.take(decided, disk_is_quick) {
-            self.hand_over(given);
+    /// Accepts decided commands from the node.
+    pub(crate) fn take(&mut self, decided: Decided, is_disk_fast: bool) {
+        for ready in self.order.take(decided, is_disk_fast) {
+            self.send_to_thread(ready);
         }
     }
 
@@ -349,19 +351,19 @@ impl ApplyDispatcher {
                 self.applier.apply_on(&mut machines, [decided], outbox)
             }
             _ => {
-                self.order.give(&decided);
-                self.hand_over(decided);
+                self.order.mark_dispatched(&decided);
+                self.send_to_thread(decided);
                 Ok(())
             }
         }
     }
 
-    /// The state machine of the group has reached this position.
+    /// Records that the group's state machine has reached `index`.
     pub(crate) fn applied(&mut self, group: GroupId, index: Index) {
         self.order.applied(group, index);
     }
 
-    fn hand_over(&self, decided: Decided) {
+    fn send_to_thread(&self, decided: Decided) {
         // The thread is gone only when it failed, which stops the node, or while the process stops.
         drop(self.thread.send(ApplyJob::Apply(decided)));
     }
@@ -388,8 +390,8 @@ mod tests {
         Decided { group: GroupId(group), commands, mark, since: Instant::now() }
     }
 
-    fn indexes(given: Vec<Decided>) -> Vec<u64> {
-        given.into_iter().map(|decided| decided.mark.position.index.0).collect()
+    fn indexes(ready: Vec<Decided>) -> Vec<u64> {
+        ready.into_iter().map(|decided| decided.mark.position.index.0).collect()
     }
 
     #[test]
@@ -406,8 +408,8 @@ mod tests {
             (vec![CommittedCommand { payload: b"nonsense".as_slice().into(), reply: None }], false),
         ] {
             let mut order = Order::default();
-            let given = order.take(decided(0, 1, commands), true);
-            assert_eq!((given.is_empty(), order.small.is_some()), (small, small));
+            let ready = order.take(decided(0, 1, commands), true);
+            assert_eq!((ready.is_empty(), order.small.is_some()), (small, small));
         }
         assert_eq!(indexes(Order::default().take(decided(0, 1, vec![put(1)]), false)), [1], "the disk is slow");
     }
@@ -419,7 +421,7 @@ mod tests {
         // In the same turn: the command that was kept goes first.
         assert_eq!(indexes(order.take(decided(0, 6, vec![put(1)]), true)), [5, 6]);
         assert_eq!(indexes(order.take(decided(0, 7, vec![put(1)]), true)), [7], "6 is not done yet");
-        assert!(order.take(decided(1, 3, vec![put(1)]), true).is_empty(), "another group waits for nobody");
+        assert!(order.take(decided(1, 3, vec![put(1)]), true).is_empty(), "groups do not wait for each other");
         order.small = None;
         order.applied(GroupId(0), Index(6));
         assert_eq!(indexes(order.take(decided(0, 8, vec![put(1)]), true)), [8]);

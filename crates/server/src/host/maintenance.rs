@@ -19,33 +19,33 @@ use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
 use crate::shared::quota::Sizes;
 use crate::store::Stores;
 
-/// Without a wake-up, the maintenance thread looks for work this often.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// Without a wake-up, the maintenance thread checks for work this often.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Niceness of the compaction thread.
 const NICENESS: i32 = 5;
-/// An idle compaction thread looks for work this often; looking costs microseconds.
-const COMPACTION_PAUSE: Duration = Duration::from_millis(50);
-/// Pauses before a full compaction that did not fit is repeated: the first one, and the longest.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
-const AGAIN_AFTER_MAX: Duration = Duration::from_secs(64);
-/// Events looked at by one piece of the sweep, as in etcd; between two pieces other work gets its turn.
+/// An idle compaction thread checks for work this often; a check costs microseconds.
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The initial and the maximum backoff before retrying a full compaction that ran out of disk space.
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(64);
+/// The number of events that one step of the sweep examines, as in etcd. Other work runs between steps.
 const SWEEP_EVENTS: usize = 1000;
 
 #[derive(Debug, Default)]
-struct Wanted {
-    look: bool,
+struct Requests {
+    is_woken: bool,
     stop: bool,
     floor: Revision,
-    /// Full compactions asked for so far.
+    /// Full compactions requested so far.
     full: u64,
     /// Flush all write buffers, not only those that are full.
     flush: bool,
 }
 
-/// Other threads use this to ask for maintenance, and to wait for it.
+/// Other threads use this to request maintenance, and to wait for it.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
-    wanted: Mutex<Wanted>,
+    requests: Mutex<Requests>,
     changed: Condvar,
     swept: watch::Sender<Revision>,
     /// Requests for a full compaction that are done; one compaction may serve several.
@@ -56,7 +56,7 @@ pub(crate) struct Maintenance {
 impl Maintenance {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
-            wanted: Mutex::default(),
+            requests: Mutex::default(),
             changed: Condvar::new(),
             swept: watch::Sender::new(Revision(-1)),
             compacted_fully: watch::Sender::new(0),
@@ -66,65 +66,65 @@ impl Maintenance {
 
     /// Wakes the maintenance thread, since there is something to flush.
     pub(crate) fn wake(&self) {
-        self.wanted.lock().look = true;
+        self.requests.lock().is_woken = true;
         self.changed.notify_one();
     }
 
     /// Flushes everything written so far, so that the next start finds it before it replays the log.
     pub(crate) fn flush(&self) {
-        let mut wanted = self.wanted.lock();
-        (wanted.flush, wanted.look) = (true, true);
+        let mut requests = self.requests.lock();
+        (requests.flush, requests.is_woken) = (true, true);
         self.changed.notify_one();
     }
 
-    /// The compaction floor is at `floor` now.
+    /// Records that the compaction floor has reached `floor`.
     pub(crate) fn compacted(&self, floor: Revision) {
-        let mut wanted = self.wanted.lock();
-        if floor > wanted.floor {
-            wanted.floor = floor;
-            wanted.look = true;
+        let mut requests = self.requests.lock();
+        if floor > requests.floor {
+            requests.floor = floor;
+            requests.is_woken = true;
             self.changed.notify_one();
         }
     }
 
-    /// Ends the maintenance and compaction threads.
+    /// Stops the maintenance and compaction threads.
     pub(crate) fn stop(&self) {
-        self.wanted.lock().stop = true;
+        self.requests.lock().stop = true;
         self.changed.notify_one();
     }
 
-    /// Waits until everything below the floor `revision` is physically gone.
+    /// Waits until everything below the floor `revision` is physically removed.
     pub(crate) async fn swept(&self, revision: Revision) {
         // The sender lives as long as `self`.
         drop(self.swept.subscribe().wait_for(|swept| *swept >= revision).await);
     }
 
-    /// The floor below which everything is gone.
+    /// The floor below which all history has been removed.
     pub(crate) fn swept_to(&self) -> Revision {
         *self.swept.borrow()
     }
 
-    /// Asks for a full compaction, which frees the space of deleted and replaced rows. Returns a number for
+    /// Requests a full compaction, which frees the space of deleted and replaced rows. Returns a number for
     /// [`Self::made_room`].
     pub(crate) fn make_room(&self) -> u64 {
-        let mut wanted = self.wanted.lock();
-        wanted.full += 1;
-        wanted.full
+        let mut requests = self.requests.lock();
+        requests.full += 1;
+        requests.full
     }
 
     /// Waits until the compaction with this number is done.
-    pub(crate) async fn made_room(&self, asked: u64) {
-        drop(self.compacted_fully.subscribe().wait_for(|done| *done >= asked).await);
+    pub(crate) async fn made_room(&self, requested: u64) {
+        drop(self.compacted_fully.subscribe().wait_for(|done| *done >= requested).await);
     }
 
-    /// Waits for a reason to look; false when it is time to stop.
+    /// Waits for a wake-up or for [`POLL_INTERVAL`]; returns false if the thread must stop.
     fn wait(&self) -> bool {
-        let mut wanted = self.wanted.lock();
-        if !wanted.look && !wanted.stop {
-            self.changed.wait_for(&mut wanted, INTERVAL);
+        let mut requests = self.requests.lock();
+        if !requests.is_woken && !requests.stop {
+            self.changed.wait_for(&mut requests, POLL_INTERVAL);
         }
-        wanted.look = false;
-        !wanted.stop
+        requests.is_woken = false;
+        !requests.stop
     }
 }
 
@@ -133,20 +133,20 @@ pub(crate) fn run(
     maintenance: &Maintenance,
     stores: &Stores,
     node: &UnboundedSender<Vec<Event>>,
-    (metrics, places): &(Arc<Metrics>, DiskPaths),
+    (metrics, paths): &(Arc<Metrics>, DiskPaths),
 ) -> Result<(), Fault> {
     let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
     // Measure before the first write, so that the quota holds for it, too.
     let engine = stores.engine();
     measure(maintenance, engine);
-    metrics.disks.measure(places);
+    metrics.disks.measure(paths);
     while maintenance.wait() {
-        let everything = std::mem::take(&mut maintenance.wanted.lock().flush);
+        let everything = std::mem::take(&mut maintenance.requests.lock().flush);
         let begun = Instant::now();
         if everything {
-            if_it_fits(engine.flush_all())?;
+            ignore_disk_full(engine.flush_all())?;
         }
-        if_it_fits(engine.flush_sealed())?;
+        ignore_disk_full(engine.flush_sealed())?;
         metrics.disks.waited(begun.elapsed(), SLOW_FLUSH, || engine.root().display().to_string());
         let mut events = Vec::new();
         for (group, _) in stores.each() {
@@ -163,13 +163,14 @@ pub(crate) fn run(
         }
         sweep(maintenance, stores)?;
         measure(maintenance, engine);
-        metrics.disks.measure(places);
+        metrics.disks.measure(paths);
     }
     Ok(())
 }
 
-/// A full disk stops no member: what does not fit is tried again, and waits in memory and in the log meanwhile.
-fn if_it_fits<T: Default>(done: Result<T, Fault>) -> Result<T, Fault> {
+/// Ignores a disk-full fault, which must not stop the member: the work is retried, and meanwhile the data stays in
+/// memory and in the log.
+fn ignore_disk_full<T: Default>(done: Result<T, Fault>) -> Result<T, Fault> {
     match done {
         Err(fault) if is_full(&fault) => Ok(T::default()),
         done => done,
@@ -181,21 +182,21 @@ fn measure(maintenance: &Maintenance, engine: &LsmEngine) {
     maintenance.sizes.measured(stats.disk_bytes, stats.memtable_bytes);
 }
 
-/// When to repeat a full compaction for which the disk had no room. Whoever asked for it does not wait for that.
+/// Schedules retries of a full compaction that ran out of disk space. The requester does not wait for them.
 #[derive(Default)]
-struct Again {
-    /// The time of the last attempt, and the pause after it.
+struct CompactionRetry {
+    /// The time of the last attempt, and the backoff after it.
     failed: Option<(Instant, Duration)>,
 }
 
-impl Again {
+impl CompactionRetry {
     fn is_due(&self) -> bool {
-        self.failed.is_some_and(|(at, pause)| at.elapsed() >= pause)
+        self.failed.is_some_and(|(at, backoff)| at.elapsed() >= backoff)
     }
 
-    fn tried(&mut self, fitted: bool) {
-        let pause = self.failed.map_or(AGAIN_AFTER, |(_, pause)| (pause * 2).min(AGAIN_AFTER_MAX));
-        self.failed = (!fitted).then(|| (Instant::now(), pause));
+    fn record_attempt(&mut self, succeeded: bool) {
+        let backoff = self.failed.map_or(RETRY_BACKOFF, |(_, backoff)| (backoff * 2).min(RETRY_BACKOFF_MAX));
+        self.failed = (!succeeded).then(|| (Instant::now(), backoff));
     }
 }
 
@@ -207,26 +208,26 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
     if let Err(error) = lower {
         tracing::debug!(%error, "compaction runs at normal priority");
     }
-    let mut again = Again::default();
-    while !maintenance.wanted.lock().stop {
-        let asked = maintenance.wanted.lock().full;
-        let makes_room = asked > *maintenance.compacted_fully.borrow() || again.is_due();
-        if makes_room {
-            again.tried(if_it_fits(engine.compact_fully().map(|()| true))?);
+    let mut retry = CompactionRetry::default();
+    while !maintenance.requests.lock().stop {
+        let requested = maintenance.requests.lock().full;
+        let is_full_due = requested > *maintenance.compacted_fully.borrow() || retry.is_due();
+        if is_full_due {
+            retry.record_attempt(ignore_disk_full(engine.compact_fully().map(|()| true))?);
         }
-        let worked = if_it_fits(engine.compact())?;
-        if makes_room {
-            maintenance.compacted_fully.send_replace(asked);
+        let worked = ignore_disk_full(engine.compact())?;
+        if is_full_due {
+            maintenance.compacted_fully.send_replace(requested);
             maintenance.wake();
         }
         if !worked {
-            std::thread::sleep(COMPACTION_PAUSE);
+            std::thread::sleep(COMPACTION_POLL_INTERVAL);
         }
     }
     Ok(())
 }
 
-/// Removes what the floors allow. What is gone everywhere is below the lowest floor.
+/// Removes history below each partition's compaction floor, and publishes the lowest floor.
 fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
     let mut lowest = None;
     for group in stores.groups(Reach::All) {
@@ -237,7 +238,8 @@ fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Returns the floor below which everything is gone now, or nothing if it has to go on later.
+/// Sweeps one partition. Returns the floor below which all history is removed, or `None` if the sweep must continue
+/// later.
 fn sweep_one(maintenance: &Maintenance, engine: &LsmEngine, store: &dyn Engine) -> Result<Option<Revision>, Fault> {
     loop {
         let floor = mvcc::state(&*store.view())?.compacted;
@@ -248,12 +250,12 @@ fn sweep_one(maintenance: &Maintenance, engine: &LsmEngine, store: &dyn Engine) 
         if piece.done {
             return Ok(Some(floor));
         }
-        if maintenance.wanted.lock().stop {
+        if maintenance.requests.lock().stop {
             return Ok(None);
         }
-        if_it_fits(engine.flush_sealed())?;
+        ignore_disk_full(engine.flush_sealed())?;
         if engine.write_stall() == Pressure::Full {
-            // Goes on when there is room on the disk.
+            // The sweep continues when disk space is available.
             return Ok(None);
         }
     }

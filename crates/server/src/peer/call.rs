@@ -1,8 +1,8 @@
 //! Remote calls ([`Question`]) between members at the peer port. Most are methods of the client API, such as a
 //! membership change that only the leader makes, or the hash of a member's data.
 //!
-//! Members trust each other there already, whatever credentials the client port requires. A connection that begins with
-//! a question carries only questions and their answers, one after the other.
+//! Members already trust each other on that port, whatever credentials the client port requires. A connection that
+//! starts with a call carries only calls: each request is followed by its response.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use crate::peer::frame;
 use crate::peer::socket::{self, read_frame};
 use crate::shared::certificates::Certificates;
 
-/// Every question begins with this: "SINEWC" and the version of the format.
+/// The prefix of every request: "SINEWC" and the format version.
 const MAGIC: &[u8; 7] = b"SINEWC\x01";
-/// Questions that wait to be answered.
+/// The maximum number of received requests that wait to be served.
 pub(crate) const QUESTIONS_MAX: usize = 64;
-/// How long an answer may take.
+/// How long to wait for a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may be without a question.
+/// How long a connection may stay idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The request of a call between members.
@@ -38,7 +38,7 @@ pub(crate) struct Question {
     pub(crate) message: Bytes,
 }
 
-/// A received question on its way to `grpc::member_calls`, with the channel for its answer.
+/// A received request on its way to `grpc::member_calls`, with the channel for its response.
 pub(crate) struct Asked {
     pub(crate) method: String,
     pub(crate) message: Bytes,
@@ -46,7 +46,7 @@ pub(crate) struct Asked {
 }
 
 impl Question {
-    /// Whether the first frame of a connection is a question.
+    /// Whether the first frame of a connection is the request of a call.
     pub(crate) fn is(body: &[u8]) -> bool {
         body.starts_with(MAGIC)
     }
@@ -60,15 +60,15 @@ impl Question {
 
     pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
-        if reader.take(MAGIC.len(), "magic of a question")? != MAGIC[..] {
-            return Err(reader.error("magic of a question"));
+        if reader.take(MAGIC.len(), "magic of a call request")? != MAGIC[..] {
+            return Err(reader.error("magic of a call request"));
         }
         let question = Self {
             cluster: ClusterId(reader.varint("cluster id")?),
             method: text(&mut reader)?,
             message: reader.bytes("message")?,
         };
-        reader.finish("end of question")?;
+        reader.finish("end of call request")?;
         Ok(question)
     }
 }
@@ -91,23 +91,23 @@ pub(crate) fn encode_answer(answer: &Result<Bytes, Status>, out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes an answer. Tag 2 with a reason is a refused connection, as in every greeting.
+/// Decodes a response. Tag 2 with a reason is a refused connection, as in every handshake.
 pub(crate) fn decode_answer(body: Bytes) -> Result<Result<Bytes, Status>, DecodeError> {
     let mut reader = Reader::new(body);
-    let answer = match reader.u8("answer")? {
+    let answer = match reader.u8("response tag")? {
         1 => Ok(reader.bytes("message")?),
         2 => Err(Status::unavailable(text(&mut reader)?)),
         3 => {
             let code = i32::try_from(reader.varint("code")?).map_err(|_| reader.error("code"))?;
             Err(Status::new(Code::from_i32(code), text(&mut reader)?))
         }
-        _ => return Err(reader.error("answer")),
+        _ => return Err(reader.error("response tag")),
     };
-    reader.finish("end of answer")?;
+    reader.finish("end of call response")?;
     Ok(answer)
 }
 
-/// A connection for questions to one member.
+/// A connection for calls to one member.
 pub(crate) struct Line {
     socket: Socket,
     input: BytesMut,
@@ -115,14 +115,14 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// Connects at the first URL that works. If this fails, nothing was asked.
+    /// Connects at the first URL that works. If this fails, no request was sent.
     pub(crate) async fn open(
         certificates: &Certificates,
         cluster: ClusterId,
         urls: &[String],
         timeout: Duration,
     ) -> Result<Self, String> {
-        let mut failed = String::from("no peer url");
+        let mut failed = String::from("the member has no peer URL");
         for url in urls {
             match tokio::time::timeout(timeout, socket::dial(certificates, url)).await {
                 Ok(Ok(socket)) => return Ok(Self { socket, input: BytesMut::new(), cluster }),
@@ -133,7 +133,7 @@ impl Line {
         Err(failed)
     }
 
-    /// Asks, and waits for the answer. Without one, the outcome is unknown.
+    /// Sends a request and waits for the response. Without a response, the outcome is unknown.
     pub(crate) async fn ask<M: Message, R: Message + Default>(
         &mut self,
         method: &str,
@@ -149,13 +149,13 @@ impl Line {
         };
         let unknown = |why: String| Error::unknown(format!("etcdserver: request timed out: {why}"));
         let body = tokio::time::timeout(CALL_TIMEOUT, asked).await;
-        let body = body.map_err(|_| unknown(format!("no answer within {CALL_TIMEOUT:?}")))?.map_err(unknown)?;
+        let body = body.map_err(|_| unknown(format!("no response within {CALL_TIMEOUT:?}")))?.map_err(unknown)?;
         let answer = decode_answer(body).map_err(|error| unknown(error.to_string()))?;
         R::decode(answer.map_err(Error::from_other_member)?).map_err(|error| unknown(error.to_string()))
     }
 }
 
-/// Serves the questions of one connection, beginning with `first`; returns why the connection ended.
+/// Serves the calls of one connection, beginning with `first`; returns why the connection ended.
 pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesMut, first: Bytes) -> String {
     let mut body = first;
     loop {
@@ -176,7 +176,7 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
         match tokio::time::timeout(IDLE_TIMEOUT, read_frame(&mut stream, &mut input)).await {
             Ok(Ok(next)) => body = next,
             Ok(Err(ended)) => return ended,
-            Err(_) => return String::from("it asked nothing more"),
+            Err(_) => return String::from("the connection was idle for too long"),
         }
     }
 }
@@ -184,7 +184,7 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
 async fn answer(questions: &mpsc::Sender<Asked>, question: Question) -> Result<Bytes, Status> {
     let (answer, answered) = oneshot::channel();
     let asked = Asked { method: question.method, message: question.message, answer };
-    // Nothing was done yet, so the error may invite a retry.
+    // The request was not applied, so the error may invite a retry.
     questions.try_send(asked).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
     answered.await.unwrap_or_else(|_| Err(Error::unknown("etcdserver: server stopped").into()))
 }

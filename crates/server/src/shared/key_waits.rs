@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use crate::errors::{self, Error};
 
-/// Waiting requests of one node.
+/// The maximum number of waiting requests per node.
 const WAITS_MAX: usize = 65_536;
 
 type Waiters = BTreeMap<u64, Arc<Notify>>;
@@ -34,7 +34,7 @@ pub(crate) struct KeyWaits {
     waiting: Mutex<Waiting>,
 }
 
-/// What is waited for.
+/// The changes that a request waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum On {
     /// A change of this key.
@@ -53,7 +53,7 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    /// Returns when something happened since the last call, or since the registration.
+    /// Returns when the request has been woken since the last call, or since the registration.
     pub(crate) async fn changed(&self) {
         self.notify.notified().await;
     }
@@ -95,7 +95,7 @@ impl KeyWaits {
         Ok(Wait { waits: Arc::clone(self), on, number, notify })
     }
 
-    /// Whether any request waits. The caller must ask again after it has written the state: a request that registered
+    /// Whether any request waits. The caller must check again after it has written the state: a request that registered
     /// in between may have read the old state.
     pub(crate) fn any(&self) -> bool {
         self.count.load(Ordering::SeqCst) > 0
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_waiter_hears_of_its_key_or_prefix_and_of_nothing_else() {
+    async fn a_waiter_is_woken_only_for_its_key_or_prefix() {
         let waits = Arc::<KeyWaits>::default();
         let key = waits.register(On::Key("a/1".into())).unwrap();
         let prefix = waits.register(On::Prefix("a/".into())).unwrap();
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_waiter_that_goes_leaves_nothing_behind() {
+    async fn a_dropped_waiter_is_deregistered() {
         let waits = Arc::<KeyWaits>::default();
         let wait = waits.register(On::Key("a".into())).unwrap();
         assert!(waits.any());

@@ -1,8 +1,8 @@
-//! Matches answers with the requests that wait for them.
+//! Matches responses with the requests that wait for them.
 //!
 //! A mailbox belongs to one client thread. The handlers on that thread open tickets. Their requests go to the node
-//! together, once every handler that was ready has run; the node and apply threads return the answers in batches. So a
-//! thousand requests cost one wake-up of the node thread, and a thousand answers one of the client thread.
+//! together, once every handler that was ready has run; the node and apply threads return the responses in batches. So
+//! a thousand requests cost one wake-up of the node thread, and a thousand responses one of the client thread.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::errors::{self, Error};
 
-/// What a handler gets back.
+/// The response that a handler receives.
 #[derive(Debug)]
 pub(crate) enum Answer {
     /// From the node: routing, refusals, read points.
@@ -26,7 +26,7 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// The error for an answer other than the success that its request expects.
+    /// The error for a response other than the success that its request expects.
     pub(crate) fn into_error(self) -> Error {
         match self {
             Self::Node(response) => errors::refused(&response),
@@ -35,7 +35,7 @@ impl Answer {
     }
 }
 
-/// The answers of one turn for one mailbox.
+/// The responses of one turn for one mailbox.
 pub(crate) type AnswerBatch = Vec<(Ticket, Answer)>;
 
 /// Bits of a ticket that number the request; the rest name the mailbox.
@@ -48,8 +48,8 @@ pub(crate) struct Mailbox {
     sequence: AtomicU64,
     waiting: Mutex<HashMap<Ticket, oneshot::Sender<Answer>>>,
     /// Requests that are not yet handed to the node.
-    asked: Mutex<Vec<Event>>,
-    any_asked: Notify,
+    queued: Mutex<Vec<Event>>,
+    any_queued: Notify,
 }
 
 impl Mailbox {
@@ -58,12 +58,12 @@ impl Mailbox {
             number: number as u64,
             sequence: AtomicU64::new(0),
             waiting: Mutex::default(),
-            asked: Mutex::default(),
-            any_asked: Notify::new(),
+            queued: Mutex::default(),
+            any_queued: Notify::new(),
         })
     }
 
-    /// A ticket and the place its answer will come to. Dropping the [`OpenTicket`] forgets the request.
+    /// Allocates a ticket and the channel for its response. Dropping the [`OpenTicket`] deregisters the request.
     pub(crate) fn open(self: &Arc<Self>) -> OpenTicket {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) & ((1 << SEQUENCE_BITS) - 1);
         let ticket = Ticket((self.number << SEQUENCE_BITS) | sequence);
@@ -75,10 +75,10 @@ impl Mailbox {
     /// Queues a request for the node; [`Self::hand_over`] sends it.
     pub(crate) fn ask(self: &Arc<Self>, request: Request) -> OpenTicket {
         let open = self.open();
-        let mut asked = self.asked.lock();
-        asked.push(Event::Request(open.ticket, request));
-        if asked.len() == 1 {
-            self.any_asked.notify_one();
+        let mut queued = self.queued.lock();
+        queued.push(Event::Request(open.ticket, request));
+        if queued.len() == 1 {
+            self.any_queued.notify_one();
         }
         open
     }
@@ -91,14 +91,14 @@ impl Mailbox {
         }
     }
 
-    /// Hands the queued requests to the node. Once the node is gone, all requests that wait end without an answer.
+    /// Hands the queued requests to the node. Once the node is gone, all requests that wait end without a response.
     pub(crate) async fn hand_over(self: Arc<Self>, node: mpsc::UnboundedSender<Vec<Event>>) {
         loop {
-            self.any_asked.notified().await;
+            self.any_queued.notified().await;
             // Let all handlers that are ready queue their requests first.
             tokio::task::yield_now().await;
-            let asked = std::mem::take(&mut *self.asked.lock());
-            if node.send(asked).is_err() {
+            let queued = std::mem::take(&mut *self.queued.lock());
+            if node.send(queued).is_err() {
                 self.waiting.lock().clear();
             }
         }
@@ -110,7 +110,7 @@ impl Mailbox {
             let mut waiting = self.waiting.lock();
             for (ticket, answer) in batch {
                 if let Some(sender) = waiting.remove(&ticket) {
-                    // The handler may have gone away with its client; then nobody wants the answer.
+                    // The handler may have gone away with its client; then the response is discarded.
                     drop(sender.send(answer));
                 }
             }
@@ -118,7 +118,7 @@ impl Mailbox {
     }
 }
 
-/// A request that waits for its answer.
+/// A request that waits for its response.
 #[derive(Debug)]
 pub(crate) struct OpenTicket {
     mailbox: Arc<Mailbox>,
@@ -127,12 +127,12 @@ pub(crate) struct OpenTicket {
 }
 
 impl OpenTicket {
-    /// The answer; nothing if the node stopped first.
+    /// Waits for the response; returns `None` if the node stops first.
     pub(crate) async fn answer(mut self) -> Option<Answer> {
         (&mut self.answer).await.ok()
     }
 
-    /// Waits outside of any runtime, no longer than `timeout`.
+    /// Blocks for at most `timeout`, without a runtime.
     pub(crate) fn wait(mut self, timeout: Duration) -> Option<Answer> {
         let until = Instant::now() + timeout;
         loop {
@@ -153,7 +153,7 @@ impl Drop for OpenTicket {
     }
 }
 
-/// Sorts answers by mailbox during a turn and hands each mailbox its batch at the end.
+/// Sorts responses by mailbox during a turn and hands each mailbox its batch at the end.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     mailboxes: Vec<(mpsc::UnboundedSender<AnswerBatch>, AnswerBatch)>,
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answers_reach_their_tickets_and_dropped_ones_are_forgotten() {
+    async fn responses_reach_their_tickets_and_dropped_tickets_are_removed() {
         let mailbox = Mailbox::new(1);
         let (sender, batches) = mpsc::unbounded_channel();
         let mut outbox = Outbox::new(&[mpsc::unbounded_channel().0, sender]);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_asked_at_a_time_is_handed_over_at_once() {
+    async fn concurrent_requests_are_sent_in_one_batch() {
         let mailbox = Mailbox::new(0);
         let (sender, mut node) = mpsc::unbounded_channel();
         tokio::spawn(Arc::clone(&mailbox).hand_over(sender));
@@ -217,7 +217,7 @@ mod tests {
             .collect();
         assert_eq!(node.recv().await.expect("asked").len(), 5);
         drop(node);
-        // The node is gone: neither new requests nor those that waited get an answer.
+        // The node is gone: neither new requests nor those that waited get a response.
         assert!(mailbox.ask(request()).answer().await.is_none());
         for handler in handlers {
             assert!(handler.await.expect("no panic").is_none());

@@ -1,5 +1,5 @@
 //! State that several threads read, each piece behind a lock of its own; and helpers that several modules use: [`port`]
-//! (TLS or plain text on a listener), [`peer_url`] and [`mailbox`] (matches answers with requests).
+//! (TLS or plain text on a listener), [`peer_url`] and [`mailbox`] (matches responses with requests).
 
 pub(crate) mod call_timing;
 pub(crate) mod certificates;
