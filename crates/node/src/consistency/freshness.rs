@@ -77,7 +77,7 @@ impl Freshness {
 
     /// A read barrier has shown these of several partitions to be complete at a revision.
     pub fn passed(&mut self, groups: &[GroupId], revision: Revision) {
-        match groups.len() == self.partitions.len() {
+        match groups.len() == self.partitions.len() && self.tracks(groups) {
             true => self.frontier.passed(revision),
             false => self.raise(groups, |partition| &mut partition.complete_to, revision),
         }
@@ -100,6 +100,7 @@ impl Freshness {
     pub fn plan(&mut self, now: Instant, groups: &[GroupId], level: Consistency, named: Revision) -> Plan {
         let least = match level {
             Consistency::Strong => return Plan::Barrier,
+            _ if !self.tracks(groups) => return Plan::Barrier,
             Consistency::Bounded(age_max) if self.age(now, groups) >= age_max && !planted(Defect::AgeIgnored) => {
                 return Plan::Barrier;
             }
@@ -122,6 +123,11 @@ impl Freshness {
         }
         let refresh = matches!(level, Consistency::Bounded(age_max) if self.maybe_refresh(now, groups, age_max / 2));
         Plan::Local { revision, refresh }
+    }
+
+    /// Whether all these groups were passed to [`Freshness::new`]. Nothing is known about any other group.
+    fn tracks(&self, groups: &[GroupId]) -> bool {
+        groups.iter().all(|group| self.partitions.contains_key(group))
     }
 
     /// The time since the oldest of these partitions was confirmed.
@@ -226,6 +232,16 @@ mod tests {
         freshness.passed(ONE, Revision(7));
         check(freshness, 0, ONE, Consistency::Eventual, local(7, false));
         check(freshness, 0, BOTH, Consistency::Eventual, Plan::Behind);
+    }
+
+    #[test]
+    fn an_untracked_group_needs_a_barrier_and_proves_nothing_about_others() {
+        let (freshness, groups) = (&mut started(), &[GroupId(1), GroupId(3)]);
+        freshness.passed(groups, Revision(9));
+        for level in [SECOND, Consistency::Session(Revision(1)), Consistency::Snapshot, Consistency::Eventual] {
+            check(freshness, 0, groups, level, Plan::Barrier);
+        }
+        check(freshness, 0, TWO, Consistency::Eventual, local(5, false));
     }
 
     #[test]
