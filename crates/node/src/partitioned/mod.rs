@@ -45,7 +45,8 @@ pub(crate) struct Partitioned {
 impl Partitioned {
     /// Builds the parts from the node's current groups; nothing here depends on the node being new. The next turn must
     /// visit every group to learn its leadership, and the host must send the leases, the transactions and the
-    /// reservation of each group, as it does after installing a snapshot.
+    /// reservation of each group, as it does after installing a snapshot. The leader of group 0 issues no revision
+    /// until a further entry of its ballot is committed, so a leader that is already active must append one.
     pub(crate) fn new(turn: &Turn, config: PartitionConfig) -> Self {
         let partitions = || turn.groups.partitions().map(|group| group.id);
         let first_number = turn.config.seed >> 1;
