@@ -101,7 +101,7 @@ impl OracleDriver {
     }
 
     /// Stops counting a command that is appended, returned or dropped.
-    fn release(&mut self, write: &Write) {
+    pub(super) fn release(&mut self, write: &Write) {
         self.waiting_bytes -= write.bytes();
     }
 

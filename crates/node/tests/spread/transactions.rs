@@ -1,13 +1,14 @@
 //! Writes and transactions in partitions, on the same nodes with real state machines.
 
 use base::{GroupId, Index, LeaseId, NodeId, Revision};
+use kernel::Role;
 use mvcc::cross_partition::{Evaluation, choose_branches, split};
-use mvcc::{AuthChange, Command, Reject};
+use mvcc::{AuthChange, Command, Reject, TxnRecords};
 use node::revision_oracle::authorized_at;
 use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
 use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
 
-use crate::world::{Answer, put};
+use crate::world::{Answer, Cluster, put};
 use crate::{granted, partition, seconds};
 
 /// Puts the key into partitions 1 and 2 at once.
@@ -107,4 +108,26 @@ fn transactions_are_forgotten_as_fast_as_they_come() {
         cluster.run_for(seconds(1) / 4);
     }
     assert_eq!(cluster.remembered(partition(1)), 0, "more than one entry takes");
+}
+
+/// A node can be elected while it installs a snapshot, at the end of which it reloads its transactions.
+#[test]
+fn a_write_that_waits_on_a_new_leader_survives_a_reload() {
+    let (mut cluster, group, elected) = (granted(2), partition(1), NodeId(2));
+    cluster.catch_up();
+    let leader = cluster.elected(group);
+    cluster.hosts.get_mut(&elected).unwrap().keeps_word = true;
+    cluster.request(leader, Request::TransferLeadership { group, to: Some(elected) });
+    let is_elected = |cluster: &Cluster| cluster.node(elected).status(group).unwrap().role == Role::LeaderElect;
+    cluster.run_until("the transfer", is_elected);
+
+    let write = cluster.propose(elected, group, &put("k", LeaseId(0)));
+    cluster.event(elected, Event::TransactionsLoaded { group, kept: TxnRecords::default() });
+    let host = cluster.hosts.get_mut(&elected).unwrap();
+    host.keeps_word = false;
+    for event in std::mem::take(&mut host.word) {
+        cluster.event(elected, event);
+    }
+    assert!(matches!(cluster.answered(write), Answer::Applied(_)));
+    assert_eq!(cluster.all_keys(), ["k"]);
 }

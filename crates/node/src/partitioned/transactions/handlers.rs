@@ -111,7 +111,9 @@ impl Transactions {
 
     /// Sets this node's role in a partition. Returns the waiting writes that it cannot append in that role.
     pub(crate) fn lead(&mut self, group: GroupId, role: Role) -> Vec<Write> {
-        let Some(site) = self.sites.get_mut(&group).filter(|site| site.role != role) else { return Vec::new() };
+        // Writes wait on a follower if the leadership ended in the turn in which it began, or in that of a reload.
+        let is_due = |site: &Site| site.role != role || role == Role::Follower && site.participant.waiting() > 0;
+        let Some(site) = self.sites.get_mut(&group).filter(|site| is_due(site)) else { return Vec::new() };
         site.role = role;
         site.requested.clear();
         site.unapplied = Unapplied::default();
@@ -157,14 +159,20 @@ impl Transactions {
         }
     }
 
-    /// Replaces the records of a partition with those of its state machine.
+    /// Replaces the records of a partition with those of its state machine. Waiting writes are kept: a node can be
+    /// elected, and admit writes, while it installs a snapshot.
     pub(crate) fn on_loaded(&mut self, now: Instant, oracle: &mut OracleDriver, group: GroupId, kept: TxnRecords) {
         let Some(site) = self.sites.get_mut(&group) else { return };
         let prepared = kept.records.iter().filter_map(|record| Some(record.vote.as_ref()?.revision)).max();
         self.newest = self.newest.max(Revision(kept.floor.0 + 1)).max(prepared.unwrap_or_default());
+        let waiting = site.participant.take_writes(|_| true);
         *site = Site::load(group, kept, now);
         self.active.insert(group);
         oracle.set_first_prepared(group, site.participant.first_prepared());
+        for write in waiting {
+            oracle.release(&write);
+            self.admit_write(now, oracle, group, write);
+        }
     }
 
     /// The state machine of a partition has applied steps of transactions.
