@@ -41,6 +41,7 @@ Environment of the command:
   SINEW_TARGET   the target key, if the task has one
   SINEW_TASK     the task ID; the same in every attempt, so it can serve as an idempotency key
   SINEW_TOKEN    a fencing token; it increases with each attempt, so other services can reject older ones
+  SINEW_TRY      1, plus the number of earlier attempts that failed or lost their worker
   SINEW_FENCE    makes writes by `sinew` commands apply only while this worker holds the task
   SINEW_CHANGES  a file for `put KEY VALUE` and `del KEY` lines, applied only if the result is committed
 
