@@ -184,18 +184,18 @@ impl Run {
         let Counts { watches, events, leases, locks, .. } = counts;
         let _ = writeln!(
             text,
-            "{watches} watches delivered {events} events; {leases} leases and {locks} locks were granted"
+            "{watches} watches delivered {events} events; {leases} leases were granted, and locks {locks} times"
         );
         if let Some(faults) = self.faults {
-            let _ = writeln!(text, "the nemesis injected {faults} faults");
+            let _ = writeln!(text, "the nemesis broke something {faults} times");
         }
         if !self.came_back {
             text.push_str(
-                "the cluster did not respond at the end, so writes lost after their last read go undetected\n",
+                "the cluster did not answer at the end, so writes lost after their last read go undetected\n",
             );
         }
         if let Some(prefix) = &self.left_behind {
-            let _ = writeln!(text, "some keys could not be deleted; delete them with: sinew del --prefix {prefix}");
+            let _ = writeln!(text, "keys are left behind; delete them with: sinew del --prefix {prefix}");
         }
         if let Some(history) = &self.history {
             let _ = writeln!(text, "the history is in {history}");

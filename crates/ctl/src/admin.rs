@@ -115,7 +115,7 @@ pub(crate) async fn defrag(
         // etcd's tool rewrites the file of a stopped member, and backup scripts call it.
         std::fs::read_dir(directory)
             .map_err(|error| Failure::Request(format!("cannot read {}: {error}", directory.display())))?;
-        writeln!(streams.out, "nothing to do in {}: disk space is reclaimed continuously", directory.display())?;
+        writeln!(streams.out, "nothing to do in {}: room is given back all the time", directory.display())?;
         return Ok(());
     }
     if arguments.cluster {

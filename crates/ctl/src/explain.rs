@@ -86,7 +86,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
         }
         Some(found) => {
             let (took, shown) = (ms(micros(took)), describe(&found));
-            write!(streams.out, "the {branch} branch ran; response time {took}\n{shown}")?;
+            write!(streams.out, "the {branch} requests ran, {took} until the answer was here\n{shown}")?;
         }
         // The transaction needed no cross-partition commit.
         None => {
@@ -171,7 +171,7 @@ fn describe_local(
         [partition] => format!("all keys are in partition {partition}, so no cross-partition commit was needed"),
         _ => "the transaction spanned several partitions, but no member reports its timings".to_owned(),
     };
-    format!("the {branch} branch ran; response time {took}\nrevision {revision}: {what}\n")
+    format!("the {branch} requests ran, {took} until the answer was here\nrevision {revision}: {what}\n")
 }
 
 /// Describes a cross-partition transaction.
@@ -185,7 +185,7 @@ fn describe(txn: &Transaction) -> String {
             let again = if tries == 1 { "" } else { ", earlier attempts yielded to older requests" };
             writeln!(
                 out,
-                "member {:x}: {took} to the decision, rounds: {rounds}, attempts: {tries}{again}",
+                "member {:x}: {took} to the decision, rounds: {rounds}, tries: {tries}{again}",
                 txn.coordinator
             )
         }
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(
             describe(&txn),
             "transaction ab-1, parallel commit\n\
-             member ab: 5.2 ms to the decision, rounds: 2, attempts: 2, earlier attempts yielded to older requests\n\
+             member ab: 5.2 ms to the decision, rounds: 2, tries: 2, earlier attempts yielded to older requests\n\
              partition  leader                locks  revision      vote      free  state\n\
              3          ab                   0.0 ms    0.4 ms    2.1 ms    4.9 ms  committed@77\n\
              7          cd                        -         -         -         -  unknown\n\

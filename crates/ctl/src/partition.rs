@@ -85,7 +85,7 @@ pub(crate) async fn run(
             match is_json {
                 true => writeln!(streams.out, "{}", json!(rules))?,
                 false if rules.is_empty() => {
-                    writeln!(streams.out, "no rules: keys with the same first part are stored together")?;
+                    writeln!(streams.out, "no rules: keys with the same first part lie together")?;
                 }
                 false => rules.iter().try_for_each(|rule| writeln!(streams.out, "{rule}"))?,
             }

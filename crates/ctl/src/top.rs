@@ -121,7 +121,7 @@ impl Report {
         for (member, response) in members.iter().zip(results.await) {
             match response {
                 Ok(response) => responses.push(response),
-                Err(reason) => silent.push(format!("no data from {}: {reason}", member.name)),
+                Err(reason) => silent.push(format!("{} does not tell: {reason}", member.name)),
             }
         }
         if responses.is_empty() {
@@ -255,7 +255,7 @@ fn reason(failure: Failure) -> String {
     match failure {
         // An earlier version, or etcd.
         failure if failure.server_error() == Some(ServerError::Unimplemented) => {
-            "its version does not support `top`".to_owned()
+            "its version does not know `top`".to_owned()
         }
         Failure::Request(reason) | Failure::Usage(reason) => reason,
         Failure::Silent | Failure::Exit(_) => "unknown".to_owned(),
@@ -334,11 +334,11 @@ mod tests {
     fn rates_of_members_add_up_and_sizes_do_not() {
         let mut report =
             Report::merged(vec![response("a/", 100.0, 90), response("a/", 20.0, 90), response("b/", 0.0, 90)], 5);
-        report.silent.push("no data from n3: Connection refused".to_owned());
+        report.silent.push("n3 does not tell: Connection refused".to_owned());
         let expected = "\
 Members 3   reads/s 120   writes/s 1.5   connections 6
 Stored  80 kB in 9000 keys, estimated from 90
-no data from n3: Connection refused
+n3 does not tell: Connection refused
 
 PREFIX  READS/S  WRITES/S  WRITTEN/S  KEYS  STORED
 a/          120       1.0     4.0 kB     7   70 kB

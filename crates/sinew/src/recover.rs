@@ -66,19 +66,19 @@ fn report(arguments: &RecoverArgs, recovered: &Recovered) -> String {
         format!("Writes after revision {revision} may be missing if only the lost members held them."),
     ];
     let Some(before) = before else {
-        lines.push(format!("Nothing was changed. To continue with only this member, at revision {continues_at}, run:"));
+        lines.push(format!("Nothing was changed. To go on with this alone, at revision {continues_at}:"));
         lines.push(format!("  sinew recover {data_dir}"));
         return lines.join("\n") + "\n";
     };
     lines.extend([
-        format!("Recovered: {data_dir} is now a new single-member cluster at revision {continues_at}."),
-        "The revision was increased so that clients cannot mistake an old value for a new one.".to_owned(),
-        format!("The original data is in {}. Remove it once you have verified the recovery.", before.display()),
+        format!("Recovered: {data_dir} is a new cluster of one now, at revision {continues_at}:"),
+        "the revision was increased so that clients cannot mistake an old value for a new one.".to_owned(),
+        format!("The data as it was is in {}: remove it once you have verified the recovery.", before.display()),
     ]);
     if let Some(wal_dir) = log_was_in {
         lines.extend([
-            format!("Its log stays in {}. The new log is in {data_dir}/wal.", wal_dir.display()),
-            "Start without --wal-dir, or set it to an empty directory and follow the instructions printed at startup."
+            format!("Its log stays in {}. The new log is in {data_dir}/wal:", wal_dir.display()),
+            "start without --wal-dir, or set it to an empty directory and follow the instructions printed at startup."
                 .to_owned(),
         ]);
     }

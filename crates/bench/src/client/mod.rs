@@ -104,18 +104,20 @@ impl CallError {
     }
 }
 
+/// These texts are the keys of `errors` in the JSON report, so they must not change.
 impl fmt::Display for CallError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Connect(reason) => write!(out, "cannot connect: {reason}"),
             Self::Lost(reason) => write!(out, "connection lost: {reason}"),
             Self::Status(code, message) => write!(out, "{}: {message}", code_name(*code)),
-            Self::Protocol(reason) => write!(out, "invalid gRPC response: {reason}"),
+            Self::Protocol(reason) => write!(out, "not a gRPC answer: {reason}"),
             Self::Full(max) => write!(
                 out,
-                "the server allows {max} concurrent calls per connection: increase --connections, and --clients to match"
+                "the server takes {max} calls at a time on one connection: give more --connections, and as many \
+                 --clients"
             ),
-            Self::TimedOut => write!(out, "request timed out"),
+            Self::TimedOut => write!(out, "no answer in time"),
         }
     }
 }
@@ -438,7 +440,7 @@ struct Assembler {
 impl Assembler {
     fn push(&mut self, chunk: Bytes) -> Result<(), CallError> {
         if self.first.len() + self.all.len() + chunk.len() > RESPONSE_BYTES_MAX {
-            return Err(CallError::Protocol(format!("a response of more than {RESPONSE_BYTES_MAX} bytes")));
+            return Err(CallError::Protocol(format!("an answer of more than {RESPONSE_BYTES_MAX} bytes")));
         }
         if self.first.is_empty() && self.all.is_empty() {
             self.first = chunk;
@@ -453,11 +455,11 @@ impl Assembler {
     fn finish(self) -> Result<Bytes, CallError> {
         let mut framed = if self.all.is_empty() { self.first } else { self.all.freeze() };
         if framed.len() < FRAME_HEADER_BYTES {
-            return Err(CallError::Protocol(format!("{} bytes where a message was expected", framed.len())));
+            return Err(CallError::Protocol(format!("{} bytes where a message was due", framed.len())));
         }
         let (compressed, length) = (framed.get_u8(), framed.get_u32());
         if compressed != 0 {
-            return Err(CallError::Protocol("unexpected compressed message".to_owned()));
+            return Err(CallError::Protocol("a compressed message nobody asked for".to_owned()));
         }
         if usize::try_from(length).ok() != Some(framed.len()) {
             return Err(CallError::Protocol(format!("a message of {length} bytes in a body of {}", framed.len())));

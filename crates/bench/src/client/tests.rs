@@ -101,10 +101,10 @@ fn a_status_in_the_headers_is_the_error() {
 fn responses_that_are_not_grpc_are_refused() {
     check(Reply::Http(404), protocol("HTTP status 404 Not Found"));
     check(Reply::NoTrailers(frame(b"x")), protocol("no trailers"));
-    check(Reply::Pieces(Vec::new(), "0", ""), protocol("0 bytes where a message was expected"));
+    check(Reply::Pieces(Vec::new(), "0", ""), protocol("0 bytes where a message was due"));
     check(
         Reply::Pieces(vec![Bytes::from_static(b"\x01\0\0\0\x01x")], "0", ""),
-        protocol("unexpected compressed message"),
+        protocol("a compressed message nobody asked for"),
     );
     check(
         Reply::Pieces(vec![Bytes::from_static(b"\0\0\0\0\x09x")], "0", ""),

@@ -99,7 +99,7 @@ fn silence_times_out_and_does_not_hold_the_phase() {
     let impatient = Drive { timeout: Duration::from_millis(100), ..closed(4, 250) };
     let outcome = drive(&impatient, None, |_, _| Reply::Silence);
     assert_eq!(outcome.succeeded, 0);
-    assert_eq!(outcome.errors.keys().collect::<Vec<_>>(), ["request timed out"]);
+    assert_eq!(outcome.errors.keys().collect::<Vec<_>>(), ["no answer in time"]);
     assert!(outcome.failed >= 4 && started.elapsed() < Duration::from_secs(10));
 }
 

@@ -240,7 +240,7 @@ impl Report {
                 | Workload::Txn
                 | Workload::Mixed
                 | Workload::Lease
-                | Workload::Watch => "reads found fewer keys than requested (use --prefill to write them first)",
+                | Workload::Watch => "reads found less than the key space holds (--prefill writes it)",
             };
             line(&mut text, format_args!("{name}: {} {what}", grouped(measurement.missed)));
         }
@@ -248,7 +248,7 @@ impl Report {
             let unsent = grouped(measurement.unsent);
             line(
                 &mut text,
-                format_args!("{name}: {unsent} operations were due but could not be sent before the run ended"),
+                format_args!("{name}: {unsent} operations were due but could not be sent before time was up"),
             );
         }
         text

@@ -405,7 +405,7 @@ impl TxnResponseView {
 fn revision_of(header: Option<&Header>) -> Result<i64, CallError> {
     let revision = header.map_or(0, |header| header.revision);
     if revision <= 0 {
-        return Err(CallError::Protocol("a write response has no revision".to_owned()));
+        return Err(CallError::Protocol("a write answered without a revision".to_owned()));
     }
     Ok(revision)
 }

@@ -75,7 +75,7 @@ pub(super) async fn cancel(
 /// Runs `job pause`.
 pub(super) async fn pause(arguments: &NameArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     change(&Connection::new(settings), &arguments.job, &Control::Pause).await?;
-    Ok(writeln!(streams.out, "{}: paused; continue with `sinew job resume {}`", arguments.job, arguments.job)?)
+    Ok(writeln!(streams.out, "{}: paused; `sinew job resume {}` goes on", arguments.job, arguments.job)?)
 }
 
 /// Runs `job resume`.

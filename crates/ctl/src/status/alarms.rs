@@ -52,12 +52,12 @@ impl Alarm {
         match (self, status) {
             // As in etcd, member ID 0 means the whole cluster.
             (Self::Corrupt(0), _) => String::from(
-                "members have different data, and it is unknown which are correct (alarm CORRUPT): start the stopped \
+                "members hold different data, and it is unknown which are right (alarm CORRUPT): start the stopped \
                  members so that a majority can decide; or compare snapshots of each member, replace the corrupt \
                  ones, then clear the alarm with `sinew alarm disarm`",
             ),
             (Self::Corrupt(_), _) => format!(
-                "{name} has different data than the other members (alarm CORRUPT): replace it, then clear the alarm \
+                "{name} holds other data than the others (alarm CORRUPT): replace it, then clear the alarm \
                  with `sinew alarm disarm`"
             ),
             (Self::NoSpace(_), Some(status)) if is_out_of_quota(status) => format!(
@@ -100,7 +100,7 @@ mod tests {
         let unlimited = StatusResponse { db_size: 850, db_size_quota: -1, ..StatusResponse::default() };
         assert!(advice(Some(unlimited)).contains("disk"));
         assert!(advice(None).contains("when it stopped"));
-        assert!(Alarm::Corrupt(1).advice("db-1", None).starts_with("db-1 has different data"));
+        assert!(Alarm::Corrupt(1).advice("db-1", None).starts_with("db-1 holds other data"));
         assert!(!Alarm::Corrupt(0).advice("db-1", None).contains("db-1"), "no member is named");
     }
 }

@@ -3,6 +3,8 @@
 //! It reports availability, the number of further failures tolerated, the leader, lagging members and problems. The
 //! data comes from the members (`Maintenance.Status` of each, `Cluster.MemberList`) and from one linearizable read, so
 //! availability is observed and not inferred.
+//!
+//! Scripts match the labels and the lines of the report, in text and in JSON, so their wording must not change.
 
 mod alarms;
 
@@ -175,7 +177,7 @@ impl Report {
             if entry.member.is_learner {
                 lines.push(format!("{name} is a learner, {lag} entries behind"));
             } else if lag > LAG_ENTRIES_MAX {
-                lines.push(format!("{name} is catching up, {lag} entries behind"));
+                lines.push(format!("{name} catches up, {lag} entries behind"));
             }
         }
         lines
@@ -188,15 +190,16 @@ impl Report {
             let name = self.name(entry.member.id);
             match &entry.status {
                 Err(reason) if is_rejection(reason) => {
-                    lines.push(format!("{name} is running but rejected the status request: {reason}"));
+                    lines.push(format!("{name} runs, and does not tell how it is: {reason}"));
                 }
-                Err(reason) => lines
-                    .push(format!("{name} does not respond: {reason}; start it, or replace it if its data is lost")),
+                Err(reason) => {
+                    lines.push(format!("{name} does not answer: {reason}; start it, or replace it if its data is lost"))
+                }
                 Ok(status) => {
                     let (_, others) = alarms::sort(status.errors.iter());
                     lines.extend(others.iter().map(|error| match ServerError::parse(error) {
                         Some(ServerError::NoLeader) => {
-                            format!("{name} has no leader: check that a majority of members is running and reachable")
+                            format!("{name} knows no leader: see that a majority of the members runs and is reachable")
                         }
                         _ => format!("{name}: {error}"),
                     }));
@@ -213,7 +216,7 @@ impl Report {
     /// The availability line. "yes" means that no action is needed.
     fn availability(&self) -> String {
         let (alive, voters) = (self.voters_alive(), self.voters());
-        let voters_up = format!("{alive} of {voters} voters respond");
+        let voters_up = format!("{alive} of {voters} voters answer");
         match &self.read {
             Err(reason) => format!("NO, {voters_up}; {reason}"),
             Ok(_) if self.refuses_writes() => {
@@ -252,8 +255,8 @@ impl Report {
                 text.push_str(&format!("{:<16}{line}\n", if number == 0 { title } else { "" }));
             }
         };
-        lines("In progress", self.movements(), "nothing");
-        lines("Problems", self.problems(), "none");
+        lines("Moving", self.movements(), "nothing");
+        lines("Trouble", self.problems(), "none");
         text.push('\n');
         text.push_str(&self.table());
         text
@@ -391,12 +394,12 @@ mod tests {
             report(vec![member(1, Some(9), false), member(2, Some(9), false), member(3, Some(8), false)], true);
         let expected = "\
 Cluster         c
-Available       yes, 3 of 3 voters respond; a read through the quorum took 2ms
+Available       yes, 3 of 3 voters answer; a read through the quorum took 2ms
 Can still lose  1 member
 Leader          m1, term 2
 Revision        7
-In progress     nothing
-Problems        none
+Moving          nothing
+Trouble         none
 
 +------+----+----------+---------+---------+--------+---------+-----+--------------------+
 | NAME | ID |   ROLE   | VERSION | DB SIZE | IN USE | APPLIED | LAG |      ENDPOINT      |
@@ -429,11 +432,8 @@ Problems        none
             member(4, Some(4_000), true),
         ];
         let report = report(members, true);
-        assert_eq!(
-            report.movements(),
-            ["m2 is catching up, 4990 entries behind", "m4 is a learner, 1000 entries behind"]
-        );
-        let silent = "m3 does not respond: Connection refused; start it, or replace it if its data is lost";
+        assert_eq!(report.movements(), ["m2 catches up, 4990 entries behind", "m4 is a learner, 1000 entries behind"]);
+        let silent = "m3 does not answer: Connection refused; start it, or replace it if its data is lost";
         assert_eq!(report.problems(), [silent]);
     }
 
@@ -444,7 +444,7 @@ Problems        none
         {
             let refusing = MemberStatus { status: Err(reason.to_owned()), ..member(2, None, false) };
             let reported = report(vec![member(1, Some(9), false), refusing], true).problems();
-            assert_eq!(reported, [format!("m2 is running but rejected the status request: {reason}")]);
+            assert_eq!(reported, [format!("m2 runs, and does not tell how it is: {reason}")]);
         }
     }
 
@@ -471,14 +471,14 @@ Problems        none
     #[test]
     fn report_of_an_unavailable_cluster() {
         let report = report(vec![member(1, Some(9), false), member(2, None, false), member(3, None, false)], false);
-        assert!(report.text().contains("Available       NO, 1 of 3 voters respond; etcdserver: no leader\n"));
+        assert!(report.text().contains("Available       NO, 1 of 3 voters answer; etcdserver: no leader\n"));
         let json: serde_json::Value = serde_json::from_str(&report.json()).expect("JSON");
         assert_eq!(json["available"], false);
         assert_eq!(json["failures_left"], 0);
         assert_eq!(json["members"][1]["role"], "silent");
         assert_eq!(
             json["trouble"][0],
-            "m2 does not respond: Connection refused; start it, or replace it if its data is lost"
+            "m2 does not answer: Connection refused; start it, or replace it if its data is lost"
         );
     }
 }

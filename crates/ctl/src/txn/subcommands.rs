@@ -164,11 +164,7 @@ pub(crate) fn lock_waits(txn: &Transaction) -> String {
             let _ = writeln!(out, "{other} waits for {id} in partition {partition}");
         }
         if part.waiting_writes > 0 {
-            let _ = writeln!(
-                out,
-                "single-partition requests in partition {partition} waiting for {id}: {}",
-                part.waiting_writes
-            );
+            let _ = writeln!(out, "requests of partition {partition} alone wait for {id}: {}", part.waiting_writes);
         }
     }
     out

@@ -253,8 +253,8 @@ fn shortest(config: &Config) -> String {
     let Some(shrunk) = sim::shrink(config, SHRINK_RUNS) else { return String::new() };
     let traced = sim::run(&Config { trace: true, ..shrunk.config.clone() });
     let from = traced.lines.len().saturating_sub(LINES_MAX);
-    let mut text = format!("\nshortest failing run found: {}\n", shrunk.describe());
-    text.push_str(&format!("last events (of {} in total):\n", traced.lines.len()));
+    let mut text = format!("\nthe shortest run found that fails as well: {}\n", shrunk.describe());
+    text.push_str(&format!("its last events, of {}:\n", traced.lines.len()));
     traced.lines[from..].iter().for_each(|line| text.push_str(&format!("{line}\n")));
     text
 }

@@ -143,7 +143,7 @@ async fn save(settings: &Settings, file: &Path, streams: &mut Streams<'_>) -> Re
     }
     writeln!(streams.out, "Snapshot saved at {shown}")?;
     if settings.endpoints.len() > 1 {
-        writeln!(streams.out, "It was taken from {} and ends at revision {}", taken.origin(), taken.summary.revision)?;
+        writeln!(streams.out, "It comes from {} and ends at revision {}", taken.origin(), taken.summary.revision)?;
     }
     Ok(())
 }
