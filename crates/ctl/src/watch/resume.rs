@@ -30,6 +30,8 @@ pub(crate) struct Watcher {
     dial_timeout: Duration,
     /// The request that would resume each watch, indexed by its number. The watch ID is the number plus one.
     watches: Vec<Option<WatchCreateRequest>>,
+    /// The numbers of the watches whose creation the current connection has not yet confirmed or rejected.
+    unconfirmed: BTreeSet<usize>,
     connection: Option<Connection>,
     was_connected: bool,
 }
@@ -56,6 +58,7 @@ impl Watcher {
             at: 0,
             dial_timeout: settings.dial_timeout,
             watches: Vec::new(),
+            unconfirmed: BTreeSet::new(),
             connection: None,
             was_connected: false,
         }
@@ -65,6 +68,7 @@ impl Watcher {
     pub(crate) fn watch(&mut self, create: WatchCreateRequest) {
         let create = WatchCreateRequest { watch_id: self.watches.len() as i64 + 1, ..create };
         self.send(RequestUnion::CreateRequest(create.clone()));
+        self.unconfirmed.insert(self.watches.len());
         self.watches.push(Some(create));
     }
 
@@ -120,10 +124,10 @@ impl Watcher {
             }
             return Some(Notification { number: None, response });
         }
-        // A rejected creation has no watch ID. Creations are processed in order, so it is attributed to the first
-        // active watch.
-        let number =
-            usize::try_from(response.watch_id - 1).ok().or_else(|| self.watches.iter().position(Option::is_some));
+        // A rejected creation has no watch ID. Creations are processed in order, so it belongs to the oldest
+        // unconfirmed watch.
+        let number = usize::try_from(response.watch_id - 1).ok().or_else(|| self.unconfirmed.first().copied());
+        self.unconfirmed.remove(&number?);
         let watch = self.watches.get_mut(number?)?;
         if response.canceled {
             *watch = None;
@@ -155,6 +159,7 @@ impl Watcher {
                             writeln!(err, "resumed at {endpoint}")?;
                         }
                         self.was_connected = true;
+                        self.unconfirmed = (0..self.watches.len()).filter(|&at| self.watches[at].is_some()).collect();
                         self.connection = Some(connection);
                         return Ok(());
                     }
@@ -244,5 +249,14 @@ mod tests {
         assert_eq!(starts(&watcher), [31, 31], "a resumed watch keeps its start revision");
         assert!(watcher.take(WatchResponse { canceled: true, ..response_of(2, 0, &[]) }).is_some());
         assert_eq!(watcher.watches.iter().flatten().count(), 1);
+    }
+
+    #[test]
+    fn a_rejected_creation_does_not_cancel_an_earlier_watch() {
+        let mut watcher = watcher(2);
+        assert!(watcher.take(WatchResponse { created: true, ..response_of(1, 10, &[]) }).is_none());
+        let rejected = WatchResponse { created: true, canceled: true, ..response_of(-1, 10, &[]) };
+        assert_eq!(watcher.take(rejected).and_then(|notification| notification.number), Some(1));
+        assert_eq!(watcher.take(response_of(1, 11, &[11])).and_then(|notification| notification.number), Some(0));
     }
 }
