@@ -13,6 +13,7 @@ mod auth;
 mod auth_credentials;
 mod auth_leases;
 mod auth_matrix;
+mod background;
 mod backup;
 mod bad_input;
 mod chaos;

@@ -1,50 +1,11 @@
 //! TLS in operation: commands that outlive their certificate, and flags that must not prevent startup.
 
-use std::fs::File;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
+use crate::background::Background;
 use crate::cluster::{Cluster, binary, free_port, is_reference, run_to_end};
 use crate::tls::{CLIENT_URLS, Certificates, with_tls};
 use crate::{eventually, run};
-
-/// A command that is killed when the test ends.
-struct Background {
-    process: Child,
-    log: PathBuf,
-}
-
-impl Background {
-    fn start(mut command: Command, log: PathBuf) -> Self {
-        let file = File::create(&log).expect("a log");
-        command.stdin(Stdio::null()).stdout(file.try_clone().expect("a handle")).stderr(file);
-        Self { process: command.spawn().expect("the program starts"), log }
-    }
-
-    fn output(&self) -> String {
-        std::fs::read_to_string(&self.log).expect("the log")
-    }
-
-    async fn prints(&self, expected: &str) {
-        self.prints_after(0, expected).await;
-    }
-
-    /// Waits for `expected` after the first `offset` bytes of the output.
-    async fn prints_after(&self, offset: usize, expected: &str) {
-        eventually(expected, || async {
-            let log = self.output();
-            if log[offset..].contains(expected) { Ok(()) } else { Err(log) }
-        })
-        .await;
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        self.process.kill().expect("killed");
-        self.process.wait().expect("a child process");
-    }
-}
 
 async fn logs(cluster: &Cluster, expected: &str) {
     eventually(expected, || async {
@@ -121,13 +82,8 @@ fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
         watch.prints("second").await;
         series.prints_after(before_renewal, "saved a snapshot").await;
         std::fs::write(&gate, "").expect("written");
-        for mut worker in workers {
-            let process = std::cell::RefCell::new(&mut worker.process);
-            let status = eventually("the worker finishes the job", || async {
-                process.borrow_mut().try_wait().expect("a child process").ok_or_else(|| "it still runs".to_owned())
-            })
-            .await;
-            assert!(status.success(), "{status}");
+        for worker in workers {
+            worker.succeeds().await;
         }
     });
 }
