@@ -13,6 +13,7 @@ mod auth;
 mod auth_credentials;
 mod auth_leases;
 mod auth_matrix;
+mod auth_tokens;
 mod background;
 mod backup;
 mod bad_input;
