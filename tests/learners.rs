@@ -1,5 +1,6 @@
 //! Learners: the limit on their number, how they refuse requests, and what their readiness probe reports.
 
+use api::etcdserverpb::LeaseGrantRequest;
 use tonic::Code;
 
 use crate::client::{get_request, put_request, with_metadata};
@@ -53,13 +54,16 @@ fn a_learner_reports_its_levels_and_refuses_with_the_code_of_the_client() {
         assert_eq!(readyz("").await.expect("a response").0, 503);
         assert_eq!(readyz("consistency=weak").await.expect("a response").0, 400);
 
-        let mut kv = cluster.client(1).kv();
+        let (mut kv, mut leases) = (cluster.client(1).kv(), cluster.client(1).leases());
         for (version, code) in
             [("3.4", Code::Unavailable), ("3.5", Code::Unavailable), ("3.6", Code::FailedPrecondition)]
         {
             let read = kv.range(with_metadata("client-api-version", version, get_request("k"))).await.map(drop);
             let write = kv.put(with_metadata("client-api-version", version, put_request("k", "v"))).await.map(drop);
-            for refused in [read, write] {
+            // With ID 0 the member retries IDs that are taken, which must not hide this error.
+            let grant = with_metadata("client-api-version", version, LeaseGrantRequest { id: 0, ttl: 60 });
+            let grant = leases.lease_grant(grant).await.map(drop);
+            for refused in [read, write, grant] {
                 let status = refused.expect_err("a learner");
                 assert_eq!((status.code(), status.message()), (code, "etcdserver: rpc not supported for learner"));
             }
