@@ -114,7 +114,7 @@ fn a_write_for_all_members_shows_everywhere_at_once_or_says_who_is_missing() {
         assert_eq!(unconfirmed.code(), Code::Internal, "{unconfirmed}");
         assert!(unconfirmed.message().contains("was executed") && unconfirmed.message().contains(&missing));
         let refused = write(&writer, "all", "3").await.expect_err("it is known to be missing");
-        assert!(refused.message().contains("nothing was done") && refused.message().contains(&missing), "{refused}");
+        assert!(refused.message().contains("was not applied") && refused.message().contains(&missing), "{refused}");
         assert_eq!(read(&writer, "strong", all_keys()).await.expect("a read"), "2222");
 
         // The member has much to catch up on when the next write is decided.

@@ -188,7 +188,7 @@ fn a_schedule_lists_only_the_keys_that_its_role_may_read() {
             sinew(&cluster, &format!("{} --user=ann:pw", miss_three_hours(name)));
         }
         wait_for_list(&cluster, "0 of 1, running", 1).await;
-        wait_for_list(&cluster, "sinew-schedules may not read the keys that begin with \"secret/\"", 1).await;
+        wait_for_list(&cluster, "sinew-schedules may not read the keys with the prefix \"secret/\"", 1).await;
     });
 }
 

@@ -170,7 +170,7 @@ fn operators_see_transactions_that_are_open() {
             assert!(!status.success() && output.contains("no transaction 1-1 is known"), "{output}");
         }
         let Ended { status, output } = txn(&["show", "nonsense"]);
-        assert!(!status.success() && output.contains("names no transaction"), "{output}");
+        assert!(!status.success() && output.contains("is not a transaction id"), "{output}");
         // What one took, by its text and by its name.
         let explain = |words: &[&str], text: &str| {
             let Ended { status, output } = typed(&cluster, "explain", words, text);

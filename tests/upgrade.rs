@@ -119,7 +119,7 @@ fn users_can_be_made_only_after_the_upgrade_from_first_release() {
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
         let refused = add_alice(&cluster).await.expect_err("one member does not know users");
-        assert!(refused.message().contains("once every member runs a version that knows them"), "{refused}");
+        assert!(refused.message().contains("a version that supports users and roles"), "{refused}");
         start_as(&mut cluster, 2, None).await;
         eventually("a user", || async { add_alice(&cluster).await.map_err(|status| status.to_string()) }).await;
     });

@@ -98,7 +98,7 @@ fn task(line: &str, payload_max: usize) -> Result<Task, String> {
 pub fn check_count(tasks: usize) -> Result<(), String> {
     match tasks <= TASKS_MAX {
         true => Ok(()),
-        false => Err(format!("a job has at most {TASKS_MAX} tasks: make several jobs")),
+        false => Err(format!("a job has at most {TASKS_MAX} tasks: split it into several jobs")),
     }
 }
 
