@@ -90,7 +90,7 @@ fn survivor_keeps_everything(members: usize, protocol: &str, was_restarted: bool
             .await;
             assert_eq!(kept.count, 1);
             assert_next(revision(kept.header.as_ref()), written);
-            assert!(cluster.output(left).contains("nothing is done"));
+            assert!(cluster.output(left).contains("is ignored, because"));
         } else {
             for _ in 0..2 {
                 let looked = recover(&["--dry-run"], &data_dir);
@@ -146,7 +146,11 @@ fn a_directory_without_data_is_not_recovered() {
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let refused = recover(&[], folder.path());
-    assert!(refused.status.code() == Some(1) && refused.output.contains("no data directory"), "{}", refused.output);
+    assert!(
+        refused.status.code() == Some(1) && refused.output.contains("not a member's data directory"),
+        "{}",
+        refused.output
+    );
     let refused = recover(&[], &folder.path().join("absent"));
     assert_eq!(refused.status.code(), Some(1), "{}", refused.output);
     assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 0, "nothing is left behind");

@@ -78,7 +78,7 @@ fn three_members_start_with_a_list_that_names_a_fourth() {
         let mut command = serve();
         command.args(copied);
         let ended = tokio::task::spawn_blocking(|| run_to_end(command)).await.expect("a thread");
-        assert!(ended.output.contains("needs a directory of its own"), "{}", ended.output);
+        assert!(ended.output.contains("needs its own directory"), "{}", ended.output);
         forget_first_members(&cluster.nodes[2]);
         for at in 0..3 {
             cluster.restart(at);
