@@ -300,7 +300,7 @@ fn of_two_members_that_differ_neither_is_blamed_and_both_can_be_looked_at() {
         let endpoints = cluster.endpoints();
         eventually("the status says what is known", || async {
             let said = sinew(&["status"], &endpoints).output;
-            if said.contains("members have different data, and it is unknown which are correct") {
+            if said.contains("members hold different data, and it is unknown which are right") {
                 Ok(())
             } else {
                 Err(said)

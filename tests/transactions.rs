@@ -185,7 +185,7 @@ fn operators_see_transactions_that_are_open() {
             assert!(steps.is_sorted() && steps[0].is_some(), "{told}");
         }
         let by_name = explain(&[told["id"].as_str().expect("its name")], "");
-        assert!(by_name.contains("to the decision, rounds: 1, attempts: 1"), "{by_name}");
+        assert!(by_name.contains("to the decision, rounds: 1, tries: 1"), "{by_name}");
         // These change nothing, so their answers may have the revision of that one.
         for (text, what) in [
             ("\nget o/1\nget o/3\n\n\n", "read-only: all partitions"),
