@@ -209,8 +209,10 @@ async fn execute(options: &RunOptions, task: &Assignment) -> Result<End, String>
     let changes = tempfile_for_changes(task)?;
     command.env("SINEW_CHANGES", &changes.0).stderr(Stdio::piped());
     let (mut process, pipes) = spawn(options, command)?;
-    let captured =
-        task.stop.guard(process.id, capture(&mut process, pipes, &input(task), options.result_bytes_max)).await;
+    let captured = task
+        .stop
+        .guard(process.id, capture(&mut process, pipes, &input(task), options.result_bytes_max, DRAIN_TIMEOUT))
+        .await;
     if !matches!(captured, Some(Ok(Captured::Exited { .. }))) {
         process.kill();
     }
@@ -238,8 +240,14 @@ enum Captured {
     TooLarge,
 }
 
-/// Feeds a command and collects its output. Descendants that keep the pipes open delay this by [`DRAIN_TIMEOUT`].
-async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: usize) -> io::Result<Captured> {
+/// Feeds a command and collects its output. Descendants that keep the pipes open delay this by `drain_timeout`.
+async fn capture(
+    process: &mut Process,
+    pipes: Pipes,
+    task: &[u8],
+    bytes_max: usize,
+    drain_timeout: Duration,
+) -> io::Result<Captured> {
     let Pipes { mut input, output: mut stdout, errors } = pipes;
     let mut stderr = errors.expect("standard error is piped");
     let mut feed = std::pin::pin!(async move {
@@ -249,7 +257,7 @@ async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: us
     let (mut output, mut errors, mut chunk) = (Vec::new(), Vec::new(), [0; 4096]);
     let (mut stdin_open, mut stdout_open, mut stderr_open) = (true, true, true);
     let mut exited: Option<ExitStatus> = None;
-    let mut drained = std::pin::pin!(tokio::time::sleep(DRAIN_TIMEOUT));
+    let mut drained = std::pin::pin!(tokio::time::sleep(drain_timeout));
     let status = loop {
         if let Some(status) = exited.filter(|_| !stdout_open && !stderr_open) {
             break status;
@@ -257,7 +265,7 @@ async fn capture(process: &mut Process, pipes: Pipes, task: &[u8], bytes_max: us
         tokio::select! {
             status = process.exited(), if exited.is_none() => {
                 exited = Some(status?);
-                drained.set(tokio::time::sleep(DRAIN_TIMEOUT));
+                drained.set(tokio::time::sleep(drain_timeout));
             }
             () = &mut drained, if exited.is_some() => (stdout_open, stderr_open) = (false, false),
             () = &mut feed, if stdin_open => stdin_open = false,
@@ -462,5 +470,32 @@ async fn execute_line(
             Err("the command wrote more than one line for a task: send all other output to standard error".to_owned())
         }
         Some(Response::Exited(status)) => Err(format!("the command did not respond with a line ({status})")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn output_that_arrives_after_the_exit_of_the_command_is_kept() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "exit"]).stderr(Stdio::piped());
+        let (mut process, pipes) = Process::spawn(command).expect("a shell");
+        process.exited().await.expect("an exit status");
+        // The test holds standard output open, as a filter of the command would.
+        let (mut filter, output) = pipe::pipe().expect("a pipe");
+        let pipes = Pipes { output, ..pipes };
+        let mut captured = std::pin::pin!(capture(&mut process, pipes, b"", 100, Duration::from_secs(60)));
+        // The first poll notices the exit.
+        let is_waiting = tokio::select! {
+            biased;
+            _ = &mut captured => false,
+            () = std::future::ready(()) => true,
+        };
+        assert!(is_waiting, "the run ended while its output was still open");
+        filter.write_all(b"late").await.expect("a write");
+        drop(filter);
+        assert!(matches!(captured.await, Ok(Captured::Exited { output, .. }) if output == b"late"));
     }
 }

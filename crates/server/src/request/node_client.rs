@@ -212,3 +212,53 @@ impl NodeClient {
         answer.into_error()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use base::{Ballot, Index};
+    use kernel::{Membership, Role, Status};
+    use placement::Partitioning;
+    use storage::{EngineOptions, LsmEngine};
+
+    use super::*;
+
+    fn leader_status(me: NodeId) -> Status {
+        Status {
+            role: Role::Leader,
+            ballot: Ballot::ZERO,
+            leader: Some(me),
+            last: Index(0),
+            commit: Index(0),
+            applied: Index(0),
+            first: Index(1),
+            membership: Membership::default(),
+            peers: Vec::new(),
+            removed: None,
+            suspicious: 0,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_membership_change_is_unknown_if_the_node_stops_after_receiving_it() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
+        let client = NodeClient {
+            mailbox: Mailbox::new(0),
+            admission: Arc::default(),
+            node_status: Arc::new(NodeStatus::new(NodeId(1), leader_status(NodeId(1)))),
+            stores: Arc::new(Stores::new(Arc::new(engine), Partitioning::default()).expect("stores")),
+            metrics: Arc::default(),
+        };
+        let (sender, mut node) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(Arc::clone(&client.mailbox).hand_over(sender));
+        let stop_node = async {
+            node.recv().await.expect("the change");
+            drop(node);
+            // The mailbox notices at its next request that the node is gone.
+            client.read_point(OnLearner::Serve).await.expect_err("the node has stopped");
+        };
+        let (result, ()) = tokio::join!(client.reconfigure(Reconfiguration::AddLearner(NodeId(2))), stop_node);
+        let error = errors::refused(&result.expect_err("no response"));
+        assert!(matches!(error, Error::Unknown(_)), "{error:?}");
+    }
+}
