@@ -4,9 +4,9 @@
 //! reports every violation with its file and line; none writes files or uses the network. The check also runs as a test
 //! (`tests/main.rs`), so plain `cargo test` covers it.
 
-pub mod arrows;
 pub mod attest;
-pub mod circles;
+pub mod dependencies;
+pub mod import_cycles;
 pub mod links;
 pub mod markdown;
 pub mod named_paths;
@@ -51,7 +51,7 @@ impl fmt::Display for Violation {
 /// # Errors
 /// The list of violations as text, one a line; or why the workspace could not be read.
 pub fn run(root: &Path) -> Result<(), String> {
-    let mut violations = arrows::check(&arrows::metadata(root)?)?;
+    let mut violations = dependencies::check(&dependencies::metadata(root)?)?;
     let texts = read_texts(root)?;
     let mut sources = Vec::new();
     for (path, text) in &texts {
@@ -68,7 +68,7 @@ pub fn run(root: &Path) -> Result<(), String> {
             sources.push(file);
         }
     }
-    violations.extend(circles::check(&sources));
+    violations.extend(import_cycles::check(&sources));
     report(violations)
 }
 
