@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn help_describes_each_subcommand() {
         let overview = command().render_help().to_string();
-        for about in ["Write a key", "Read a key", "Delete a key", "Compare, then act", "etcdctl-compatible", "Measure"]
+        for about in ["Write a key", "Read a key", "Delete a key", "Run a transaction", "etcdctl-compatible", "Measure"]
         {
             assert!(overview.contains(about), "{about}: {overview}");
         }

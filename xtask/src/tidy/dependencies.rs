@@ -1,7 +1,7 @@
-//! Who may depend on whom: arrows between crates point down, and the asynchronous world stays above the purity line.
+//! Checks the dependencies between crates: each may use only lower layers, and asynchronous libraries stay above the
+//! purity line.
 //!
-//! The table below is the one in `ARCHITECTURE.md`. A new arrow is a decision: it gets a line here, a line there and
-//! a commit of its own.
+//! The table below is the one in `ARCHITECTURE.md`. A new dependency gets a line in both, in a commit of its own.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,11 +10,11 @@ use serde_json::Value;
 
 use super::Violation;
 
-/// Every crate of the project and the crates of the project it may name, tests included.
-const ARROWS: &[(&str, &[&str])] = &[
+/// Every crate of the project and the crates of the project it may depend on, tests included.
+const ALLOWED: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("check", &[]),
-    // For tests: whoever reads bytes may use it.
+    // For the tests of any crate that decodes bytes.
     ("fuzz", &["base"]),
     ("kernel", &["base"]),
     ("txn", &["base", "fuzz"]),
@@ -41,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("ctl", &["base", "mvcc", "node", "placement", "api", "client", "txn", "jobs", "connect"]),
     ("check_cluster", &["base", "mvcc", "node", "api", "check", "connect"]),
     ("bench", &["base", "mvcc", "api", "tls", "connect", "fake_server"]),
-    // The binary stands on top; xtask is there for its tests only.
+    // The binary. It uses xtask only in tests.
     (
         "sinew",
         &[
@@ -74,13 +74,13 @@ const ARROWS: &[(&str, &[&str])] = &[
 const ASYNC_CRATES: &[&str] =
     &["api", "bench", "check_cluster", "client", "connect", "ctl", "fake_server", "server", "sinew", "tls", "xtask"];
 
-/// Outside crates that only those may name; `tonic-health` and the like count as `tonic`.
+/// Libraries that only those crates may use; `tonic-health` and the like count as `tonic`.
 const ASYNC_LIBRARIES: &[&str] = &["tokio", "tonic", "prost", "hyper", "h2", "tower", "axum"];
 
 /// The packages of the workspace, from `cargo metadata`, without asking the network.
 ///
 /// # Errors
-/// Cargo could not be run, or said no.
+/// Cargo could not be run, or failed.
 pub fn metadata(root: &Path) -> Result<Value, String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
@@ -94,7 +94,7 @@ pub fn metadata(root: &Path) -> Result<Value, String> {
     serde_json::from_slice(&output.stdout).map_err(|cause| format!("cargo metadata is not JSON: {cause}"))
 }
 
-/// Every arrow of the workspace that points where it must not.
+/// Returns every dependency that is not allowed.
 ///
 /// # Errors
 /// The metadata does not have the shape that cargo documents.
@@ -103,19 +103,20 @@ pub fn check(metadata: &Value) -> Result<Vec<Violation>, String> {
     for package in array(metadata, "packages")? {
         let name = text(package, "name")?;
         let manifest = PathBuf::from(format!("Cargo.toml of {name}"));
-        let Some((_, allowed)) = ARROWS.iter().find(|(known, _)| *known == name) else {
-            let message = format!("crate {name} is not in the table of arrows: add it there and to ARCHITECTURE.md");
+        let Some((_, allowed)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
+            let message =
+                format!("crate {name} is not in the table of dependencies: add it there and to ARCHITECTURE.md");
             violations.push(Violation::new(manifest, 0, message));
             continue;
         };
         for dependency in array(package, "dependencies")? {
             let target = text(dependency, "name")?;
-            let ours = ARROWS.iter().any(|(known, _)| *known == target);
+            let ours = ALLOWED.iter().any(|(known, _)| *known == target);
             if ours && !allowed.contains(&target) {
                 violations.push(Violation::new(
                     &manifest,
                     0,
-                    format!("{name} must not depend on {target}: arrows point down"),
+                    format!("{name} must not depend on {target}: it may use only lower layers"),
                 ));
             }
             if is_async(target) && !ASYNC_CRATES.contains(&name) {
@@ -154,10 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn an_arrow_that_points_up_is_refused() {
-        assert_eq!(messages("kernel", "mvcc"), ["kernel must not depend on mvcc: arrows point down"]);
-        assert_eq!(messages("node", "storage"), ["node must not depend on storage: arrows point down"]);
-        assert_eq!(messages("api", "server"), ["api must not depend on server: arrows point down"]);
+    fn a_dependency_on_a_higher_layer_is_refused() {
+        assert_eq!(messages("kernel", "mvcc"), ["kernel must not depend on mvcc: it may use only lower layers"]);
+        assert_eq!(messages("node", "storage"), ["node must not depend on storage: it may use only lower layers"]);
+        assert_eq!(messages("api", "server"), ["api must not depend on server: it may use only lower layers"]);
         assert!(messages("server", "node").is_empty());
     }
 
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_nobody_decided_about_is_refused() {
+    fn an_unlisted_crate_is_refused() {
         assert_eq!(messages("surprise", "bytes").len(), 1);
     }
 }

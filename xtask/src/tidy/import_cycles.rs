@@ -1,8 +1,7 @@
-//! The modules of a crate stand in layers: no two rooms need each other, not even by way of others.
+//! Checks that the top-level modules of a crate have no import cycles.
 //!
-//! A room is what lies directly below the crate's `src`: `a.rs`, or `a/` with all it contains. Whoever reads a crate
-//! reads it room by room, and in a circle there is none to begin with. Within a room circles are free. The root
-//! (`lib.rs`, `main.rs`) is no room: an item that it re-exports counts as named in the room it comes from.
+//! A top-level module is `src/a.rs`, or `src/a/` with everything in it. Cycles inside one are allowed. An item that the
+//! crate root re-exports belongs to the module that defines it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -11,7 +10,7 @@ use super::Violation;
 use super::paths::paths;
 use super::source::{SourceFile, is_generated};
 
-/// The crates in which this holds. It grows, crate by crate, and never shrinks.
+/// The crates that are checked. Never remove one.
 const LAYERED_CRATES: &[&str] = &[
     "api",
     "base",
@@ -36,34 +35,34 @@ const LAYERED_CRATES: &[&str] = &[
     "watch_hub",
 ];
 
-/// For each room the rooms that it names, each with the first place, file and line.
-type Arrows = BTreeMap<String, BTreeMap<String, (PathBuf, usize)>>;
+/// For each module the modules that it imports, each with the file and line of the first import.
+type Imports = BTreeMap<String, BTreeMap<String, (PathBuf, usize)>>;
 
-/// The circles of the layered crates.
+/// The cycles of the layered crates.
 #[must_use]
 pub fn check(files: &[SourceFile]) -> Vec<Violation> {
-    LAYERED_CRATES.iter().flat_map(|name| circles(&arrows(files, name))).collect()
+    LAYERED_CRATES.iter().flat_map(|name| cycles(&imports(files, name))).collect()
 }
 
-/// Short circles first, and none that shares an arrow with one before it: a single wrong `use` is a single violation.
-fn circles(arrows: &Arrows) -> Vec<Violation> {
-    let pairs = arrows.iter().flat_map(|(from, targets)| targets.keys().map(move |to| (from.as_str(), to.as_str())));
-    let mut circles: Vec<Vec<&str>> =
-        pairs.filter_map(|(from, to)| Some([&[from], shortest_way(arrows, to, from)?.as_slice()].concat())).collect();
-    circles.sort_by_key(Vec::len);
+/// Short cycles first, and none that shares an import with one before it: a single wrong `use` is a single violation.
+fn cycles(imports: &Imports) -> Vec<Violation> {
+    let pairs = imports.iter().flat_map(|(from, targets)| targets.keys().map(move |to| (from.as_str(), to.as_str())));
+    let mut cycles: Vec<Vec<&str>> =
+        pairs.filter_map(|(from, to)| Some([&[from], shortest_path(imports, to, from)?.as_slice()].concat())).collect();
+    cycles.sort_by_key(Vec::len);
     let mut reported = BTreeSet::new();
     let mut violations = Vec::new();
-    for circle in &circles {
-        if circle.windows(2).all(|arrow| !reported.contains(arrow)) {
-            reported.extend(circle.windows(2));
-            violations.push(violation(arrows, circle));
+    for cycle in &cycles {
+        if cycle.windows(2).all(|edge| !reported.contains(edge)) {
+            reported.extend(cycle.windows(2));
+            violations.push(violation(imports, cycle));
         }
     }
     violations
 }
 
-/// The rooms from `from` to `to`, both included.
-fn shortest_way<'a>(arrows: &'a Arrows, from: &'a str, to: &str) -> Option<Vec<&'a str>> {
+/// The modules from `from` to `to`, both included.
+fn shortest_path<'a>(imports: &'a Imports, from: &'a str, to: &str) -> Option<Vec<&'a str>> {
     let mut seen = BTreeSet::from([from]);
     let mut ways = VecDeque::from([vec![from]]);
     while let Some(way) = ways.pop_front() {
@@ -71,43 +70,45 @@ fn shortest_way<'a>(arrows: &'a Arrows, from: &'a str, to: &str) -> Option<Vec<&
         if last == to {
             return Some(way);
         }
-        for next in arrows.get(last).into_iter().flat_map(BTreeMap::keys).filter(|next| seen.insert(next)) {
+        for next in imports.get(last).into_iter().flat_map(BTreeMap::keys).filter(|next| seen.insert(next)) {
             ways.push_back([way.as_slice(), &[next.as_str()]].concat());
         }
     }
     None
 }
 
-/// `circle` begins and ends with the same room.
-fn violation(arrows: &Arrows, circle: &[&str]) -> Violation {
-    let places: Vec<&(PathBuf, usize)> = circle.windows(2).map(|pair| &arrows[pair[0]][pair[1]]).collect();
+/// `cycle` begins and ends with the same module.
+fn violation(imports: &Imports, cycle: &[&str]) -> Violation {
+    let places: Vec<&(PathBuf, usize)> = cycle.windows(2).map(|pair| &imports[pair[0]][pair[1]]).collect();
     let named: Vec<String> = places.iter().map(|(path, line)| format!("{}:{line}", path.display())).collect();
-    let message = format!("modules in a circle: {} ({})", circle.join(" → "), named.join(", "));
+    let message = format!("import cycle: {} ({})", cycle.join(" → "), named.join(", "));
     Violation::new(&places[0].0, places[0].1, message)
 }
 
-/// Who names whom in the crate `name`, tests and generated code left out.
-fn arrows(files: &[SourceFile], name: &str) -> Arrows {
+/// The imports between the top-level modules of the crate `name`, tests and generated code excluded.
+fn imports(files: &[SourceFile], name: &str) -> Imports {
     let files: Vec<(Vec<&str>, &SourceFile)> = files
         .iter()
         .filter(|file| file.crate_name() == name && !file.is_test_file() && !is_generated(&file.path))
         .filter_map(|file| Some((module(file)?, file)))
         .collect();
-    let rooms: BTreeSet<&str> = files.iter().filter_map(|(module, _)| module.first().copied()).collect();
-    let exports = exports(&files, &rooms);
-    let mut arrows = Arrows::new();
+    let modules: BTreeSet<&str> = files.iter().filter_map(|(module, _)| module.first().copied()).collect();
+    let exports = exports(&files, &modules);
+    let mut imports = Imports::new();
     for (module, file) in &files {
         let Some(from) = module.first() else { continue };
         for (line, path) in paths(file, &["crate", "super"]) {
             let Some(item) = below_root(module, &path) else { continue };
-            let Some(to) = rooms.get(item).copied().or_else(|| exports.get(item).map(String::as_str)) else { continue };
+            let Some(to) = modules.get(item).copied().or_else(|| exports.get(item).map(String::as_str)) else {
+                continue;
+            };
             if to != *from && !file.is_test_line(line) {
-                let targets = arrows.entry((*from).to_owned()).or_default();
+                let targets = imports.entry((*from).to_owned()).or_default();
                 targets.entry(to.to_owned()).or_insert_with(|| (file.path.clone(), line));
             }
         }
     }
-    arrows
+    imports
 }
 
 /// The module that a file is, from the root of its crate: `["a", "b"]` for `src/a/b.rs`, nothing for the root.
@@ -118,15 +119,15 @@ fn module(file: &SourceFile) -> Option<Vec<&str>> {
     Some(module)
 }
 
-/// Items that the root takes out of the rooms, each with its room.
-fn exports(files: &[(Vec<&str>, &SourceFile)], rooms: &BTreeSet<&str>) -> BTreeMap<String, String> {
-    let rooms: Vec<&str> = rooms.iter().copied().collect();
+/// Items that the root takes out of the modules, each with its module.
+fn exports(files: &[(Vec<&str>, &SourceFile)], modules: &BTreeSet<&str>) -> BTreeMap<String, String> {
+    let modules: Vec<&str> = modules.iter().copied().collect();
     let roots = files.iter().filter(|(module, _)| module.is_empty());
-    let named = roots.flat_map(|(_, file)| paths(file, &rooms));
+    let named = roots.flat_map(|(_, file)| paths(file, &modules));
     named
         .filter_map(|(_, path)| {
-            let (room, item) = (path.split("::").next()?, path.rsplit("::").next()?);
-            Some((item.to_owned(), room.to_owned()))
+            let (owner, item) = (path.split("::").next()?, path.rsplit("::").next()?);
+            Some((item.to_owned(), owner.to_owned()))
         })
         .collect()
 }
@@ -148,7 +149,7 @@ fn below_root<'a>(module: &[&'a str], path: &'a str) -> Option<&'a str> {
 mod tests {
     use super::*;
 
-    /// The circles of a crate whose files below `src` are given with their text.
+    /// The cycles of a crate whose files below `src` are given with their text.
     fn found(files: &[(&str, &str)]) -> Vec<String> {
         let file = |(path, text): &(&str, &str)| SourceFile::new(format!("crates/base/src/{path}"), *text);
         let files: Vec<SourceFile> = files.iter().map(file).collect();
@@ -156,26 +157,26 @@ mod tests {
     }
 
     #[test]
-    fn rooms_that_need_each_other_are_found_however_they_say_it() {
-        let circle = "modules in a circle: a → b → a (crates/base/src/a.rs:2, crates/base/src/b/c.rs:1)";
+    fn a_cycle_is_found_in_every_form_of_import() {
+        let cycle = "import cycle: a → b → a (crates/base/src/a.rs:2, crates/base/src/b/c.rs:1)";
         for back in ["use crate::a::A;", "use super::super::a::A;", "use crate::{a, d};", "fn f() { crate::a::g() }"] {
-            assert_eq!(found(&[("a.rs", "//! A.\nuse super::b;"), ("b/c.rs", back)]), [circle], "{back}");
+            assert_eq!(found(&[("a.rs", "//! A.\nuse super::b;"), ("b/c.rs", back)]), [cycle], "{back}");
         }
         let root = "mod a;\nmod b;\npub use a::{A, G};";
-        assert_eq!(found(&[("lib.rs", root), ("a.rs", "\nuse super::b;"), ("b/c.rs", "use crate::A;")]), [circle]);
+        assert_eq!(found(&[("lib.rs", root), ("a.rs", "\nuse super::b;"), ("b/c.rs", "use crate::A;")]), [cycle]);
     }
 
     #[test]
-    fn a_circle_by_way_of_others_is_found_once() {
+    fn an_indirect_cycle_is_found_once() {
         let mut files = vec![("a.rs", "use crate::b;"), ("b.rs", "use crate::c;"), ("c/mod.rs", "use super::a;")];
-        assert!(found(&files)[0].contains("circle: a → b → c → a ("), "{:?}", found(&files));
+        assert!(found(&files)[0].contains("cycle: a → b → c → a ("), "{:?}", found(&files));
         files.push(("c/d.rs", "use crate::b;"));
         assert_eq!(found(&files).len(), 1, "both go from b to c");
-        assert!(found(&files)[0].contains("circle: b → c → b ("), "{:?}", found(&files));
+        assert!(found(&files)[0].contains("cycle: b → c → b ("), "{:?}", found(&files));
     }
 
     #[test]
-    fn layers_tests_and_the_inside_of_a_room_are_let_through() {
+    fn layers_tests_and_the_inside_of_a_module_are_allowed() {
         let test = "#[cfg(test)]\nmod tests {\n use crate::a;\n}\n";
         let inside = "use super::d; use crate::b::d; // crate::a";
         let files = [("a.rs", "use crate::b;"), ("b/mod.rs", test), ("b/c.rs", inside), ("b/d.rs", "use super::c;")];

@@ -329,7 +329,7 @@ mod tests {
         let part = Part::new(folder.path().join("part")).expect("nothing is in the way");
         let taken = take(&settings, Plan { cluster: 1, choices }, &part).await.expect("the third is whole");
         assert_eq!(taken.from.endpoint, endpoints[2]);
-        let reasons = [(&endpoints[0], "going down"), (&endpoints[1], "cut short")];
+        let reasons = [(&endpoints[0], "going down"), (&endpoints[1], "truncated")];
         assert_eq!(taken.warnings.len(), reasons.len());
         for (warning, (endpoint, reason)) in taken.warnings.iter().zip(reasons) {
             assert!(warning.contains(endpoint) && warning.contains(reason), "{warning}");
