@@ -114,7 +114,8 @@ pub struct BenchArgs {
     #[arg(long, default_value = "bench/")]
     prefix: String,
 
-    /// Number of key directories to spread the keys over, so that they fall into several partitions
+    /// Number of directories (key prefixes that end in /) to spread the keys over, so that they fall into several
+    /// partitions
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..=1000))]
     directories: u64,
 

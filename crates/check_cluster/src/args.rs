@@ -16,7 +16,7 @@ The format is described in docs/formats/history.md. The command checks that:
   - some order of the operations explains every response, both with and without
     relying on the reported revisions
   - transactions have no dependency cycles, and transfers preserve totals
-  - reads never go back in time
+  - successive reads on a connection never return older data
   - watches deliver every event exactly once and in order
   - leases last as long as promised
   - a lock has one holder at a time, and no write succeeds with a stale token
@@ -174,7 +174,7 @@ pub(crate) struct ClusterArgs {
     /// Number of additional clients that take locks and write with their fencing tokens, even after losing the lock
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(0..=64), value_name = "N")]
     pub(crate) lock_holders: u64,
-    /// Number of plain keys shared by all clients; fewer keys cause more conflicts
+    /// Number of keys that all clients read and overwrite; fewer keys cause more conflicts
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=10_000), value_name = "N")]
     pub(crate) keys: u64,
     /// Maximum total number of operations per second; the whole history must fit in memory to be checked

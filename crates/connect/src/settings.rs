@@ -36,8 +36,8 @@ pub struct Globals {
     /// Fence writes with a lock: apply them only while KEY exists and has the create revision TOKEN
     #[arg(long, global = true, value_name = "KEY=TOKEN")]
     fence: Vec<OsString>,
-    /// Members that must have a put, del, txn or lease revoke before it is acknowledged: majority or all [default:
-    /// majority]
+    /// Members that must confirm a write before it is acknowledged: majority or all. Applies to put, del, txn and
+    /// lease revoke [default: majority]
     #[arg(long, global = true, value_name = "WHO")]
     ack: Option<Ack>,
     #[command(flatten)]

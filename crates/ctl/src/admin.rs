@@ -22,7 +22,7 @@ is available.
 CORRUPT is raised when the leader finds that the data of a member differs from that of the
 others (sinew serve --corrupt-check-time). No requests are served until the alarm is cleared.
 Replace the member first (sinew member remove, then add), then disarm the alarm. If the
-alarm names no member, the members differ and no majority shows which of them are wrong.
+alarm names no member, no majority has the same data, so the corrupt member is unknown.
 
 Examples:
   sinew alarm list

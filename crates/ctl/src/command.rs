@@ -24,7 +24,7 @@ pub enum Command {
     Del(kv::DelArgs),
     /// Run a transaction read from standard input
     Txn(txn::TxnArgs),
-    /// Run a transaction and show its partitions, rounds and waits
+    /// Run a transaction and show its partitions, message rounds and wait times
     Explain(explain::ExplainArgs),
     /// Watch a key or a range of keys for changes
     Watch(watch::WatchArgs),

@@ -28,7 +28,7 @@ how long each step took. The times of a partition are measured from the moment i
 received the transaction:
   locks      the locks were acquired
   revision   the revision was assigned
-  vote       the partition's vote was in the log of a majority
+  vote       the partition's vote was replicated to a majority
   free       the locks were released
 
 Examples:

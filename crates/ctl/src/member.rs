@@ -25,7 +25,7 @@ pub struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 enum MemberCommand {
-    /// List the members: ID, status, name, peer URLs, client URLs, is learner
+    /// List the members with their ID, status, name, peer URLs, client URLs and learner status
     List {
         /// Consistency of the read: l (linearizable) or s (serializable: served locally, may be stale)
         #[arg(long, default_value = "l")]

@@ -15,8 +15,9 @@ use crate::streams::Streams;
 #[derive(Debug, Args)]
 #[command(
     after_help = "By default, the first part of a key (up to a /) is its directory: users/ for users/7. All keys of a
-directory are stored in one partition, so writing them together is cheapest. A rule changes
-this for a prefix: use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
+directory are stored in one partition, so they can be written together without a
+cross-partition transaction. A rule changes the grouping for a prefix:
+use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
 running one.
 
 Examples:
@@ -31,7 +32,7 @@ pub struct PartitionArgs {
 
 #[derive(Debug, Subcommand)]
 enum PartitionCommand {
-    /// List the partitions with their leader, key count, revision and missing replicas
+    /// List the partitions with their leader, key count, revision and missing (unresponsive or lagging) replicas
     List,
     /// Show the partition of each key and the rule that places it there
     Show {
@@ -48,7 +49,8 @@ enum PartitionCommand {
 enum RuleCommand {
     /// Add a rule for a prefix that has no keys yet
     Add {
-        /// PREFIX=PARTS groups keys by that many parts; PREFIX=keys places each key separately
+        /// PREFIX=N stores keys in the same partition if their first N slash-separated parts match; PREFIX=keys places
+        /// each key separately
         rule: String,
     },
     /// List the rules, longest prefix first; without rules, keys are grouped by their first part

@@ -14,8 +14,9 @@ pub struct PartitionFlags {
     /// [default: 1, or the cluster's existing number]
     #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
     partitions: Option<PartitionCount>,
-    /// Which keys under a prefix are stored together: /registry/=2 groups keys by two parts, users/=keys places each
-    /// key separately. An empty prefix matches all keys [default: group by the first part]
+    /// Rule for placing the keys under a prefix. With /registry/=2, keys whose first two slash-separated parts match
+    /// share a partition. With users/=keys, each key is placed separately. An empty prefix matches all keys
+    /// [default: group by the first part]
     #[arg(long, value_name = "PREFIX=PARTS", value_delimiter = ',', help_heading = "Cluster")]
     partition_rule: Vec<Rule>,
     /// Commit protocol for cross-partition transactions: parallel, two-phase or three-phase; a request can override it

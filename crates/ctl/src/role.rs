@@ -63,7 +63,7 @@ enum RoleCommand {
     },
     /// List all roles
     List,
-    /// Grant a role permission to access a key or a range of keys
+    /// Allow a role to access a key or a range of keys
     GrantPermission {
         /// Name of the role
         role: String,

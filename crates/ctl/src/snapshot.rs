@@ -46,8 +46,8 @@ To recover everything, restore each member of a new cluster from the same file w
   sinew snapshot restore backup.snap --name one --data-dir /var/lib/sinew \\
       --initial-cluster one=http://10.0.0.1:2380 --initial-advertise-peer-urls http://10.0.0.1:2380
 
-The restored cluster is a new cluster with a higher revision, so revisions that clients remember
-from the old one are reported as compacted. It keeps the partitions and rules of the old cluster
+The restored cluster is a new cluster with a higher revision, so requests for revisions of the
+old cluster fail as compacted. The partitions and rules of the old cluster are kept
 unless --partitions or --partition-rule is given.")]
 pub struct SnapshotArgs {
     #[command(subcommand)]
@@ -69,7 +69,7 @@ enum SnapshotCommand {
         /// Snapshot file
         file: PathBuf,
     },
-    /// Create the data directory of a new cluster's member from a snapshot
+    /// Restore a snapshot into a data directory for one member of a new cluster
     Restore(RestoreArgs),
 }
 
@@ -114,7 +114,7 @@ struct RestoreArgs {
 /// The flags for periodic snapshots.
 #[derive(Debug, Clone, Args)]
 struct PeriodicArgs {
-    /// Save a snapshot into the directory FILE at this interval, until stopped
+    /// Save a snapshot at this interval until stopped; FILE is then a directory
     #[arg(long, value_name = "DURATION", value_parser = go_duration, requires = "keep")]
     every: Option<Duration>,
     /// Number of snapshots to retain; the oldest is removed after a newer one is verified

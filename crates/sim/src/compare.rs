@@ -83,9 +83,9 @@ scripts! {
     /// One of three links is cut, which leaves a chain (OmniPaxos, EuroSys 2023, section 2: chained).
     PartialPartition = "partial-partition", 3, "the link between the leader and one follower is cut";
     /// All nodes reach only one node, which is not the leader (section 2: quorum loss).
-    QuorumLoss = "quorum-loss", 5, "all nodes reach only one node, which is not the leader";
+    QuorumLoss = "quorum-loss", 5, "all links are cut except those of one follower";
     /// The only node that reaches a quorum has missed the latest writes (section 2: constrained election).
-    ConstrainedElection = "constrained-election", 5, "the one node that still reaches a quorum missed the last writes";
+    ConstrainedElection = "constrained-election", 5, "only a node that lacks the latest writes can reach a quorum";
     /// A preferred node that has missed writes comes back.
     LaggingPreferredLeader = "lagging-preferred-leader", 3, "the leader crashes before a reconnected preferred node has caught up";
 }

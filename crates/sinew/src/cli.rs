@@ -50,7 +50,7 @@ Exit codes:
 #[command(
     name = "sinew",
     version,
-    about = "An elastic, transactional, strongly consistent key-value store compatible with the etcd v3 API",
+    about = "A transactional, strongly consistent key-value store compatible with the etcd v3 API",
     after_help = EXAMPLES,
     subcommand_required = true,
     arg_required_else_help = true

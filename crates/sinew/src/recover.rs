@@ -41,8 +41,8 @@ pub(crate) struct RecoverArgs {
     /// Show what would be recovered, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Amount to add to the revision (0 counts as 1); it must exceed the number of revisions that this member may have
-    /// missed
+    /// Amount to add to the revision (at least 1 is added); must exceed the number of revisions that this member may
+    /// have missed
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
 }

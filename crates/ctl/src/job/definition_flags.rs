@@ -54,7 +54,7 @@ pub(super) struct RulesArgs {
     /// Maximum number of concurrent tasks with the same "key"
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     key_limit: u32,
-    /// Weight of the job on workers that serve several jobs: 20 gets twice as much as 10
+    /// Weight of the job on workers that serve several jobs: share 20 gets twice the worker time of share 10
     #[arg(long, default_value_t = 10, value_name = "SHARE", value_parser = clap::value_parser!(u32).range(1..=100))]
     share: u32,
     /// How long to retain the job after it ends

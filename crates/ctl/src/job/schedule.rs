@@ -43,7 +43,7 @@ pub(crate) struct ScheduleArgs {
     /// How to handle scheduled times that were missed while no server was running
     #[arg(long, value_enum, default_value_t = MissedArg::Last)]
     missed: MissedArg,
-    /// What to do if the previous job is still running [default: skip; wait with `--missed all`]
+    /// What to do if the previous job is still running [default: skip, or wait if --missed is all]
     #[arg(long, value_enum)]
     overlap: Option<OverlapArg>,
     /// Remove the schedule, but keep its jobs

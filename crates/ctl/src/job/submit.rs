@@ -17,8 +17,9 @@ use crate::streams::Streams;
 /// Arguments of `job submit`.
 #[derive(Debug, Args)]
 #[command(after_help = "Each line of FILE is a task: {\"target\": \"KEY\"}, {\"payload\": ...}, or a quoted string.
-An object may also have a \"key\" (tasks with the same key wait for each other) and a
-\"priority\" (0 to 9; 0 runs first). Files saved by Windows editors and spreadsheets are accepted.
+An object may also have a \"key\" (--key-limit applies to tasks with the same key) and a
+\"priority\" (0 to 9; 0 runs first).
+The file may be in UTF-8 or UTF-16, with Windows line endings or CSV quoting.
 
 Examples:
   sinew job submit words -f tasks.jsonl

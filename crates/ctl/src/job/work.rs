@@ -34,13 +34,14 @@ const PARALLEL_MAX: u64 = pool_set::CAPACITY_MAX as u64;
 /// Arguments of `job work`.
 #[derive(Debug, Args)]
 #[command(after_help = "The command receives the task on standard input: its payload, or the value of its target key.
-{target}, {task} and {payload} in its arguments are replaced. A task fails without running if
-such a value is missing, or would be interpreted as an option or as code.
+{target}, {task} and {payload} in its arguments are replaced by the task's target key, ID and
+payload. A task fails without running if such a value is missing, or would be
+interpreted as an option or as code.
 
 Environment of the command:
   SINEW_TARGET   the target key, if the task has one
   SINEW_TASK     the task ID; the same in every attempt, so it can serve as an idempotency key
-  SINEW_TOKEN    a fencing token; it increases with each attempt, so other services can reject older ones
+  SINEW_TOKEN    a fencing token; it increases with each attempt, so other services can reject stale tokens
   SINEW_TRY      1, plus the number of earlier attempts that failed or lost their worker
   SINEW_FENCE    makes writes by `sinew` commands apply only while this worker holds the task
   SINEW_CHANGES  a file for `put KEY VALUE` and `del KEY` lines, applied only if the result is committed
@@ -56,7 +57,7 @@ Examples:
   sinew job work rollout --update -- sed s/1.0/2.0/
   sinew job work words --parallel 64 --lines -- ./count-words")]
 pub(crate) struct WorkArgs {
-    /// Jobs to work on, weighted by their --share; or one schedule, to work on each job that it starts
+    /// Jobs to work on, weighted by their --share. Give the name of one schedule instead to work on all of its jobs
     #[arg(value_name = "JOB,...")]
     jobs: String,
     /// Command to run; all following arguments, including flags, are passed to it
@@ -75,7 +76,7 @@ pub(crate) struct WorkArgs {
     /// With --direct: seconds until other workers take over the tasks if this one dies
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(i64).range(1..=3600))]
     ttl: i64,
-    /// Claim tasks with ordinary transactions (as with etcd) instead of receiving them from the server
+    /// Claim tasks with ordinary etcd v3 transactions instead of receiving them from the server
     #[arg(long)]
     direct: bool,
     /// Maximum size of a result

@@ -23,16 +23,19 @@ const POLLS_MAX: usize = 50;
 /// The subcommands of `txn`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum TxnCommand {
-    /// Start an interactive transaction: enter get, put and del on one snapshot, then commit or abort
+    /// Start an interactive transaction: enter get, put and del commands, then commit or abort. All reads see the same
+    /// snapshot
     Begin {
-        /// Use snapshot isolation: the commit fails only if a written key has changed, not if a key that was read has
+        /// Use snapshot isolation: only changes to keys that the transaction writes cause a conflict; changes to keys
+        /// that it only reads do not
         #[arg(long)]
         snapshot: bool,
         /// Unique ID for a later `txn outcome`; requires read and write permission on the key sinew-txn/ID
         #[arg(long)]
         id: Option<String>,
     },
-    /// Check whether a transaction committed in the last ten minutes; if not, prevent it from committing
+    /// Check whether a transaction has committed; if not, prevent it from committing. Outcomes are kept for at least
+    /// ten minutes
     Outcome {
         /// ID given to `txn begin --id`
         id: String,

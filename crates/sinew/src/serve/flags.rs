@@ -136,7 +136,7 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "BYTES", default_value_t = CACHE_BYTES, help_heading = "Limits")]
     pub(crate) cache_bytes: u64,
     /// Interval between corruption checks. The leader compares the data of the members, and raises the CORRUPT alarm if
-    /// it differs; 0 disables the checks
+    /// they disagree. The checks are disabled if this is 0 or unset
     #[arg(long, value_name = "DURATION", value_parser = go_duration, help_heading = "Limits")]
     pub(crate) corrupt_check_time: Option<Duration>,
     /// Name of --corrupt-check-time before etcd 3.6

@@ -45,8 +45,8 @@ Each script runs the real server logic in the simulator, once per protocol and
 seed. A healthy cluster runs under load for 12 seconds, and then a fault is
 injected for 8 seconds.
 
-Times are medians over the seeds, and counts are means. Messages and bytes count
-the traffic between nodes until a write succeeds again or the fault is healed.
+Times are medians over the seeds, and counts are means. Messages and bytes
+between nodes are counted until a write succeeds again or the fault is healed.
 
 The results do not show which protocol is faster without faults: in that case
 all protocols behave identically by design.

@@ -28,7 +28,7 @@ whole run: the faults and their timing, the client requests, and the latency of
 every message and disk write.
 
 Each run checks that:
-  - every promise that a node sends is backed by data synced to its disk
+  - a node syncs its state to disk before it sends messages that rely on it
   - all replicas agree with each other
   - a correct store could have returned every response
 
