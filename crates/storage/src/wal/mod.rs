@@ -10,15 +10,15 @@
 //! - [`record`], [`frame`], [`segment`]: the format, from the inside out.
 //! - [`writer`]: staging and placement (group commit).
 //! - [`recovery`], [`scan`]: reading the files at startup.
-//! - [`gc`]: segments that are no longer needed become spares; spares become the next segments.
+//! - [`preallocation`]: segments that are no longer needed become spares; spares become the next segments.
 //! - [`index`], [`reader`]: where the entries are, and reading them back.
 //!
 //! After any error the log is poisoned: every later call returns the first fault. In particular a failed sync is never
 //! repeated: the operating system may have dropped the dirty pages, and the second sync would report success.
 
 mod frame;
-mod gc;
 mod index;
+mod preallocation;
 mod reader;
 mod record;
 mod recovery;
@@ -37,13 +37,13 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::disk::{BLOCK_BYTES, Disk, is_full};
 use frame::frame_span;
-use gc::Spares;
 use index::LogIndex;
+use preallocation::Spares;
 use record::{Change, HardState};
 use segment::FIRST_FRAME;
 use writer::{Active, Counters, Staging, frame_bytes_max};
 
-pub use gc::Space;
+pub use preallocation::Space;
 pub use reader::{Loaded, WalReader};
 pub use recovery::{RecoveredLog, TornTail};
 pub use segment::{WAL_FORMAT, WalIdentity};

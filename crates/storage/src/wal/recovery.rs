@@ -19,7 +19,7 @@ use base::{Fault, GroupId, Lsn};
 use kernel::{Mark, Position, Recovered};
 use parking_lot::RwLock;
 
-use super::gc::Spares;
+use super::preallocation::Spares;
 use super::reader::Loaded;
 use super::record::{Change, damaged};
 use super::scan::{LogPosition, Scan, WINDOW_BYTES, Window};
