@@ -10,13 +10,15 @@
 //! - [`record`], [`frame`], [`segment`]: the format, from the inside out.
 //! - [`writer`]: staging and placement (group commit).
 //! - [`recovery`], [`scan`]: reading the files at startup.
-//! - [`preallocation`]: segments that are no longer needed become spares; spares become the next segments.
+//! - [`gc`]: segments that are no longer needed become spares.
+//! - [`preallocation`]: spares become the next segments.
 //! - [`index`], [`reader`]: where the entries are, and reading them back.
 //!
 //! After any error the log is poisoned: every later call returns the first fault. In particular a failed sync is never
 //! repeated: the operating system may have dropped the dirty pages, and the second sync would report success.
 
 mod frame;
+mod gc;
 mod index;
 mod preallocation;
 mod reader;
