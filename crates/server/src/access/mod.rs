@@ -3,6 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`caller`] | a call's credentials and origin: token, certificate, address |
+//! | [`config`] | the settings and their defaults |
 //! | [`token`] | tokens that every member signs and verifies; `jwt` for those that other programs can read |
 //! | [`token_keys`] | the JWT keys, reloaded when their files change |
 //! | [`password`] | bcrypt hashing, with limited concurrency |
@@ -15,6 +16,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod caller;
+mod config;
 mod jwt;
 pub(crate) mod password;
 pub(crate) mod rules;
@@ -35,7 +37,7 @@ use token_keys::TokenKeys;
 
 pub use audit::AuditLog;
 pub use caller::CertificateName;
-pub use token::{AccessConfig, TokenKind};
+pub use config::{AccessConfig, TokenKind};
 
 /// The authentication and audit state that is consulted before a client's request is served.
 pub(crate) struct Access {

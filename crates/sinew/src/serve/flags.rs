@@ -8,6 +8,7 @@ use clap::Args;
 use connect::flags::go_duration;
 use ctl::PartitionFlags;
 use kernel::Protocol;
+use server::AccessConfig;
 
 use super::tls_flags::TlsFlags;
 
@@ -169,10 +170,12 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "KIND", default_value = "simple", help_heading = "Authentication and auditing")]
     pub(crate) auth_token: String,
     /// Time after its last use at which a simple token expires, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, help_heading = "Authentication and auditing")]
+    #[arg(long, value_name = "SECONDS", help_heading = "Authentication and auditing")]
+    #[arg(default_value_t = AccessConfig::default().token_ttl.as_secs())]
     pub(crate) auth_token_ttl: u64,
     /// Cost factor for password hashing, from 4 to 31; each increment doubles the hashing time
-    #[arg(long, value_name = "NUMBER", default_value_t = 10, help_heading = "Authentication and auditing")]
+    #[arg(long, value_name = "NUMBER", help_heading = "Authentication and auditing")]
+    #[arg(default_value_t = AccessConfig::default().bcrypt_cost)]
     pub(crate) bcrypt_cost: u32,
     /// Write an audit log to this file, with one JSON line per request. The file is rotated according to
     /// --log-rotation-config-json
