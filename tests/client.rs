@@ -38,7 +38,7 @@ impl Client {
         Self { channel, call_timeout: CALL_TIMEOUT }
     }
 
-    /// The same connection with another bound on each call.
+    /// Shares the connection, with another timeout for each call.
     pub(crate) fn with_timeout(&self, call_timeout: Duration) -> Self {
         Self { channel: self.channel.clone(), call_timeout }
     }

@@ -330,7 +330,7 @@ fn a_transaction_can_be_typed() {
         for (words, text, why) in [
             (&["begin"][..], "put a 3\n", "nothing was written"),
             (&["begin"], "put a 3\nput b \"4\ncommit\n", "a quote is not closed"),
-            (&["begin", "--id", "typed"], "put a 3\ncommit\n", "the name typed was used before"),
+            (&["begin", "--id", "typed"], "put a 3\ncommit\n", "the id typed was already used"),
             (&["begin"], &format!("{many}commit\n"), "writes 200 keys, which exceeds the server's limit"),
             (&["outcome", "never"], "", "not committed in the last ten minutes"),
             (&["begin"], "put \"\" 3\ncommit\n", "key is not provided"),

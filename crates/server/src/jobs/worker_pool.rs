@@ -261,7 +261,7 @@ impl WorkerPoolHost {
         }
         if let Some(worker) = self.workers.get(&id) {
             let target = run.task.target.as_deref().unwrap_or_default();
-            let reason = format!("{error}: a worker must be allowed to read its target {target}");
+            let reason = format!("{error}: a worker needs read permission on its target {target}");
             let _ = worker.responses.try_send(Err(Status::permission_denied(reason)));
         }
         self.take(Event::Left(id));
@@ -273,7 +273,7 @@ impl WorkerPoolHost {
         if is_stale_token(&error) {
             self.take(Event::TokenExpired);
         } else if matches!(error, Error::Rejected(Reject::PermissionDenied)) {
-            let reason = format!("{error}: a worker must be allowed to write {}", keys::ROOT);
+            let reason = format!("{error}: a worker needs write permission on {}", keys::ROOT);
             self.failure = Some(Status::permission_denied(reason));
         } else if self.client().leader().is_none() {
             self.failure = Some(Status::unavailable("this member has no leader: use another member"));
