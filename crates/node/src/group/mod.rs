@@ -1,20 +1,20 @@
 //! A group on this node: its replica, the progress of its state machine, and the requests that wait for either.
 //!
 //! - `set`: all groups of the node, and which of them a turn visits.
-//! - `budget`: the limits on memory and retained log that all groups share.
+//! - `backpressure`: the limits on memory and retained log that all groups share.
 //! - `proposals`, `reads`: the writes that wait to be committed, and the reads that wait for a confirmation.
-//! - `pace`: when the next round of writes or reads may start.
+//! - `batching`: when the next round of writes or reads may start.
 //! - `membership`: membership changes and leadership transfers.
-//! - `log_retention`, `snapshot_transfer`: catching up followers that lag.
+//! - `log_retention`, `snapshot_flow_control`: catching up followers that lag.
 
-mod budget;
+mod backpressure;
+mod batching;
 mod log_retention;
 mod membership;
-mod pace;
 mod proposals;
 mod reads;
 mod set;
-mod snapshot_transfer;
+mod snapshot_flow_control;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,14 +25,14 @@ use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
 use crate::protocol::{
     CommittedCommand, Effect, ForwardAnswer, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
 };
-pub(crate) use budget::{Load, compact_logs};
+pub(crate) use backpressure::{Load, compact_logs};
+pub(crate) use batching::Pace;
 use log_retention::Retention;
-pub(crate) use pace::Pace;
 use proposals::Proposals;
 pub(crate) use reads::Reader;
 use reads::Reads;
 pub(crate) use set::Groups;
-pub(crate) use snapshot_transfer::{Incoming, Outgoing, SendAction};
+pub(crate) use snapshot_flow_control::{Incoming, Outgoing, SendAction};
 
 /// A local client's write that is parked until a leader is known, or was forwarded to the leader.
 #[derive(Debug)]

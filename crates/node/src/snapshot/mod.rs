@@ -3,7 +3,7 @@
 //! - `send`: passes the host's chunks to the peer.
 //! - `receive`: passes the peer's chunks to the host, and installs the result.
 //!
-//! The state of a transfer belongs to its group; see `group::snapshot_transfer`.
+//! The state of a transfer belongs to its group; see `group::snapshot_flow_control`.
 
 mod receive;
 mod send;
