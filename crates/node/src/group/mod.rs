@@ -1,7 +1,7 @@
 //! A group on this node: its replica, the progress of its state machine, and the requests that wait for either.
 //!
 //! - `set`: all groups of the node, and which of them a turn visits.
-//! - `backpressure`: the limits on memory and retained log that all groups share.
+//! - `backpressure`: the limits on memory that all groups share.
 //! - `proposals`, `reads`: the writes that wait to be committed, and the reads that wait for a confirmation.
 //! - `batching`: when the next round of writes or reads may start.
 //! - `membership`: membership changes and leadership transfers.
@@ -25,9 +25,10 @@ use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
 use crate::protocol::{
     CommittedCommand, Effect, ForwardAnswer, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
 };
-pub(crate) use backpressure::{Load, compact_logs};
+pub(crate) use backpressure::Load;
 pub(crate) use batching::Pace;
 use log_retention::Retention;
+pub(crate) use log_retention::compact_logs;
 use proposals::Proposals;
 pub(crate) use reads::Reader;
 use reads::Reads;
