@@ -15,6 +15,7 @@
 //! | `lease` | the lease timers on the leader of group 0 |
 //! | [`revision_oracle`] | the protocol that gives all partitions one sequence of revisions |
 //! | `turn` | what every handler receives: the time, the groups, the connections and the effects |
+//! | `peer_liveness` | which other nodes are connected and alive |
 //! | `group` | one replica and the requests that wait for it; the set of all groups and their shared limits |
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //!
@@ -31,6 +32,7 @@ mod group;
 mod lease;
 mod node;
 mod partitioned;
+mod peer_liveness;
 pub mod procedure;
 pub mod protocol;
 pub mod recipe;

@@ -12,10 +12,11 @@ use crate::config::{GroupStart, NodeConfig};
 use crate::group::{Group, Groups, Incoming, Load, Queued, Reader, compact_logs};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts};
+use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Event, PeerMessage, ReplyTo, Request, Response, Ticket};
 use crate::requests::{self, LeaseRequests, Writes, membership, reads};
 use crate::snapshot;
-use crate::turn::{Peers, Turn};
+use crate::turn::Turn;
 
 /// How often waiting requests are checked for timeouts and retried.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

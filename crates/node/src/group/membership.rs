@@ -1,4 +1,4 @@
-//! Membership changes, one node at a time, and the choice of the target of a leadership transfer.
+//! Membership changes, one node at a time.
 //!
 //! Invariant: a change is refused if the remaining members would have no live quorum, because it could then not be
 //! undone. A new node starts as a learner and may be promoted once it has caught up, which the kernel checks.
@@ -53,24 +53,6 @@ impl Group {
         };
         let base = members.index;
         self.replica.change_membership(now, base, &placed(voters), &placed(learners)).map(drop)
-    }
-
-    /// The replica on the node `to`, or else the live and connected voter with the longest log.
-    pub(crate) fn transfer_target(
-        &self,
-        to: Option<NodeId>,
-        is_connected: impl Fn(NodeId) -> bool,
-    ) -> Option<ReplicaId> {
-        let Status { membership, peers, .. } = self.replica.status();
-        if let Some(to) = to {
-            return membership.nodes.iter().find(|(_, node)| **node == to).map(|(replica, _)| *replica);
-        }
-        let is_connected = |replica| membership.nodes.get(replica).is_some_and(|node| is_connected(*node));
-        peers
-            .iter()
-            .filter(|(replica, _, alive)| *alive && is_connected(replica) && membership.voters.contains(replica))
-            .max_by_key(|(_, matched, _)| *matched)
-            .map(|(replica, ..)| *replica)
     }
 
     /// On the leader: the nodes whose replicas are unreachable or far behind.

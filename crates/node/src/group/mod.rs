@@ -4,11 +4,12 @@
 //! - `backpressure`: the limits on memory that all groups share.
 //! - `proposals`, `reads`: the writes that wait to be committed, and the reads that wait for a confirmation.
 //! - `batching`: when the next round of writes or reads may start.
-//! - `membership`: membership changes and leadership transfers.
+//! - `membership`, `leader_transfer`: membership changes, and the target of a leadership transfer.
 //! - `log_retention`, `snapshot_flow_control`: catching up followers that lag.
 
 mod backpressure;
 mod batching;
+mod leader_transfer;
 mod log_retention;
 mod membership;
 mod proposals;

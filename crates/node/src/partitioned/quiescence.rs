@@ -14,8 +14,9 @@ use base::{Ballot, GroupId, Instant, NodeId};
 
 use super::colocation::Colocation;
 use crate::group::Group;
+use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Idle, PeerMessage};
-use crate::turn::{Peers, Turn};
+use crate::turn::Turn;
 
 /// What the quiesced replicas of a node rely on.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! Requests that change the members or the leader of a group. The rules for both are in `group::membership`.
+//! Requests that change the members or the leader of a group. The rules are in `group::membership` and
+//! `group::leader_transfer`.
 
 use base::{GroupId, NodeId};
 use kernel::Refusal;
