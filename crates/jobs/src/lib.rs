@@ -6,6 +6,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`keys`], [`record`] | names and values of the keys |
+//! | `rules` | the defaults and bounds of a job's [`Rules`] |
 //! | [`lanes`] | how the tasks of a job are spread over partitions |
 //! | [`input`] | reads a file of tasks |
 //! | [`job`], [`task`] | every step as a transaction |
@@ -36,6 +37,7 @@ pub mod pool_set;
 pub mod queue;
 pub mod reaper;
 pub mod record;
+mod rules;
 pub mod schedule;
 pub mod task;
 pub mod txn;
