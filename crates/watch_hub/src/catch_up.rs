@@ -9,8 +9,8 @@ use base::{Revision, Threshold};
 use mvcc::{Event, EventPage, EventQuery};
 
 use super::hub::Hub;
-use super::watcher::{Mode, Watcher};
-use super::{NO_REVISION, NO_WATCH, Next, PageRead, Response, ResponseKind, StreamId, WatcherId};
+use super::watcher::Mode;
+use super::{NO_REVISION, Next, PageRead, Response, ResponseKind, StreamId, WatcherId};
 
 impl Hub {
     /// The next action for a stream whose client can receive another response.
@@ -85,47 +85,6 @@ impl Hub {
                 self.forget(watcher);
             }
         }
-    }
-
-    /// The response to a progress request, once everything that it covers has been sent.
-    fn progress_made(&mut self, stream: StreamId) -> Option<Response> {
-        let on = self.streams.get_mut(&stream)?;
-        let asked = on.progress_due()?;
-        let is_here = self.feeds.reached(on.sources.keys().copied()) >= asked;
-        // Only these watchers can have unsent events, unless changes are still in flight to all.
-        let outstanding = on.ready.iter().chain(&on.readers).chain(&on.reading);
-        let mut watchers = outstanding.filter_map(|watcher| self.watchers.get(watcher));
-        let is_sent = |watcher: &Watcher| watcher.sent_through(self.feeds.of(watcher.source).recent.current()) >= asked;
-        let is_sent = (is_here || planted(Defect::WatchProgressUnsettled)) && watchers.all(is_sent);
-        if is_sent || planted(Defect::WatchEarlyProgress) {
-            on.progress = None;
-            // An older query may still complete.
-            on.sent = on.sent.max(asked);
-            self.asking.remove(&stream);
-            return Some(Response { id: NO_WATCH, revision: asked, kind: ResponseKind::Progress });
-        }
-        if !is_here && !self.feeds.is_one() {
-            self.level(stream, asked);
-        }
-        None
-    }
-
-    /// Periodic progress for a watcher without pending events.
-    fn next_notice(&mut self, stream: StreamId) -> Option<Response> {
-        let on = self.streams.get_mut(&stream)?;
-        while let Some(watcher) = on.notices.pop_front() {
-            let Some(state) = self.watchers.get(&watcher) else { continue };
-            let revision = self.feeds.of(state.source).recent.current();
-            let is_idle = matches!(&state.mode, Mode::Current(pending) if pending.is_empty());
-            // A page of history may have been ahead of the changes.
-            let is_behind = state.next.0 > revision.0 + 1;
-            if is_idle && state.quiet && state.start <= revision && !is_behind {
-                // The stream's pending progress response covers this watch too, and must not be lower.
-                on.sent = on.sent.max(revision);
-                return Some(Response { id: state.id, revision, kind: ResponseKind::Progress });
-            }
-        }
-        None
     }
 
     /// Sends what is pending for a watcher that keeps up, as much as fits.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use mvcc::{Change, Span, State};
 
 use super::feed::{Feeds, Source};
-use super::questions::{Purpose, Questions};
+use super::questions::Questions;
 use super::stream::Stream;
 use super::watcher::{Mode, Watcher};
 use super::{Config, Create, NO_REVISION, NO_WATCH, Refused, Response, ResponseKind, StreamId, WatcherId};
@@ -28,7 +28,7 @@ pub struct Hub {
     pub(crate) watchers: BTreeMap<WatcherId, Watcher>,
     pub(crate) next_watcher: u64,
     /// The latest revision known to exist. Changes up to it may still be in flight.
-    seen: Revision,
+    pub(crate) seen: Revision,
     pub(crate) woken: BTreeSet<StreamId>,
     /// Streams that wait for a progress response.
     pub(crate) asking: BTreeSet<StreamId>,
@@ -36,8 +36,8 @@ pub struct Hub {
     pub(crate) questions: Questions,
     /// Streams whose watches wait for each other, and until when they do.
     pub(crate) held: BTreeSet<(Instant, StreamId)>,
-    due: BTreeSet<(Instant, StreamId)>,
-    jitter: Prng,
+    pub(crate) due: BTreeSet<(Instant, StreamId)>,
+    pub(crate) jitter: Prng,
     pub(crate) counts: Counts,
     /// A reused buffer.
     found: Vec<WatcherId>,
@@ -226,30 +226,6 @@ impl Hub {
         forgotten.into_iter().for_each(|watcher| self.forget(watcher));
     }
 
-    /// Handles a progress request. The response follows all events up to the present. As in etcd, there is none if a
-    /// watch starts in the future.
-    pub fn progress(&mut self, stream: StreamId, revision: Revision) {
-        self.seen = self.seen.max(revision);
-        if self.feeds.is_one() || planted(Defect::WatchProgressUnsettled) {
-            self.aim(stream, self.seen);
-        } else {
-            self.ask_progress(stream);
-        }
-    }
-
-    /// Schedules a progress response of at least `revision`, after all events up to it.
-    pub(crate) fn aim(&mut self, stream: StreamId, revision: Revision) {
-        let Some(on) = self.streams.get_mut(&stream) else { return };
-        let mut watchers = on.watches.values().filter_map(|watcher| self.watchers.get(watcher));
-        if !on.watches.is_empty() && watchers.all(|watcher| watcher.start <= revision) {
-            on.progress = Some(revision);
-            self.asking.insert(stream);
-        } else {
-            on.progress = None;
-            self.asking.remove(&stream);
-        }
-    }
-
     /// The state machine went from revision `before` to `after`. Without `changes`, watchers read them from history.
     pub fn applied(&mut self, before: Revision, after: Revision, changes: Option<&[Arc<Change>]>) {
         self.applied_in(GroupId(0), before, after, changes);
@@ -293,49 +269,6 @@ impl Hub {
     /// The streams for which there may be something new since the last call.
     pub fn take_woken(&mut self) -> BTreeSet<StreamId> {
         std::mem::take(&mut self.woken)
-    }
-
-    /// When [`tick`](Self::tick) is next wanted.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        let due = self.due.first().into_iter().chain(self.held.first());
-        due.map(|(due, _)| *due).min()
-    }
-
-    /// Advances the time.
-    pub fn tick(&mut self, now: Instant) {
-        self.release_held(now);
-        while let Some((due, stream)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
-            self.due.remove(&(due, stream));
-            let next = self.next_due(now);
-            let Some(on) = self.streams.get_mut(&stream) else { continue };
-            on.due = next;
-            on.notices.clear();
-            on.overdue.clear();
-            self.due.insert((next, stream));
-            for watcher in on.watches.values() {
-                let Some(state) = self.watchers.get_mut(watcher).filter(|watcher| watcher.progress_notify) else {
-                    continue;
-                };
-                if !std::mem::replace(&mut state.quiet, true) {
-                    continue;
-                }
-                if self.feeds.is_one() {
-                    on.notices.push_back(*watcher);
-                    self.woken.insert(stream);
-                } else {
-                    on.overdue.push(*watcher);
-                    self.questions.want([state.source], stream, Purpose::Notices);
-                }
-            }
-        }
-    }
-
-    /// etcd's period: the interval and up to a tenth of it, so that not all watches are notified at once.
-    fn next_due(&mut self, now: Instant) -> Instant {
-        let interval = self.config.progress_interval;
-        let tenth = u64::try_from(interval.as_micros() / 10).unwrap_or(u64::MAX).max(1);
-        now + interval + std::time::Duration::from_micros(self.jitter.below(tenth))
     }
 
     /// Matches one change with the watchers.

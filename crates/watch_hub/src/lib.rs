@@ -25,6 +25,7 @@ mod hub;
 mod index;
 mod merge;
 mod partitions;
+mod progress;
 mod questions;
 mod recent;
 mod steps;
