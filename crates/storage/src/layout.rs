@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
 
 use crate::disk::{Disk, OsDisk, SyncMode, create_directories, io_fault, read_file, replace_file};
-use crate::private;
+use crate::file_permissions;
 use crate::wal::WalIdentity;
 
 const LOCK: &str = "LOCK";
@@ -148,7 +148,7 @@ impl DataDir {
         for directory in DIRECTORIES {
             disk.create_dir(directory)?;
         }
-        private::tighten(&path, &DIRECTORIES);
+        file_permissions::tighten(&path, &DIRECTORIES);
         Ok(Self { path, identity, finished, format: Mutex::new(format), disk, _lock: lock })
     }
 
