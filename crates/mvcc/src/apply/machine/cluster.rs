@@ -1,4 +1,4 @@
-//! Applies the commands that change alarms, members, the cluster version, partition rules, users and roles.
+//! Applies the commands that change alarms, the cluster version, partition rules, users and roles.
 //!
 //! Invariant: none of them advances the revision.
 
@@ -10,14 +10,12 @@ use bytes::Bytes;
 use super::Apply;
 use crate::metadata::alarm;
 use crate::metadata::auth::Auth;
-use crate::metadata::member::members;
 use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::quota_reserve::Reserve;
 use crate::model::auth::AuthChange;
-use crate::model::command::{AlarmChange, MemberChange, MemberStep};
-use crate::model::member::MemberRecord;
+use crate::model::command::AlarmChange;
 use crate::model::outcome::OutcomeResult;
-use crate::model::reject::{ReadError, Reject};
+use crate::model::reject::Reject;
 use crate::model::rule_step::RuleStep;
 use crate::store::keys;
 
@@ -41,33 +39,6 @@ impl Apply<'_> {
             }
         }
         true
-    }
-
-    pub(super) fn member(&mut self, change: &MemberChange) -> Result<OutcomeResult, ReadError> {
-        let mut members = members(&self.staged)?;
-        let mut written = Vec::new();
-        if members.is_empty() {
-            members.clone_from(&change.founders);
-            written.clone_from(&change.founders);
-        }
-        let find = |id| members.iter().find(|member| member.id == id);
-        let present = |id| find(id).filter(|member| !member.removed).ok_or(Reject::MemberNotFound);
-        let next = match &change.step {
-            MemberStep::Add(member) if find(member.id).is_some() => return Err(Reject::MemberExists.into()),
-            MemberStep::Add(member) => member.clone(),
-            MemberStep::Update(id, urls) => MemberRecord { peer_urls: urls.clone(), ..present(*id)?.clone() },
-            MemberStep::Remove(id) => MemberRecord { removed: true, ..present(*id)?.clone() },
-        };
-        if members.iter().any(|member| member.collides(&next)) {
-            return Err(Reject::PeerUrlsExist.into());
-        }
-        // Of two rows with the same key, the last one wins.
-        written.push(next);
-        for member in written {
-            self.staged.put(keys::member(member.id).into(), member.encode());
-        }
-        self.members_changed = true;
-        Ok(OutcomeResult::Member)
     }
 
     /// Consecutive leaders may both propose it: a version that has already been reached changes nothing.

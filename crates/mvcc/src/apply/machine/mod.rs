@@ -12,6 +12,7 @@
 mod cluster;
 mod lease_copies;
 mod leases;
+mod members;
 mod planted;
 mod txn_participant;
 
