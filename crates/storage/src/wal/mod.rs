@@ -9,7 +9,7 @@
 //! ```
 //! - [`record`], [`frame`], [`segment`]: the format, from the inside out.
 //! - [`writer`]: staging and placement (group commit).
-//! - [`recovery`], [`scan`]: reading the files at startup.
+//! - [`recovery`], [`scan`]: reading the files at startup. [`torn_tail`]: an interrupted write, or corruption.
 //! - [`gc`]: segments that are no longer needed become spares.
 //! - [`preallocation`]: spares become the next segments.
 //! - [`index`], [`reader`]: where the entries are, and reading them back.
@@ -28,6 +28,7 @@ mod scan;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod torn_tail;
 mod writer;
 
 use std::sync::Arc;
@@ -47,8 +48,9 @@ use writer::{Active, Counters, Staging, frame_bytes_max};
 
 pub use preallocation::Space;
 pub use reader::{Loaded, WalReader};
-pub use recovery::{RecoveredLog, TornTail};
+pub use recovery::RecoveredLog;
 pub use segment::{WAL_FORMAT, WalIdentity};
+pub use torn_tail::TornTail;
 
 /// Smallest segment: the header and three blocks of frames.
 const SEGMENT_BYTES_MIN: u64 = 4 * BLOCK_BYTES as u64;

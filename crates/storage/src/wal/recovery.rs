@@ -1,16 +1,6 @@
 //! Recovery at start: finds the end of the log in its files, or refuses to start if durable records are damaged.
 //!
-//! Segments are read in order, frame by frame. The log ends at the first position without a valid frame, *unless
-//! something after that position proves otherwise*:
-//! - a frame of a later flush, or any frame in a later segment, was written only after the position was durable:
-//!   corruption;
-//! - a frame of the same flush may survive a crash in the middle of a write: a torn tail, which is truncated and wiped.
-//!
-//! Limitation: corruption of the very last flush, with nothing after it, looks like an unfinished write and is
-//! truncated. Only other replicas can detect that.
-//!
-//! The tail is wiped before anything is appended, so that frames of a flush that was never acknowledged cannot appear
-//! behind later ones.
+//! [`super::scan`] reads the frames, and [`super::torn_tail`] distinguishes an interrupted write from corruption.
 
 use std::sync::Arc;
 
@@ -22,25 +12,17 @@ use parking_lot::RwLock;
 use super::preallocation::Spares;
 use super::reader::Loaded;
 use super::record::{Change, damaged};
-use super::scan::{LogPosition, Scan, WINDOW_BYTES, Window};
+use super::scan::{LogPosition, Scan, WINDOW_BYTES};
 use super::segment::{
     DIR, FIRST_FRAME, Named, Segment, WalIdentity, open_segment, parse_name, segment_name, spare_name, write_header,
 };
+use super::torn_tail::{TornTail, wipe};
 use super::writer::{Active, Counters, Staging, frame_bytes_max};
 use super::{Wal, WalOptions};
-use crate::disk::{BLOCK_BYTES, Disk};
+use crate::disk::Disk;
 
 /// The number of the spare file in which the first segment is prepared.
 const DRAFT: u64 = 0;
-
-/// The end of the log was cut: a write that a crash interrupted.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TornTail {
-    /// The file.
-    pub file: String,
-    /// Where the log ends now.
-    pub offset: u64,
-}
 
 /// The result of recovery, queried once per group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -246,28 +228,6 @@ fn rewrite(segment: &Arc<Segment>, from: u64, until: u64) -> Result<(), Fault> {
         at += bytes.len() as u64;
     }
     segment.file.sync_data()
-}
-
-/// Clears every frame header of this segment from `from` on, and returns whether there were any. Leftovers from earlier
-/// uses of the file do not verify and are left alone.
-fn wipe(segment: &Arc<Segment>, size: u64, from: u64) -> Result<bool, Fault> {
-    let mut found = Vec::new();
-    let mut window = Window::new(segment, size);
-    // Sizes are multiples of the block.
-    for at in (from..size).step_by(BLOCK_BYTES) {
-        if window.find(at)?.is_some() {
-            found.push(at);
-        }
-    }
-    if planted(Defect::TailNotWiped) {
-        return Ok(false);
-    }
-    for at in &found {
-        segment.file.write_at(*at, &[0; BLOCK_BYTES])?;
-    }
-    // Even if nothing was found: an earlier start may have wiped it and died before its sync.
-    segment.file.sync_data()?;
-    Ok(!found.is_empty())
 }
 
 /// Files that are no part of the log any more, or not yet: at most one next segment and one reserve are kept.

@@ -1,11 +1,10 @@
 //! Reads the segments in order and finds where the log ends.
 //!
 //! Invariant: the result is an unbroken sequence of frames, flush by flush, and no later frame exists after its end.
-//! See [`super::recovery`] for the rules and their reasons.
+//! See [`super::torn_tail`] for the rules and their reasons.
 
 use std::sync::Arc;
 
-use base::planted::{Defect, planted};
 use base::{Fault, GroupId};
 use bytes::Bytes;
 
@@ -29,10 +28,10 @@ pub(super) struct LogPosition {
 
 /// What was read so far.
 pub(super) struct Scan {
-    disk: Arc<dyn Disk>,
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) index: LogIndex,
     /// The last frame taken.
-    last: Option<FrameHeader>,
+    pub(super) last: Option<FrameHeader>,
     /// Last turn of the last complete flush.
     pub(super) lsn: u64,
     pub(super) oldest: u64,
@@ -49,7 +48,7 @@ pub(super) struct Scan {
     /// Segments before this number do not connect to it.
     gap_before: u64,
     /// Where no frame was found, in the last segment read: the first suspect if it turns out that one is missing.
-    stop: Option<(Arc<Segment>, u64)>,
+    pub(super) stop: Option<(Arc<Segment>, u64)>,
 }
 
 impl Scan {
@@ -167,43 +166,6 @@ impl Scan {
         Ok(())
     }
 
-    /// The log ends at `offset`, or continues in the next segment. Anything behind it that was written later proves
-    /// that the bytes here were durable once.
-    fn check_rest(&self, position: usize, window: &mut Window<'_>, offset: u64) -> Result<(), Fault> {
-        let expected = match &self.last {
-            Some(last) if last.more => last.flush,
-            Some(last) => last.flush + 1,
-            // Nothing was read at all: in a new log the first flush may be torn; a later segment is only ever first
-            // when frames in it are durable.
-            None if window.segment.number == 1 => 1,
-            None => 0,
-        };
-        let sequence = self.last.map(|last| last.sequence + 1);
-        let mut at = offset;
-        while at < window.size {
-            if let Some((header, meant)) = window.find(at)? {
-                // The first frame of a segment is written when everything before it is durable.
-                let opens = position > 0 && at == FIRST_FRAME && u64::from(meant) == at;
-                let skips = opens && sequence.is_some_and(|next| header.sequence != next);
-                if (header.flush > expected || skips) && !planted(Defect::DamageTruncated) {
-                    let place = window.segment.place(&*self.disk);
-                    let (segment, hole) = match &self.stop {
-                        Some((segment, hole)) if offset == FIRST_FRAME => (&**segment, *hole),
-                        _ => (window.segment, offset),
-                    };
-                    let detail = format!(
-                        "no valid frame here, but one that was written later (flush {}, {expected} expected) at byte \
-                         {at} of {place}",
-                        header.flush
-                    );
-                    return Err(damaged(&segment.place(&*self.disk), hole, &detail));
-                }
-            }
-            at += BLOCK_BYTES as u64;
-        }
-        Ok(())
-    }
-
     fn check_holes(&self) -> Result<(), Fault> {
         for (group, log) in &self.index.groups {
             if let Some(hole) = log.hole() {
@@ -216,8 +178,8 @@ impl Scan {
 
 /// Reads a segment in large pieces.
 pub(super) struct Window<'a> {
-    segment: &'a Segment,
-    size: u64,
+    pub(super) segment: &'a Segment,
+    pub(super) size: u64,
     start: u64,
     bytes: Bytes,
 }
