@@ -7,35 +7,51 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base::Fault;
-use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{
     BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy, PinningPolicy,
 };
 use lsm_tree::{AnyTree, Cache, CompressionType, Config, DescriptorTable, SequenceNumberCounter, Tree};
 
-use super::EngineOptions;
 use super::early_writeback::CompactionWriteback;
 
 /// Open table files kept, of all trees of an engine.
 const DESCRIPTORS_MAX: usize = 256;
 /// Bits per row in bloom filters: about one false positive in a hundred.
 const FILTER_BITS_PER_ROW: f32 = 10.0;
-/// Size of a table on disk.
-pub(super) const TABLE_BYTES: u64 = 32 << 20;
-/// Size of a table when disk space is low.
-const FRUGAL_TABLE_BYTES: u64 = 8 << 20;
-/// Runs in level 0 that start a compaction. A read has to look at all of them.
-const LEVEL0_RUNS: u8 = 8;
-/// Runs in level 0 that start a compaction when current rows and leases are resident, so that only historical reads
-/// search the runs. Each compaction rewrites the entire history, so half as many compactions are half the work.
-const LEVEL0_RUNS_RESIDENT: u8 = 64;
-/// Runs in level 0 that start a compaction once scans have spent as much on searching them as a compaction costs.
-const LEVEL0_RUNS_SCANNED: u8 = 2;
-/// Bytes that a compaction rewrites in about the time that a scan takes to seek in one run.
-const BYTES_PER_SEEK: u64 = 2 << 10;
-/// Runs in level 0 that show that compaction falls behind, and that it is far behind.
-pub(super) const LEVEL0_RUNS_HIGH: usize = 80;
-pub(super) const LEVEL0_RUNS_FULL: usize = 112;
+
+/// Memory limits and options of an engine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EngineOptions {
+    /// Bytes of caches: half for the current rows as long as they all fit (twice that for the moment in which a flush
+    /// renews them), three eighths for blocks of tables, an eighth for single rows in use.
+    pub cache_bytes: u64,
+    /// A write buffer is sealed when it takes this much memory.
+    pub memtable_bytes: u64,
+    /// Sealed buffers above which writers should wait, see [`super::LsmEngine::write_stall`].
+    pub sealed_max: usize,
+    /// Whether blocks are compressed (LZ4) below level 0.
+    pub compression: bool,
+}
+
+impl Default for EngineOptions {
+    fn default() -> Self {
+        Self { cache_bytes: 64 << 20, memtable_bytes: 6 << 20, sealed_max: 2, compression: false }
+    }
+}
+
+impl EngineOptions {
+    pub(super) const fn resident_bytes(&self) -> u64 {
+        self.cache_bytes / 2
+    }
+
+    pub(super) const fn block_cache_bytes(&self) -> u64 {
+        self.cache_bytes / 8 * 3
+    }
+
+    pub(super) const fn row_cache_bytes(&self) -> u64 {
+        self.cache_bytes / 8
+    }
+}
 
 /// What the trees of an engine share, so that a second one for a snapshot takes no more memory and open files.
 #[derive(Clone)]
@@ -86,25 +102,6 @@ pub(super) fn open_tree(
         }
         Err(error) => Err(fault("open", path, &error)),
     }
-}
-
-/// The compaction strategy for a tree whose current rows and leases are in memory, or are not. Scans have made
-/// `extra_seeks` that a compaction of level 0 would have saved, and the tables take `disk_bytes`.
-pub(super) fn strategy(resident: bool, extra_seeks: u64, disk_bytes: u64) -> Arc<Leveled> {
-    let runs = if !resident {
-        LEVEL0_RUNS
-    } else if extra_seeks > disk_bytes / BYTES_PER_SEEK {
-        LEVEL0_RUNS_SCANNED
-    } else {
-        LEVEL0_RUNS_RESIDENT
-    };
-    Arc::new(Leveled::default().with_l0_threshold(runs).with_table_target_size(TABLE_BYTES))
-}
-
-/// The strategy when the disk has no space for another copy of the tree: more work in all, but no piece needs more than
-/// about a hundred megabytes of space.
-pub(super) fn frugal_strategy() -> Arc<Leveled> {
-    Arc::new(Leveled::default().with_l0_threshold(LEVEL0_RUNS).with_table_target_size(FRUGAL_TABLE_BYTES))
 }
 
 /// The number of the active version, as named by `current` in the tree at `path`.

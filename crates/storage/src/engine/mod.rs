@@ -17,6 +17,7 @@
 //! most of the time of a write.
 //!
 //! - `store`: one tree: batches, visibility, flush, compaction. `config`: the tree's memory and shape.
+//! - `compaction_strategy`: when the tree compacts. `backpressure`: when writers slow down.
 //! - `layers`: the write buffers in front of a tree. `buffer`: one of them, made of `sorted_keys` and `arena` (bytes).
 //! - `view`: snapshots. `merge`: their scans.
 //! - `row_cache`: the latest value of rows that are read by key. `resident`: all current rows, while the tree is small.
@@ -28,8 +29,10 @@
 //! - `foreign`: files in the directory that are not ours.
 
 mod arena;
+mod backpressure;
 mod buffer;
 mod builder;
+mod compaction_strategy;
 mod config;
 mod copy;
 mod disk_full;
@@ -59,57 +62,14 @@ use crate::disk::{OsDisk, SyncMode, is_full};
 use config::Caches;
 use store::Store;
 
+pub use backpressure::Pressure;
 pub use builder::{Built, EngineBuilder};
+pub use config::EngineOptions;
 pub use copy::copy_engine;
 
 /// The row that holds the state machine's [`Mark`]; written by the state machine in every batch. Each group has one,
 /// see [`Space::placed`].
 pub const MARK_KEY: &[u8] = b"mmark";
-
-/// Memory limits and options of an engine.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EngineOptions {
-    /// Bytes of caches: half for the current rows as long as they all fit (twice that for the moment in which a flush
-    /// renews them), three eighths for blocks of tables, an eighth for single rows in use.
-    pub cache_bytes: u64,
-    /// A write buffer is sealed when it takes this much memory.
-    pub memtable_bytes: u64,
-    /// Sealed buffers above which writers should wait, see [`LsmEngine::write_stall`].
-    pub sealed_max: usize,
-    /// Whether blocks are compressed (LZ4) below level 0.
-    pub compression: bool,
-}
-
-impl Default for EngineOptions {
-    fn default() -> Self {
-        Self { cache_bytes: 64 << 20, memtable_bytes: 6 << 20, sealed_max: 2, compression: false }
-    }
-}
-
-impl EngineOptions {
-    const fn resident_bytes(&self) -> u64 {
-        self.cache_bytes / 2
-    }
-
-    const fn block_cache_bytes(&self) -> u64 {
-        self.cache_bytes / 8 * 3
-    }
-
-    const fn row_cache_bytes(&self) -> u64 {
-        self.cache_bytes / 8
-    }
-}
-
-/// Backpressure: whether writers should slow down.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Pressure {
-    /// No backpressure.
-    None,
-    /// Flushes or compactions fall behind: propose less.
-    High,
-    /// They are far behind: the next write may have to flush itself.
-    Full,
-}
 
 /// Statistics for metrics and status.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -22,10 +22,8 @@ use parking_lot::Mutex;
 
 use super::arena::SpareChunks;
 use super::buffer::Buffer;
-use super::config::{
-    Caches, LEVEL0_RUNS_FULL, LEVEL0_RUNS_HIGH, TABLE_BYTES, active_version, fault, frugal_strategy, open_tree,
-    strategy, verify_version,
-};
+use super::compaction_strategy::{TABLE_BYTES, frugal_strategy, strategy};
+use super::config::{Caches, active_version, fault, open_tree, verify_version};
 use super::disk_full::{DiskFullState, Work};
 use super::early_writeback::EarlyWriteback;
 use super::foreign;
@@ -44,8 +42,6 @@ pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
 /// The first bytes of the keys of marks: of all replicated groups but the first, and of that one.
 const MARK_TAGS: [u8; 2] = [MARK_KEY[0].to_ascii_uppercase(), MARK_KEY[0]];
 
-/// Sealed buffers that may wait in memory for space on the disk.
-const SEALED_MAX_ON_FULL_DISK: usize = 32;
 /// How often, and at what interval, the list of tables is checked after a failure.
 const VERSION_CHECKS: u32 = 20;
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -64,7 +60,7 @@ pub(super) struct Store {
     root: PathBuf,
     number: u64,
     path: PathBuf,
-    options: EngineOptions,
+    pub(super) options: EngineOptions,
     seqno: SequenceNumberCounter,
     snapshots: Mutex<Snapshots>,
     pub(super) row_cache: RowCache,
@@ -84,13 +80,13 @@ pub(super) struct Store {
     doomed: AtomicBool,
     /// Runs in level 0 after the last flush or compaction. The tree itself reports this only while neither is
     /// persisting its result, which takes several disk syncs.
-    level0_runs: AtomicUsize,
+    pub(super) level0_runs: AtomicUsize,
     /// Seeks in level 0 since its last compaction, beyond one for each scan. A scan seeks in every run, and a range at
     /// a past revision scans once or twice for each key that has changed since.
     extra_seeks: AtomicU64,
     /// The first fatal error of a flush or compaction.
     failed: OnceLock<Fault>,
-    disk_full: DiskFullState,
+    pub(super) disk_full: DiskFullState,
 }
 
 /// Encoded marks of replicated groups.
@@ -529,7 +525,7 @@ impl Store {
         self.persisted.lock().get(&space).cloned()
     }
 
-    fn sealed_count(&self) -> usize {
+    pub(super) fn sealed_count(&self) -> usize {
         self.snapshots.lock().layers.sealed.len()
     }
 
@@ -537,29 +533,9 @@ impl Store {
         self.sealed_count() > 0
     }
 
-    pub(super) fn pressure(&self) -> Pressure {
-        let (sealed, runs) = (self.sealed_count(), self.level0_runs.load(Ordering::Relaxed));
-        let is_full = sealed > self.options.sealed_max || runs >= LEVEL0_RUNS_FULL;
-        if is_full && self.disk_full.is_short() && sealed <= SEALED_MAX_ON_FULL_DISK {
-            // Waiting would not help, and reads wait for what was written before them.
-            Pressure::High
-        } else if is_full {
-            Pressure::Full
-        } else if sealed == self.options.sealed_max || runs >= LEVEL0_RUNS_HIGH {
-            Pressure::High
-        } else {
-            Pressure::None
-        }
-    }
-
     /// Whether sealed buffers wait for space on the disk.
     pub(super) fn waits_for_room(&self) -> bool {
         self.disk_full.refuses_flushes()
-    }
-
-    /// Buffers take more memory than was granted.
-    pub(super) fn overfull(&self) -> bool {
-        self.sealed_count() > self.options.sealed_max + 1 && !self.disk_full.is_short()
     }
 
     pub(super) fn stats(&self) -> EngineStats {
