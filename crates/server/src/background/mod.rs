@@ -11,13 +11,13 @@ use crate::state::MemberState;
 
 mod auto_compaction;
 mod certificates;
-mod leader_transfer;
+mod disk_full_handover;
 mod learners;
 mod member_comparison;
 mod quota_advice;
 mod quota_alarm;
-mod read_barrier;
 mod readiness;
+mod revision_gaps;
 
 /// Spawns the background tasks of a member on the current runtime. They run until `stop` changes.
 pub(crate) fn spawn_all(
@@ -28,10 +28,10 @@ pub(crate) fn spawn_all(
     stop: &watch::Receiver<bool>,
 ) {
     tokio::spawn(readiness::Startup::new(state, mailbox).follow(stop.clone()));
-    tokio::spawn(read_barrier::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
+    tokio::spawn(revision_gaps::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
     tokio::spawn(quota_alarm::QuotaAlarm::new(state, path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
-    tokio::spawn(leader_transfer::LeaderTransfer::new(state, path).run(stop.clone()));
+    tokio::spawn(disk_full_handover::LeaderTransfer::new(state, path).run(stop.clone()));
     tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));
     if let Some(keys) = state.access.token_keys() {
         tokio::spawn(keys.keep_current(stop.clone()));

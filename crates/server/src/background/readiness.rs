@@ -11,7 +11,7 @@ use base::GroupId;
 use node::{Request, Response};
 use tokio::sync::watch;
 
-use super::read_barrier;
+use super::revision_gaps;
 use crate::shared::mailbox::{Answer, Mailbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::{NodeStatus, learns, votes};
@@ -88,7 +88,7 @@ impl Startup {
         matches!(answer, Some(Answer::Node(Response::ReadReady)))
             && match self.stores.layout() {
                 Layout::Single => true,
-                Layout::Partitioned(_) => read_barrier::pass(&self.stores, &self.mailbox).await,
+                Layout::Partitioned(_) => revision_gaps::pass(&self.stores, &self.mailbox).await,
             }
     }
 
