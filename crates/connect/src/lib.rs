@@ -4,8 +4,8 @@
 //! Invariant: it does not depend on `server`, so the tools compile in parallel with it.
 
 pub mod client;
-mod endpoints;
 mod failure;
+mod fan_out;
 pub mod flags;
 pub mod identity;
 mod output;
@@ -20,8 +20,8 @@ pub mod signals;
 pub mod transport;
 
 pub use client::Client;
-pub use endpoints::for_each;
 pub use failure::Failure;
+pub use fan_out::for_each;
 pub use output::{Format, Style, grouped};
 pub use progress_bar::progress_bar;
 pub use settings::{Globals, Settings};
