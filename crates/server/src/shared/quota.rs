@@ -13,6 +13,14 @@ use tokio::sync::Notify;
 
 use crate::shared::disk_space::{DiskSpace, SpaceLevel};
 
+/// etcd's meaning of `--quota-backend-bytes`: 0 is the default, a negative number no limit.
+pub(crate) fn quota_bytes(flag: i64) -> Option<u64> {
+    match flag {
+        0 => Some(limits::QUOTA_BYTES_DEFAULT),
+        _ => u64::try_from(flag).ok(),
+    }
+}
+
 /// How much storage the state takes: measured by maintenance, estimated in between.
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {

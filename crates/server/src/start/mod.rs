@@ -36,7 +36,7 @@ use crate::shared::disk_space::DiskSpace;
 use crate::shared::failure::Failure;
 use crate::shared::mailbox::{AnswerBatch, Mailbox};
 use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::StorageQuota;
+use crate::shared::quota::{StorageQuota, quota_bytes};
 use crate::shared::readiness::Readiness;
 use crate::state::MemberState;
 use crate::store::Layout;
@@ -221,14 +221,6 @@ fn client_threads(config: &Config) -> usize {
     match config.client_threads {
         0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, 64),
         threads => threads.min(256),
-    }
-}
-
-/// etcd's meaning of `--quota-backend-bytes`: 0 is the default, a negative number no limit.
-fn quota_bytes(flag: i64) -> Option<u64> {
-    match flag {
-        0 => Some(limits::QUOTA_BYTES_DEFAULT),
-        _ => u64::try_from(flag).ok(),
     }
 }
 
