@@ -1,9 +1,10 @@
 //! The ports for clients: from bytes to calls of the gRPC services, and back.
 //!
 //! ```text
-//! listener ── accepts connections, finds the service of a call
+//! listener ── accepts connections
 //!   connection_limit, open_calls ── limits on connections per node and on calls per thread
 //!   connection ── HTTP settings of one connection, over `authority` (reads) and `tls::Coalesced` (writes)
+//!     dispatch ── finds the service of a call
 //!     call_options ── conditions that metadata sets for any call: a deadline, a leader
 //!       unary, streaming ── gRPC messages in and out, with `gzip`; `counted` for the metrics, `slow_calls` for the log
 //! probes ── ports that serve only health and metrics (`crate::http`)
@@ -15,6 +16,7 @@ mod call_options;
 mod connection;
 pub(crate) mod connection_limit;
 mod counted;
+pub(crate) mod dispatch;
 pub(crate) mod gzip;
 pub(crate) mod listener;
 mod messages;

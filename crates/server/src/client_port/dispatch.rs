@@ -1,0 +1,372 @@
+//! Registers the gRPC services, with their message size limits and compression, and dispatches each call to one.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use api::etcdserverpb as pb;
+use api::etcdserverpb::kv_server::Kv as _;
+use api::etcdserverpb::lease_server::Lease as _;
+use api::sinew::v1::insight_server::InsightServer;
+use api::sinew::v1::jobs_server::JobsServer;
+use api::sinew::v1::partitions_server::PartitionsServer;
+use api::v3electionpb::election_server::ElectionServer;
+use api::v3lockpb::lock_server::LockServer;
+use base::limits;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use tokio::sync::watch;
+use tonic::Streaming;
+use tonic::body::Body;
+use tonic::codec::{BufferSettings, CompressionEncoding};
+use tonic::service::Routes;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+use tonic_prost::ProstCodec;
+use tower::Service as _;
+
+use crate::access::Access;
+use crate::client_port::body::AnswerBody;
+use crate::client_port::call_options::{CallOptions, LeaderWait};
+use crate::client_port::counted::{self, Received};
+use crate::client_port::open_calls::{self, OpenBody, OpenCalls};
+use crate::client_port::slow_calls::{SlowLog, TimedCall};
+use crate::client_port::{gzip, streaming, unary};
+use crate::config::{ClientPing, Config};
+use crate::errors;
+use crate::grpc::{
+    AuthService, ClusterService, ElectionService, InsightService, KvService, LeaseService, LockService,
+    MaintenanceService, PartitionsService, WatchService, WatchStream,
+};
+use crate::http::Endpoints;
+use crate::jobs::JobsService;
+use crate::metrics::Metrics;
+use crate::metrics::calls::{Call, Calls};
+use crate::request::{Authorizer, RequestPath};
+use crate::shared::call_timing;
+use crate::shared::clients::{Clients, Connection, ConnectionId};
+use crate::shared::readiness::Readiness;
+use crate::state::MemberState;
+use crate::watch::LocalHub;
+
+const KV: &str = "/etcdserverpb.KV/";
+const LEASE: &str = "/etcdserverpb.Lease/";
+const MAINTENANCE: &str = "/etcdserverpb.Maintenance/";
+const CLUSTER: &str = "/etcdserverpb.Cluster/";
+const LOCK: &str = "/v3lockpb.Lock/";
+const ELECTION: &str = "/v3electionpb.Election/";
+const AUTH: &str = "/etcdserverpb.Auth/";
+const INSIGHT: &str = "/sinew.v1.Insight/";
+const PARTITIONS: &str = "/sinew.v1.Partitions/";
+const JOBS: &str = "/sinew.v1.Jobs/";
+const HEALTH: &str = "/grpc.health.v1.Health/";
+const REFLECTION: &str = "/grpc.reflection.";
+
+/// The compression that clients may use. Streamed responses are not compressed, because that would delay the other
+/// clients of the thread.
+const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
+
+/// The future that produces a response. It is boxed, since it is moved several times before it is polled.
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<AnswerBody>, Infallible>> + Send>>;
+/// What a handler of one of the generated traits returns.
+type HandlerFuture<'a, R> = Pin<Box<dyn Future<Output = Result<tonic::Response<R>, tonic::Status>> + Send + 'a>>;
+type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> HandlerFuture<'a, R>;
+
+/// Everything a client thread serves.
+pub(crate) struct Services {
+    authorizer: Arc<Authorizer>,
+    pub(super) access: Arc<Access>,
+    pub(super) clients: Arc<Clients>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) client_ping: ClientPing,
+    leader_wait: LeaderWait,
+    slow_log: Arc<SlowLog>,
+    endpoints: Endpoints,
+    watches: Arc<WatchService>,
+    calls: Arc<Calls>,
+    open: OpenCalls,
+    /// The largest message of a request, in bytes.
+    receive_max: usize,
+    kv_calls: KvService,
+    lease_calls: LeaseService,
+    kv: pb::kv_server::KvServer<KvService>,
+    lease: pb::lease_server::LeaseServer<LeaseService>,
+    maintenance: pb::maintenance_server::MaintenanceServer<MaintenanceService>,
+    cluster: pb::cluster_server::ClusterServer<ClusterService>,
+    lock: LockServer<LockService>,
+    election: ElectionServer<ElectionService>,
+    auth: pb::auth_server::AuthServer<AuthService>,
+    insight: InsightServer<InsightService>,
+    partitions: PartitionsServer<PartitionsService>,
+    jobs: JobsServer<JobsService>,
+    /// Health and reflection: seldom called, so they may take the longer way through a router.
+    rest: Routes,
+    health: HealthReporter,
+}
+
+impl Services {
+    pub(crate) fn new(config: &Config, state: &MemberState, path: &RequestPath, hub: &Arc<LocalHub>) -> Self {
+        // gRPC itself refuses a larger message, as in etcd.
+        let receive_max = config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
+        let kv_calls = KvService::new(state, path);
+        let lease_calls = LeaseService::new(state, path);
+        let kv = pb::kv_server::KvServer::new(kv_calls.clone())
+            .max_decoding_message_size(receive_max)
+            .max_encoding_message_size(i32::MAX as usize)
+            .accept_compressed(GZIP);
+        let lease = pb::lease_server::LeaseServer::new(lease_calls.clone())
+            .max_encoding_message_size(i32::MAX as usize)
+            .accept_compressed(GZIP);
+        let maintenance = pb::maintenance_server::MaintenanceServer::new(MaintenanceService::new(state, path))
+            .accept_compressed(GZIP);
+        let cluster = pb::cluster_server::ClusterServer::new(ClusterService::new(state, path)).accept_compressed(GZIP);
+        let lock = LockServer::new(LockService::new(state, path)).accept_compressed(GZIP);
+        let election = ElectionServer::new(ElectionService::new(state, path))
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(GZIP);
+        let auth = pb::auth_server::AuthServer::new(AuthService::new(state, path)).accept_compressed(GZIP);
+        let insight = InsightServer::new(InsightService::new(state, path)).accept_compressed(GZIP);
+        let partitions = PartitionsServer::new(PartitionsService::new(state, path)).accept_compressed(GZIP);
+        let jobs = JobsServer::new(JobsService::new(state, path))
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(GZIP);
+        let calls = state.metrics.calls.for_thread();
+        let (rest, health) = health_and_reflection();
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            access: Arc::clone(&state.access),
+            clients: Arc::clone(&state.clients),
+            metrics: Arc::clone(&state.metrics),
+            client_ping: config.client_ping,
+            leader_wait: LeaderWait::new(config, state),
+            slow_log: Arc::new(SlowLog::new(config, state)),
+            endpoints: Endpoints::new(state, path),
+            watches: Arc::new(WatchService::new(config, state, path, hub)),
+            calls,
+            open: OpenCalls::default(),
+            receive_max,
+            kv_calls,
+            lease_calls,
+            kv,
+            lease,
+            maintenance,
+            cluster,
+            lock,
+            election,
+            auth,
+            insight,
+            partitions,
+            jobs,
+            rest,
+            health,
+        }
+    }
+
+    /// Makes gRPC's health service report `NOT_SERVING` until the member is ready.
+    pub(crate) async fn report_health(&self, readiness: watch::Receiver<Readiness>) {
+        self.health.set_service_status("", ServingStatus::NotServing).await;
+        tokio::spawn(report_readiness(self.health.clone(), readiness));
+    }
+
+    /// Serves a request received on a connection.
+    pub(super) fn respond(
+        self: Arc<Self>,
+        connection: &Arc<Connection>,
+        request: Request<Incoming>,
+    ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
+        let open = self.open.begin(&request);
+        let is_grpc = request.method() == http::Method::POST;
+        let version = request.headers().get(&super::call_options::API_VERSION);
+        let call = if is_grpc && open.is_some() { self.calls.start(request.uri().path(), version) } else { None };
+        if let Some(call) = &call {
+            connection.calls(call.begun());
+        }
+        let timed = call.as_ref().and_then(|call| TimedCall::begin(&self.slow_log, connection, call));
+        let responding = open.map(|open| (open, self.dispatch(connection.id, request, call)));
+        async move {
+            let Some((open, responding)) = responding else { return Ok(open_calls::refusal()) };
+            let Some(mut timed) = timed else { return responding.await.map(|response| open.hold(response, None)) };
+            let Ok(response) = call_timing::follow(Arc::clone(&timed.timing), responding).await;
+            timed.on_response(&response);
+            Ok(open.hold(response, Some(timed)))
+        }
+    }
+
+    fn dispatch(
+        self: Arc<Self>,
+        connection: ConnectionId,
+        request: Request<Incoming>,
+        call: Option<Call>,
+    ) -> ResponseFuture {
+        if request.method() != http::Method::POST {
+            return self.other(request, call);
+        }
+        match request.uri().path() {
+            "/etcdserverpb.KV/Range" => self.unary(request, call, |services, input| services.kv_calls.range(input)),
+            "/etcdserverpb.KV/Put" => self.unary(request, call, |services, input| services.kv_calls.put(input)),
+            "/etcdserverpb.KV/Txn" => self.unary(request, call, |services, input| services.kv_calls.txn(input)),
+            "/etcdserverpb.KV/DeleteRange" => {
+                self.unary(request, call, |services, input| services.kv_calls.delete_range(input))
+            }
+            "/etcdserverpb.KV/Compact" => self.unary(request, call, |services, input| services.kv_calls.compact(input)),
+            "/etcdserverpb.Lease/LeaseGrant" => {
+                self.unary(request, call, |services, input| services.lease_calls.lease_grant(input))
+            }
+            "/etcdserverpb.Lease/LeaseRevoke" => {
+                self.unary(request, call, |services, input| services.lease_calls.lease_revoke(input))
+            }
+            "/etcdserverpb.Watch/Watch" => self.watch(connection, request, call),
+            _ => self.other(request, call),
+        }
+    }
+
+    /// Serves one of the most frequent calls.
+    fn unary<M, R>(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        call: Option<Call>,
+        handler: Handler<M, R>,
+    ) -> ResponseFuture
+    where
+        M: prost::Message + Default + 'static,
+        R: prost::Message + 'static,
+    {
+        Box::pin(async move {
+            let options = CallOptions::read(request.headers());
+            let request = request.map(|body| counted::request(call.as_ref(), body));
+            let serving = unary::serve(request, self.receive_max, |input| handler(&self, input));
+            let response = match options {
+                None => serving.await.map(AnswerBody::Unary),
+                Some(options) => {
+                    let serving = async { serving.await.map(AnswerBody::Unary) };
+                    Box::pin(options.serve(&self.leader_wait, true, Box::pin(serving))).await
+                }
+            };
+            Ok(counted::response(call, response))
+        })
+    }
+
+    /// Serves a watch stream.
+    fn watch(
+        self: Arc<Self>,
+        connection: ConnectionId,
+        request: Request<Incoming>,
+        call: Option<Call>,
+    ) -> ResponseFuture {
+        Box::pin(async move {
+            let options = CallOptions::read(request.headers());
+            let open = async {
+                let encoding = gzip::is_used(request.headers())?.then_some(GZIP);
+                let context = self.authorizer.context_of(request.headers(), request.extensions());
+                // Requests are small and few, and each stream keeps a buffer.
+                let decoder = ProstCodec::<pb::WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
+                let body = counted::request(call.as_ref(), request.into_body());
+                let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
+                Ok(streaming::response(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?))
+            };
+            let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(AnswerBody::from) };
+            let response = match options {
+                None => opening.await,
+                Some(options) => options.serve(&self.leader_wait, false, Box::pin(opening)).await,
+            };
+            Ok(counted::response(call, response))
+        })
+    }
+
+    fn other(self: Arc<Self>, request: Request<Incoming>, call: Option<Call>) -> ResponseFuture {
+        Box::pin(async move {
+            let grpc = request.method() == http::Method::POST;
+            let options = if grpc { CallOptions::read(request.headers()) } else { None };
+            let request = request.map(|body| counted::request(call.as_ref(), body));
+            let serving = async {
+                let path = request.uri().path();
+                // Authorize regardless of the content type, since the services below ignore it too.
+                if grpc {
+                    let context = self.authorizer.context_of(request.headers(), request.extensions());
+                    if let Err(refused) = self.authorizer.admit_call(&context, path).await {
+                        return tonic::Status::from(refused).into_http();
+                    }
+                }
+                let Ok(response) = self.any(request, grpc).await;
+                response
+            };
+            let response = match options {
+                None => serving.await,
+                Some(options) => {
+                    let is_unary = call.as_ref().is_some_and(Call::is_unary);
+                    options.serve(&self.leader_wait, is_unary, Box::pin(serving)).await
+                }
+            };
+            Ok(counted::response(call, response))
+        })
+    }
+
+    async fn any(&self, request: Request<Received<Incoming>>, grpc: bool) -> Result<Response<AnswerBody>, Infallible> {
+        let path = request.uri().path();
+        let response = if grpc && path.starts_with(KV) {
+            self.kv.clone().call(request).await?
+        } else if grpc && path.starts_with(LEASE) {
+            self.lease.clone().call(request).await?
+        } else if grpc && path.starts_with(MAINTENANCE) {
+            self.maintenance.clone().call(request).await?
+        } else if grpc && path.starts_with(CLUSTER) {
+            self.cluster.clone().call(request).await?
+        } else if grpc && path.starts_with(LOCK) {
+            self.lock.clone().call(request).await?
+        } else if grpc && path.starts_with(ELECTION) {
+            self.election.clone().call(request).await?
+        } else if grpc && path.starts_with(AUTH) {
+            self.auth.clone().call(request).await?
+        } else if grpc && path.starts_with(INSIGHT) {
+            self.insight.clone().call(request).await?
+        } else if grpc && path.starts_with(PARTITIONS) {
+            self.partitions.clone().call(request).await?
+        } else if grpc && path.starts_with(JOBS) {
+            self.jobs.clone().call(request).await?
+        } else if grpc && (path.starts_with(HEALTH) || path.starts_with(REFLECTION)) {
+            self.rest.clone().call(request.map(Body::new)).await?
+        } else if is_grpc(&request) {
+            tonic::Status::from(errors::unknown_method(path)).into_http()
+        } else {
+            self.endpoints.serve(&request).await.map(Body::new)
+        };
+        Ok(response.map(AnswerBody::from))
+    }
+}
+
+/// Makes gRPC's health service of one client thread report when the member is ready.
+async fn report_readiness(health: HealthReporter, mut readiness: watch::Receiver<Readiness>) {
+    // The sender lives as long as clients are served.
+    if readiness.wait_for(|readiness| readiness.is_reached()).await.is_ok() {
+        health.set_service_status("", ServingStatus::Serving).await;
+    }
+}
+
+fn health_and_reflection() -> (Routes, HealthReporter) {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    let health = health.accept_compressed(GZIP);
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(api::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let valid = "the committed descriptors are valid: checked by a test";
+    let routes = Routes::new(health)
+        .add_service(reflection().build_v1().expect(valid))
+        .add_service(reflection().build_v1alpha().expect(valid))
+        .prepare();
+    (routes, reporter)
+}
+
+fn is_grpc<B>(request: &Request<B>) -> bool {
+    let kind = request.headers().get(http::header::CONTENT_TYPE);
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn the_committed_descriptors_are_valid() {
+        drop(super::health_and_reflection());
+    }
+}
