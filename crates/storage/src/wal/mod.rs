@@ -8,7 +8,7 @@
 //!                                     │ segment full: next one, prepared ahead by `maintain`
 //! ```
 //! - [`record`], [`frame`], [`segment`]: the format, from the inside out.
-//! - [`writer`]: staging and placement (group commit).
+//! - [`staging`]: staging and placement (group commit).
 //! - [`recovery`], [`scan`]: reading the files at startup. [`torn_tail`]: an interrupted write, or corruption.
 //! - [`gc`]: segments that are no longer needed become spares.
 //! - [`preallocation`]: spares become the next segments.
@@ -26,10 +26,10 @@ mod record;
 mod recovery;
 mod scan;
 mod segment;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod torn_tail;
-mod writer;
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ use index::LogIndex;
 use preallocation::Spares;
 use record::{Change, HardState};
 use segment::FIRST_FRAME;
-use writer::{Active, Counters, Staging, frame_bytes_max};
+use staging::{Active, Counters, Staging, frame_bytes_max};
 
 pub use preallocation::Space;
 pub use reader::{Loaded, WalReader};

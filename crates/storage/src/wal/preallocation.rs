@@ -13,7 +13,7 @@ use base::planted::{Defect, planted};
 use super::frame::frame_span;
 use super::index::LogIndex;
 use super::segment::{DIR, FIRST_FRAME, Segment, segment_name, spare_name, write_header};
-use super::writer::frame_bytes_max;
+use super::staging::frame_bytes_max;
 use super::{Wal, with_margin};
 use crate::disk::{BLOCK_BYTES, File, is_full};
 use crate::free_space::no_space;

@@ -16,8 +16,8 @@ use super::scan::{LogPosition, Scan, WINDOW_BYTES};
 use super::segment::{
     DIR, FIRST_FRAME, Named, Segment, WalIdentity, open_segment, parse_name, segment_name, spare_name, write_header,
 };
+use super::staging::{Active, Counters, Staging, frame_bytes_max};
 use super::torn_tail::{TornTail, wipe};
-use super::writer::{Active, Counters, Staging, frame_bytes_max};
 use super::{Wal, WalOptions};
 use crate::disk::Disk;
 
