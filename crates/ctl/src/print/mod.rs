@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use api::etcdserverpb::{
     AlarmMember, AlarmResponse, AlarmType, DeleteRangeResponse, HashKvResponse, LeaseGrantResponse,
-    LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, Member,
-    MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,
-    PutResponse, RangeResponse, ResponseHeader, StatusResponse, TxnResponse, WatchResponse,
+    LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, MemberAddResponse,
+    MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, PutResponse, RangeResponse,
+    ResponseHeader, StatusResponse, TxnResponse, WatchResponse,
 };
 use api::mvccpb::KeyValue;
 use connect::{Format, Style};
@@ -202,48 +202,6 @@ fn encoded(output: &Output) -> Option<Vec<u8>> {
 /// The name of an event's type.
 fn event_type(event: &api::mvccpb::Event) -> &'static str {
     event.r#type().as_str_name()
-}
-
-/// The cells of `member list`, for the formats that show rows.
-fn member_row(member: &Member) -> Vec<String> {
-    vec![
-        format!("{:x}", member.id),
-        if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
-        member.name.clone(),
-        member.peer_urls.join(","),
-        member.client_urls.join(","),
-        member.is_learner.to_string(),
-    ]
-}
-
-/// The cells of `endpoint status`, for the formats that show rows.
-fn status_row(status: &Status) -> Vec<String> {
-    let response = &status.response;
-    let member = response.header.as_ref().map_or(0, |header| header.member_id);
-    vec![
-        status.endpoint.clone(),
-        format!("{member:x}"),
-        response.version.clone(),
-        bytes(u64::try_from(response.db_size).unwrap_or(0)),
-        (response.leader == member).to_string(),
-        response.is_learner.to_string(),
-        response.raft_term.to_string(),
-        response.raft_index.to_string(),
-        response.raft_applied_index.to_string(),
-        response.errors.join(", "),
-    ]
-}
-
-/// The cells of `snapshot status`, for the formats that show rows.
-fn snapshot_row(summary: &SnapshotSummary) -> Vec<String> {
-    let SnapshotSummary { hash, revision, keys, bytes: size, .. } = *summary;
-    let mut cells = vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), bytes(size)];
-    // With one partition the cells are those of etcdctl.
-    if let Some(map) = summary.partitions.as_ref().filter(|map| map.has_several()) {
-        let rules: Vec<_> = map.rules().map(|rule| rule.to_string().escape_debug().to_string()).collect();
-        cells.extend([map.count().to_string(), if rules.is_empty() { "-".to_owned() } else { rules.join(" ") }]);
-    }
-    cells
 }
 
 /// A human-readable size: `20 kB`, `1.5 MB` (powers of 1000).

@@ -7,7 +7,8 @@ use api::etcdserverpb::{DeleteRangeResponse, LeaseTimeToLiveResponse, PutRespons
 use api::mvccpb::KeyValue;
 use connect::Style;
 
-use super::{HashKv, Output, Printed, Version, alarm_text, duration, event_type, member_row, snapshot_row, status_row};
+use super::table::{member_row, snapshot_row, status_row};
+use super::{HashKv, Output, Printed, Version, alarm_text, duration, event_type};
 
 /// Renders `output`.
 pub(super) fn render(output: &Output, style: Style) -> Printed {

@@ -1,6 +1,10 @@
 //! The table format. Only members, endpoints, snapshot summaries and key histories support it.
+//!
+//! The simple format prints the same cells, separated by commas.
 
-use super::{HashKv, Output, Version, duration, member_row, snapshot_row, status_row};
+use api::etcdserverpb::Member;
+
+use super::{HashKv, Output, SnapshotSummary, Status, Version, bytes, duration};
 use crate::quote::quoted;
 
 /// Renders `output`, or nothing if it has no rows to show.
@@ -71,6 +75,48 @@ pub(super) fn render(output: &Output) -> Option<String> {
 }
 
 /// The cells of a version. Zero values are left empty, and the value is quoted because it may have several lines.
+/// The cells of `member list`, for the formats that show rows.
+pub(super) fn member_row(member: &Member) -> Vec<String> {
+    vec![
+        format!("{:x}", member.id),
+        if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
+        member.name.clone(),
+        member.peer_urls.join(","),
+        member.client_urls.join(","),
+        member.is_learner.to_string(),
+    ]
+}
+
+/// The cells of `endpoint status`, for the formats that show rows.
+pub(super) fn status_row(status: &Status) -> Vec<String> {
+    let response = &status.response;
+    let member = response.header.as_ref().map_or(0, |header| header.member_id);
+    vec![
+        status.endpoint.clone(),
+        format!("{member:x}"),
+        response.version.clone(),
+        bytes(u64::try_from(response.db_size).unwrap_or(0)),
+        (response.leader == member).to_string(),
+        response.is_learner.to_string(),
+        response.raft_term.to_string(),
+        response.raft_index.to_string(),
+        response.raft_applied_index.to_string(),
+        response.errors.join(", "),
+    ]
+}
+
+/// The cells of `snapshot status`, for the formats that show rows.
+pub(super) fn snapshot_row(summary: &SnapshotSummary) -> Vec<String> {
+    let SnapshotSummary { hash, revision, keys, bytes: size, .. } = *summary;
+    let mut cells = vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), bytes(size)];
+    // With one partition the cells are those of etcdctl.
+    if let Some(map) = summary.partitions.as_ref().filter(|map| map.has_several()) {
+        let rules: Vec<_> = map.rules().map(|rule| rule.to_string().escape_debug().to_string()).collect();
+        cells.extend([map.count().to_string(), if rules.is_empty() { "-".to_owned() } else { rules.join(" ") }]);
+    }
+    cells
+}
+
 fn version_row(version: &Version) -> Vec<String> {
     let Version { kv, deleted } = version;
     let unless_zero = |number: i64, text: String| if number == 0 { String::new() } else { text };

@@ -1,7 +1,7 @@
 //! Golden outputs, taken from etcdctl 3.5.1 talking to etcd 3.5.1.
 
 use api::etcdserverpb::response_op::Response;
-use api::etcdserverpb::{AlarmMember, AlarmType, LeaseStatus, ResponseHeader, ResponseOp};
+use api::etcdserverpb::{AlarmMember, AlarmType, LeaseStatus, Member, ResponseHeader, ResponseOp};
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
 
