@@ -13,8 +13,8 @@ use connect::flags::{go_bool, go_duration};
 const EXAMPLES: &str = "\
 A history records client requests and their responses, one JSON object per line.
 The format is described in docs/formats/history.md. The command checks that:
-  - some order of the operations explains every response, both with and without
-    relying on the reported revisions
+  - some order of the operations explains every response (checked twice: using
+    the reported revisions, and ignoring them)
   - transactions have no dependency cycles, and transfers preserve totals
   - successive reads on a connection never return older data
   - watches deliver every event exactly once and in order

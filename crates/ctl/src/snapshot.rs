@@ -46,8 +46,8 @@ To recover everything, restore each member of a new cluster from the same file w
   sinew snapshot restore backup.snap --name one --data-dir /var/lib/sinew \\
       --initial-cluster one=http://10.0.0.1:2380 --initial-advertise-peer-urls http://10.0.0.1:2380
 
-The restored cluster is a new cluster with a higher revision, so requests for revisions of the
-old cluster fail as compacted. The partitions and rules of the old cluster are kept
+The restored cluster is a new cluster that starts at a higher revision. Requests for older
+revisions fail with a 'compacted' error. The partitions and rules of the old cluster are kept
 unless --partitions or --partition-rule is given.")]
 pub struct SnapshotArgs {
     #[command(subcommand)]

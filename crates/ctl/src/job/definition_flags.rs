@@ -63,7 +63,7 @@ pub(super) struct RulesArgs {
     /// Start after these jobs have ended with all their tasks committed
     #[arg(long, value_name = "JOB,...", value_delimiter = ',', conflicts_with = "after_any")]
     after: Vec<String>,
-    /// Start after these jobs have ended, whatever their outcome
+    /// Start after all of these jobs have ended, even if they failed
     #[arg(long, value_name = "JOB,...", value_delimiter = ',')]
     after_any: Vec<String>,
     /// Maximum size of a task's payload

@@ -35,8 +35,8 @@ const PARALLEL_MAX: u64 = pool_set::CAPACITY_MAX as u64;
 #[derive(Debug, Args)]
 #[command(after_help = "The command receives the task on standard input: its payload, or the value of its target key.
 {target}, {task} and {payload} in its arguments are replaced by the task's target key, ID and
-payload. A task fails without running if such a value is missing, or would be
-interpreted as an option or as code.
+payload. A task fails without running if a placeholder has no value, or if the command
+would treat the value as an option or as code.
 
 Environment of the command:
   SINEW_TARGET   the target key, if the task has one

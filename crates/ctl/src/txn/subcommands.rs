@@ -34,7 +34,7 @@ pub(crate) enum TxnCommand {
         #[arg(long)]
         id: Option<String>,
     },
-    /// Check whether a transaction has committed; if not, prevent it from committing. Outcomes are kept for at least
+    /// Settle a transaction: report that it committed, or else abort it permanently. Outcomes are kept for at least
     /// ten minutes
     Outcome {
         /// ID given to `txn begin --id`
