@@ -1,5 +1,6 @@
 //! Full disks on all members, and a data directory that disappears: reads continue and no data is lost.
 
+use std::cell::Cell;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
@@ -14,11 +15,11 @@ use crate::{eventually, http, run};
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const LARGE: usize = 500_000;
 
-/// Writes large values through all members in turn until one is refused for want of space, and still is a few seconds
-/// later: compactions give some space back. Returns how many were acknowledged.
-async fn fill(cluster: &Cluster, prefix: &str) -> usize {
+/// Writes large values, numbered from `first`, through all members in turn until writes have been refused for lack of
+/// disk space for a few seconds. Returns the number of the next value.
+async fn fill(cluster: &Cluster, prefix: &str, first: usize) -> usize {
     let clients = cluster.clients();
-    let (mut number, mut refused) = (0, 0);
+    let (mut number, mut refused) = (first, 0);
     while refused < 8 {
         assert!(number < 2_000, "a gigabyte fitted");
         match clients[number % 3].put(&format!("{prefix}/{number:04}"), vec![7; LARGE]).await {
@@ -64,27 +65,35 @@ async fn takes_large_writes_again(cluster: &Cluster) {
     }
 }
 
-/// What `sinew status` and the member's probes say of a cluster whose disks are full.
-async fn assert_tells_the_truth(cluster: &Cluster) {
-    let endpoints = cluster.endpoints().join(",");
-    let ask = || async {
-        let mut status = Command::new(binary());
-        status.args(["status", "--endpoints", &endpoints]);
-        let said = tokio::task::spawn_blocking(|| run_to_end(status)).await.expect("a thread");
-        let parts = ["Available       FOR READS ONLY, 3 of 3", "has a disk that is nearly full"];
-        let is_true = said.status.code() == Some(1) && parts.iter().all(|part| said.output.contains(part));
-        if is_true { Ok(()) } else { Err(said.output) }
+/// Writes until `sinew status` and the probes report a cluster that serves only reads. A compaction can occupy disk
+/// space for longer than [`fill`] waits and then release it, so one refusal does not prove that the disks stay full.
+/// Returns how many writes were acknowledged.
+async fn fill_until_reported(cluster: &Cluster, prefix: &str) -> usize {
+    let acknowledged = Cell::new(0);
+    let fill_and_check = || async {
+        acknowledged.set(fill(cluster, prefix, acknowledged.get()).await);
+        check_reports_reads_only(cluster).await
     };
-    // The write was refused as soon as one member had no room; that it raises the alarm takes a moment.
-    eventually("the status", ask).await;
+    eventually("full disks are reported", fill_and_check).await;
+    acknowledged.get()
+}
+
+async fn check_reports_reads_only(cluster: &Cluster) -> Result<(), String> {
+    let mut status = Command::new(binary());
+    status.args(["status", "--endpoints", &cluster.endpoints().join(",")]);
+    let status = tokio::task::spawn_blocking(|| run_to_end(status)).await.expect("a thread");
+    let parts = ["Available       FOR READS ONLY, 3 of 3", "has a disk that is nearly full"];
+    if status.status.code() != Some(1) || !parts.iter().all(|part| status.output.contains(part)) {
+        return Err(status.output);
+    }
     let port = cluster.nodes[0].client_port;
     let probe = |path| async move {
-        let answer = tokio::task::spawn_blocking(move || http::get(port, path)).await.expect("a thread");
-        answer.expect("an answer")
+        let response = tokio::task::spawn_blocking(move || http::get(port, path)).await.expect("a thread");
+        response.expect("a response")
     };
     assert_eq!(probe("/readyz").await.0, 200, "it serves reads");
-    assert!(probe("/readyz?verbose").await.1.contains("reads only"));
-    assert_eq!(probe("/health").await.0, 503);
+    let (readiness, health) = (probe("/readyz?verbose").await.1, probe("/health").await.0);
+    if readiness.contains("reads only") && health == 503 { Ok(()) } else { Err(format!("{health}, {readiness}")) }
 }
 
 #[test]
@@ -100,9 +109,8 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
         }
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
-        let acknowledged = fill(&cluster, "one").await;
+        let acknowledged = fill_until_reported(&cluster, "one").await;
         assert_serves_reads(&mut cluster, "one", acknowledged).await;
-        assert_tells_the_truth(&cluster).await;
 
         // Somebody else takes the rest, and all members are started like that.
         let ballast: Vec<_> = disks.iter().map(SmallDisk::fill).collect();
@@ -118,7 +126,7 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
         takes_large_writes_again(&cluster).await;
 
         // The way out by a larger disk.
-        let acknowledged = fill(&cluster, "two").await;
+        let acknowledged = fill(&cluster, "two", 0).await;
         assert_serves_reads(&mut cluster, "two", acknowledged).await;
         disks.iter().for_each(SmallDisk::enlarge);
         takes_large_writes_again(&cluster).await;
