@@ -96,7 +96,7 @@ pub struct CheckArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum NumberingArg {
-    /// Revisions increase and may have gaps.
+    /// Revisions increase and may have gaps, and the history may omit writes.
     Rising,
     /// Revisions are consecutive, and the history contains all writes.
     Dense,

@@ -21,8 +21,8 @@ is available.
 
 CORRUPT is raised when the leader finds that the data of a member differs from that of the
 others (sinew serve --corrupt-check-time). No requests are served until the alarm is cleared.
-Replace the member first (sinew member remove, then add), then disarm the alarm. If the
-alarm names no member, no majority has the same data, so the corrupt member is unknown.
+Replace the member first (sinew member remove, then add), then disarm the alarm. If no
+majority agrees on the data, the corrupt member cannot be identified, and the alarm names none.
 
 Examples:
   sinew alarm list

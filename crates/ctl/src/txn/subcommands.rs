@@ -34,7 +34,7 @@ pub(crate) enum TxnCommand {
         #[arg(long)]
         id: Option<String>,
     },
-    /// Settle a transaction: report that it committed, or else abort it permanently. Outcomes are kept for at least
+    /// Report whether a transaction committed. If it has not, abort it permanently. Outcomes are kept for at least
     /// ten minutes
     Outcome {
         /// ID given to `txn begin --id`
