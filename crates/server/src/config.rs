@@ -70,6 +70,9 @@ pub struct Config {
     pub commit_protocol: CommitProtocol,
     /// The member with the highest priority should lead, if it can. 0 is no preference.
     pub leader_priority: u8,
+    /// For tests and benchmarks: spread the leaders of the partitions over the members, and serve the partitions that
+    /// this member does not lead through other members.
+    pub spread_partitions: bool,
     /// Interval between a leader's heartbeats.
     pub heartbeat_interval: Duration,
     /// Minimum time without a leader before a follower campaigns.

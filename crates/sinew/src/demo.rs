@@ -252,6 +252,7 @@ fn configs(
             partitioning: partitioning.cloned(),
             commit_protocol: CommitProtocol::default(),
             leader_priority: 0,
+            spread_partitions: false,
             heartbeat_interval: limits::HEARTBEAT_INTERVAL,
             election_timeout: limits::ELECTION_TIMEOUT,
             max_request_bytes: limits::REQUEST_BYTES_MAX,

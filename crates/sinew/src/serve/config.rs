@@ -89,6 +89,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         partitioning: flags.partitions.partitioning()?,
         commit_protocol: flags.partitions.commit_protocol,
         leader_priority: flags.leader_priority,
+        spread_partitions: flags.spread_partitions,
         heartbeat_interval,
         election_timeout,
         max_request_bytes: flags.max_request_bytes,
