@@ -194,8 +194,10 @@ impl CompactionRetry {
         self.failed.is_some_and(|(at, backoff)| at.elapsed() >= backoff)
     }
 
-    fn record_attempt(&mut self, succeeded: bool) {
-        let backoff = self.failed.map_or(RETRY_BACKOFF, |(_, backoff)| (backoff * 2).min(RETRY_BACKOFF_MAX));
+    /// A new request restarts the backoff: it follows the removal of history, so earlier failures say little about it.
+    fn record_attempt(&mut self, is_requested: bool, succeeded: bool) {
+        let last = self.failed.filter(|_| !is_requested);
+        let backoff = last.map_or(RETRY_BACKOFF, |(_, backoff)| (backoff * 2).min(RETRY_BACKOFF_MAX));
         self.failed = (!succeeded).then(|| (Instant::now(), backoff));
     }
 }
@@ -211,9 +213,10 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
     let mut retry = CompactionRetry::default();
     while !maintenance.requests.lock().stop {
         let requested = maintenance.requests.lock().full;
-        let is_full_due = requested > *maintenance.compacted_fully.borrow() || retry.is_due();
+        let is_requested = requested > *maintenance.compacted_fully.borrow();
+        let is_full_due = is_requested || retry.is_due();
         if is_full_due {
-            retry.record_attempt(ignore_disk_full(engine.compact_fully().map(|()| true))?);
+            retry.record_attempt(is_requested, ignore_disk_full(engine.compact_fully().map(|()| true))?);
         }
         let worked = ignore_disk_full(engine.compact())?;
         if is_full_due {
@@ -258,5 +261,22 @@ fn sweep_one(maintenance: &Maintenance, engine: &LsmEngine, store: &dyn Engine) 
             // The sweep continues when disk space is available.
             return Ok(None);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backoff_doubles_until_a_new_compaction_is_requested() {
+        let mut retry = CompactionRetry::default();
+        let mut fail = |is_requested| {
+            retry.record_attempt(is_requested, false);
+            retry.failed.map(|(_, backoff)| backoff.as_secs())
+        };
+        assert_eq!([true, false, false, true, false].map(&mut fail), [2, 4, 8, 2, 4].map(Some));
+        retry.record_attempt(false, true);
+        assert_eq!(retry.failed, None);
     }
 }

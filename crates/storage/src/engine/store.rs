@@ -265,6 +265,11 @@ impl Store {
     fn flush_once(&self) -> Result<bool, Fault> {
         let sealed = self.layers().sealed.clone();
         if sealed.is_empty() {
+            // A view that was open when a compaction ended has kept the replaced tables on disk. A store that refuses
+            // writes for lack of space has no later flush or compaction that would remove them.
+            if self.tree.version_free_list_len() > 0 {
+                self.remove_versions()?;
+            }
             self.load_resident()?;
             return Ok(false);
         }
@@ -435,7 +440,7 @@ impl Store {
         self.remove_versions()
     }
 
-    /// After a flush or a compaction: removes versions of the tree that no view needs.
+    /// Removes the versions of the tree that no view needs, and the tables that only they contain.
     fn remove_versions(&self) -> Result<(), Fault> {
         let watermark = self.watermark();
         self.level0_runs.store(self.tree.l0_run_count(), Ordering::Relaxed);

@@ -303,3 +303,21 @@ fn level_0_is_compacted_early_only_after_many_scans() {
     write_history(&store, 12..24);
     assert_eq!(store.stats().level0_runs, 12, "the same scans must not cause a second compaction");
 }
+
+#[test]
+fn tables_that_a_view_kept_through_a_compaction_are_removed_without_another_write() {
+    let root = tempfile::tempdir().expect("temporary directory");
+    let store = store(root.path());
+    let files = || std::fs::read_dir(store.path.join("tables")).expect("the tables").count();
+    for at in 0..3 {
+        store.write(batch(at)).expect("write");
+        store.seal();
+        store.flush().expect("flush");
+    }
+    let view = Arc::clone(&store).view();
+    store.compact_fully().expect("compact");
+    assert!(files() > store.tree.table_count(), "the view needs the old tables");
+    drop(view);
+    assert_eq!(store.flush(), Ok(false));
+    assert_eq!(files(), store.tree.table_count());
+}
