@@ -27,9 +27,9 @@ Examples:
   sinew check cluster --endpoints 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 
 Exit codes:
-  0    Possible: a correct store could have returned these responses
-  1    Impossible (a guarantee was violated), or undecided
-  2    No verdict: invalid usage, invalid history, or unreachable cluster";
+  0    The responses are consistent with a correct store
+  1    A guarantee was violated, or the check was inconclusive
+  2    The check could not run: invalid usage, invalid history, or unreachable cluster";
 
 const CLUSTER_EXAMPLES: &str = "\
 Runs clients that read, write, delete, compare-and-swap, append to lists,
@@ -54,9 +54,9 @@ Examples:
       Run `./chaos.sh break` and `./chaos.sh heal` alternately, ending with heal.
 
 Exit codes:
-  0    Possible: a correct store could have returned these responses
-  1    Impossible (a guarantee was violated), or undecided
-  2    No verdict: invalid usage or unreachable cluster";
+  0    The responses are consistent with a correct store
+  1    A guarantee was violated, or the check was inconclusive
+  2    The check could not run: invalid usage or unreachable cluster";
 
 const PERF_EXAMPLES: &str = "\
 Each write creates a 256-byte key with a 1 KiB value. The keys are deleted

@@ -20,8 +20,8 @@ are rejected; deletes and compaction still work. The alarm clears itself as soon
 is available.
 
 CORRUPT is raised when the leader finds that the data of a member differs from that of the
-others (sinew serve --corrupt-check-time). No requests are served until the alarm is cleared.
-Replace the member first (sinew member remove, then add), then disarm the alarm. If no
+others (sinew serve --corrupt-check-time). Keys cannot be read or written until the alarm is
+cleared. Replace the member first (sinew member remove, then add), then disarm the alarm. If no
 majority agrees on the data, the corrupt member cannot be identified, and the alarm names none.
 
 Examples:

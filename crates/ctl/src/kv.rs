@@ -138,7 +138,7 @@ impl PutArgs {
   sinew get --prefix \"\" --limit 10          the first ten keys
   sinew get color --rev 42                  the value at revision 42
   sinew get color -w json
-  sinew get color --consistency bounded=1s  at most one second stale; usually does not contact the leader
+  sinew get color --consistency bounded=1s  a value that is at most one second stale
   sinew get color --history --limit 5       the last five values, including deleted ones
   sinew get color --snapshot backup.snap    the value stored in the snapshot"
 )]
@@ -173,9 +173,14 @@ pub struct GetArgs {
     /// Print only the values (requires -w simple)
     #[arg(long)]
     print_value_only: bool,
-    /// Consistency of the read: l (linearizable), s (serializable: served locally, may be stale), or one of the levels
-    /// strong, bounded=AGE, session=REV, snapshot (with --rev) and eventual
-    #[arg(long, default_value = "l", value_name = "LEVEL")]
+    /// Consistency level of the read:
+    ///   l, strong    linearizable
+    ///   s            serializable, as in etcd; may be stale
+    ///   bounded=AGE  stale by at most AGE
+    ///   session=REV  at revision REV or later
+    ///   snapshot     at the revision given by --rev
+    ///   eventual     the member's local state; may be stale
+    #[arg(long, default_value = "l", value_name = "LEVEL", verbatim_doc_comment)]
     consistency: String,
     /// Omit keys last modified before this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REV")]
@@ -327,10 +332,10 @@ pub struct DelArgs {
     /// Print the deleted key-value pairs
     #[arg(long)]
     prev_kv: bool,
-    /// Delete a range without the two-second safety delay
+    /// Delete a range at once. Otherwise the command first warns and waits for two seconds
     #[arg(long)]
     range: bool,
-    /// Delete a large range in batches, each at its own revision
+    /// Delete a large range in batches. The deletion is not atomic: each batch has its own revision
     #[arg(long)]
     pub(crate) in_parts: bool,
 }

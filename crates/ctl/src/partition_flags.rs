@@ -14,8 +14,9 @@ pub struct PartitionFlags {
     /// [default: 1, or the cluster's existing number]
     #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
     partitions: Option<PartitionCount>,
-    /// Rule for placing the keys under a prefix. With /registry/=2, keys whose first two slash-separated parts match
-    /// share a partition. With users/=keys, each key is placed separately. An empty prefix matches all keys
+    /// Rule for placing the keys under a prefix. PREFIX=N stores keys in the same partition if their first N
+    /// slash-separated parts are equal. For example, /registry/=2 keeps the keys under /registry/pods/ together.
+    /// PREFIX=keys places each key separately. An empty prefix matches all keys
     /// [default: group by the first part]
     #[arg(long, value_name = "PREFIX=PARTS", value_delimiter = ',', help_heading = "Cluster")]
     partition_rule: Vec<Rule>,

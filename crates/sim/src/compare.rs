@@ -87,7 +87,7 @@ scripts! {
     /// The only node that reaches a quorum has missed the latest writes (section 2: constrained election).
     ConstrainedElection = "constrained-election", 5, "only a node that lacks the latest writes can reach a quorum";
     /// A preferred node that has missed writes comes back.
-    LaggingPreferredLeader = "lagging-preferred-leader", 3, "the leader crashes before a reconnected preferred node has caught up";
+    LaggingPreferredLeader = "lagging-preferred-leader", 3, "the leader crashes while the node with the highest priority is catching up";
 }
 
 impl Script {

@@ -26,8 +26,8 @@ const RECLAIM_WAIT: Duration = Duration::from_secs(5);
 pub(crate) struct VerifyArgs {
     /// Name of the job
     job: String,
-    /// Also check that each committed task and its target were written at the same revision, unless the target changed
-    /// later
+    /// For jobs run with `job work --update`: also check that each target key was updated in the transaction that
+    /// committed its task. Keys modified since then are skipped
     #[arg(long)]
     update: bool,
 }

@@ -35,16 +35,17 @@ const PARALLEL_MAX: u64 = pool_set::CAPACITY_MAX as u64;
 #[derive(Debug, Args)]
 #[command(after_help = "The command receives the task on standard input: its payload, or the value of its target key.
 {target}, {task} and {payload} in its arguments are replaced by the task's target key, ID and
-payload. A task fails without running if a placeholder has no value or is used unsafely:
-as an option (put -- before it), or inside a script (pass it as an argument).
+payload. A task fails without running if a placeholder has no value, could be interpreted as an
+option, or appears inside a script. To keep a value from being interpreted as an option, write `--`
+before the placeholder. To use a value in a script, pass it to the script as an argument.
 
 Environment of the command:
   SINEW_TARGET   the target key, if the task has one
   SINEW_TASK     the task ID; the same in every attempt, so it can serve as an idempotency key
-  SINEW_TOKEN    a fencing token; it increases with each attempt, so other services can reject stale tokens
-  SINEW_TRY      the attempt number, from 1; it increases when an attempt fails or its worker is lost
+  SINEW_TOKEN    a fencing token for other services; it increases with each attempt
+  SINEW_TRY      the attempt number, from 1; attempts whose worker was lost count too
   SINEW_FENCE    makes writes by `sinew` commands apply only while this worker holds the task
-  SINEW_CHANGES  a file for `put KEY VALUE` and `del KEY` lines, applied only if the result is committed
+  SINEW_CHANGES  a file for `put KEY VALUE` and `del KEY` lines to commit with the result
 
 Exit code of the command:
   0      success; standard output is the result

@@ -34,8 +34,8 @@ pub(crate) enum TxnCommand {
         #[arg(long)]
         id: Option<String>,
     },
-    /// Report whether a transaction committed. If it has not, abort it permanently. Outcomes are kept for at least
-    /// ten minutes
+    /// Determine the final outcome of a transaction. If the transaction has not committed, this command aborts it so
+    /// that it cannot commit later. Outcomes are kept for at least ten minutes
     Outcome {
         /// ID given to `txn begin --id`
         id: String,
