@@ -96,7 +96,7 @@ impl WalOptions {
 }
 
 /// The free space required before a file of this size is created. Filling the disk to find out that it is full would
-/// hurt every other writer.
+/// cause other writes to the disk to fail.
 const fn with_margin(bytes: u64) -> u64 {
     bytes + bytes / 4
 }
