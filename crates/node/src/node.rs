@@ -8,7 +8,7 @@ use base::{Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, Synced};
 use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
 
 use crate::cluster_version::{self, PeerVersions};
-use crate::config::{GroupStart, NodeConfig};
+use crate::config::{GroupStart, NodeConfig, PartitionConfig};
 use crate::group::{Group, Groups, Incoming, Load, Queued, Reader, compact_logs};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts};
@@ -72,19 +72,50 @@ impl Node {
             next_read: ReadId(seed >> 1),
             effects: Vec::new(),
         };
-        Ok(Self {
+        let mut node = Self {
             writes: Writes::new(seed),
             leases: LeaseRequests::new(seed),
             versions: PeerVersions::default(),
             snapshots: snapshot::Sender::new(seed),
-            partitioned: partitions.map(|config| Box::new(Partitioned::new(&turn, config))),
+            partitioned: None,
             leader_changes: 0,
             next_lsn: first_lsn,
             next_poll: now,
             has_checkpointed: false,
             ready: Ready::default(),
             turn,
-        })
+        };
+        if let Some(partitions) = partitions {
+            node.become_partitioned(now, partitions, Vec::new())?;
+        }
+        Ok(node)
+    }
+
+    /// Changes from one partition to several, at startup or while the node runs: starts the `added` groups, and takes
+    /// revisions for all groups from 1 on from the leader of group 0.
+    ///
+    /// Group 0 must have applied every committed entry. The host then sends the leases, the transactions and the
+    /// reservation of each group, as it does at startup.
+    ///
+    /// # Errors
+    /// The durable state of a replica is inconsistent.
+    ///
+    /// # Panics
+    /// If the node has several partitions already, or has one of the added groups.
+    pub fn become_partitioned(
+        &mut self,
+        now: Instant,
+        config: PartitionConfig,
+        added: Vec<GroupStart>,
+    ) -> Result<(), Fault> {
+        assert!(self.partitioned.is_none(), "the node has several partitions already");
+        let turn = &mut self.turn;
+        turn.now = now;
+        turn.config.partitions = Some(config);
+        turn.groups.add(added, turn.config.log_retained_bytes, now)?;
+        self.partitioned = Some(Box::new(Partitioned::new(turn, config)));
+        self.leader_changes += 1;
+        Ok(())
     }
 
     /// Handles one event. The next [`Node::finish_turn`] returns its effects.

@@ -31,14 +31,23 @@ pub(crate) struct Groups {
 impl Groups {
     /// Starts the replicas. All groups begin dirty and awake.
     pub(crate) fn start(starts: Vec<GroupStart>, log_retained_bytes: u64, now: Instant) -> Result<Self, Fault> {
-        let retained_bytes = log_retained_bytes / starts.len().max(1) as u64;
-        let mut all = BTreeMap::new();
+        let mut groups =
+            Self { all: BTreeMap::new(), dirty: BTreeSet::new(), awake: BTreeSet::new(), asleep_until: now };
+        groups.add(starts, log_retained_bytes, now)?;
+        Ok(groups)
+    }
+
+    /// Starts the replicas of further groups, dirty and awake.
+    pub(crate) fn add(&mut self, starts: Vec<GroupStart>, log_retained_bytes: u64, now: Instant) -> Result<(), Fault> {
+        let retained_bytes = log_retained_bytes / (self.all.len() + starts.len()).max(1) as u64;
         for GroupStart { config, recovered } in starts {
             let (id, applied) = (config.group, recovered.mark.position.index);
-            all.insert(id, Group::new(id, Replica::new(config, recovered, now)?, applied, retained_bytes));
+            let group = Group::new(id, Replica::new(config, recovered, now)?, applied, retained_bytes);
+            assert!(self.all.insert(id, group).is_none(), "{id} is started twice");
+            self.dirty.insert(id);
+            self.awake.insert(id);
         }
-        let ids: BTreeSet<GroupId> = all.keys().copied().collect();
-        Ok(Self { all, dirty: ids.clone(), awake: ids, asleep_until: now })
+        Ok(())
     }
 
     pub(crate) fn get(&self, id: GroupId) -> Option<&Group> {

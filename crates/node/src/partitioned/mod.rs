@@ -43,11 +43,11 @@ pub(crate) struct Partitioned {
 }
 
 impl Partitioned {
-    /// Builds the parts from the node's current groups; nothing here depends on the node being new. The next turn must
-    /// visit every group to learn its leadership, and the host must send the leases, the transactions and the
-    /// reservation of each group, as it does after installing a snapshot. The leader of group 0 issues no revision
-    /// until a further entry of its ballot is committed, so a leader that is already active must append one.
-    pub(crate) fn new(turn: &Turn, config: PartitionConfig) -> Self {
+    /// Builds the parts from the node's current groups. Nothing here depends on the node being new.
+    pub(crate) fn new(turn: &mut Turn, config: PartitionConfig) -> Self {
+        // The next turn visits every group to learn its leadership.
+        turn.groups.update_all(|_| true);
+        OracleDriver::open_first_window(turn);
         let partitions = || turn.groups.partitions().map(|group| group.id);
         let first_number = turn.config.seed >> 1;
         Self {

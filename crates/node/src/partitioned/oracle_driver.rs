@@ -91,6 +91,15 @@ impl OracleDriver {
         driver
     }
 
+    /// The oracle issues revisions only after it has seen an entry of its own ballot committed. That is normally the
+    /// epoch start; a leader that was active before its oracle existed appends another entry.
+    pub(super) fn open_first_window(turn: &mut Turn) {
+        if let Some(meta) = turn.groups.touch(GroupId::META).filter(|meta| meta.replica.role() == Role::Leader) {
+            // If the kernel refuses it, the leadership is ending, or other entries are on their way.
+            meta.propose(turn.now, no_op().encode());
+        }
+    }
+
     pub(crate) const fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }
@@ -404,8 +413,7 @@ impl OracleDriver {
         let may_reserve = meta.version >= ClusterVersion::RESERVED_REVISIONS;
         let Some(extension) = self.oracle.wants_extension(may_reserve) else { return };
         let command = match extension {
-            // A no-op that all releases can decode.
-            Extension::Window => Command::LeaseCheckpoint(LeaseCheckpoint::default()),
+            Extension::Window => no_op(),
             Extension::Reserve(until) => Command::ReserveRevisions(until),
         };
         if let Some(index) = meta.propose(turn.now, command.encode()) {
@@ -421,6 +429,11 @@ impl OracleDriver {
             turn.reply(reader.ticket, Response::ReadReadyAt(revision));
         }
     }
+}
+
+/// A command without effect that all releases can decode.
+fn no_op() -> Command {
+    Command::LeaseCheckpoint(LeaseCheckpoint::default())
 }
 
 const fn role_in_transactions(leads: Option<Leadership>) -> txn::Role {

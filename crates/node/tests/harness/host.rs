@@ -85,25 +85,28 @@ pub(crate) fn membership(nodes: impl IntoIterator<Item = u64>) -> Membership {
     Membership::initial(&members)
 }
 
+/// A replica with an empty disk.
+fn empty_group(setup: Setup, id: u64, group: GroupId, members: Membership) -> GroupStart {
+    let config = kernel::Config {
+        group,
+        node: NodeId(id),
+        replica: ReplicaId(id),
+        protocol: setup.protocol,
+        heartbeat_interval: Duration::from_millis(100),
+        election_timeout: Duration::from_millis(1000),
+        seed: id * 1000 + group.0,
+        leader_priority: 0,
+        weigh: kernel::Weigh::LENGTH,
+    };
+    let mark = Mark { membership: members.into(), ..Default::default() };
+    GroupStart { config, recovered: kernel::Recovered { mark, ..Default::default() } }
+}
+
 impl Host {
     /// A node with an empty disk, whose groups have these `members`.
     pub(crate) fn start(setup: Setup, id: u64, members: impl Fn(GroupId) -> Membership, now: Instant) -> Self {
         let groups = || (0..=setup.partitions).map(GroupId);
-        let start = |group: GroupId| {
-            let config = kernel::Config {
-                group,
-                node: NodeId(id),
-                replica: ReplicaId(id),
-                protocol: setup.protocol,
-                heartbeat_interval: Duration::from_millis(100),
-                election_timeout: Duration::from_millis(1000),
-                seed: id * 1000 + group.0,
-                leader_priority: 0,
-                weigh: kernel::Weigh::LENGTH,
-            };
-            let mark = Mark { membership: members(group).into(), ..Default::default() };
-            GroupStart { config, recovered: kernel::Recovered { mark, ..Default::default() } }
-        };
+        let start = |group| empty_group(setup, id, group, members(group));
         let config = NodeConfig {
             id: NodeId(id),
             seed: id << 32,
@@ -140,6 +143,16 @@ impl Host {
             clock_rate: 1000,
             applied: Vec::new(),
         }
+    }
+
+    /// Gives a running node with one partition the partitions of `setup`, whose revisions follow `start`.
+    pub(crate) fn become_partitioned(&mut self, setup: Setup, id: NodeId, start: Revision, now: Instant) {
+        let members = self.node.status(GroupId::META).unwrap().membership;
+        let groups = || (1..=setup.partitions).map(GroupId);
+        self.stores.extend(groups().map(|group| (group, Store::open(&self.engine, group))));
+        let added = groups().map(|group| empty_group(setup, id.0, group, members.clone())).collect();
+        let config = PartitionConfig { start, window: WINDOW, is_colocated: setup.is_colocated };
+        self.node.become_partitioned(now, config, added).unwrap();
     }
 
     /// Carries out one effect; what happens because of it at once comes back as events.
