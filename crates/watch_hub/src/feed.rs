@@ -58,9 +58,10 @@ impl Feeds {
         Self { feeds, merge: None, recent_bytes_max, is_one: true }
     }
 
-    /// The feeds of a hub over several partitions: none until there is a watch.
-    pub(crate) fn of_several(recent_bytes_max: usize) -> Self {
-        Self { feeds: BTreeMap::new(), merge: None, recent_bytes_max, is_one: false }
+    /// From now on a feed exists only while it has watches.
+    pub(crate) fn become_partitioned(&mut self) {
+        self.is_one = false;
+        self.feeds.retain(|_, feed| feed.watchers > 0);
     }
 
     /// Whether there is one partition alone.

@@ -18,7 +18,7 @@ use std::time::Duration;
 use base::{GroupId, Instant, Revision};
 use mvcc::{Change, Span, State};
 
-use super::feed::{Feeds, Source};
+use super::feed::Source;
 use super::hub::Hub;
 use super::questions::{Purpose, Question};
 use super::watcher::Watcher;
@@ -33,8 +33,17 @@ impl Hub {
     #[must_use]
     pub fn over_partitions(config: Config) -> Self {
         let mut hub = Self::new(config);
-        hub.feeds = Feeds::of_several(config.recent_bytes_max);
+        hub.become_partitioned(&State::FRESH);
         hub
+    }
+
+    /// Changes from one partition to several, which are at `state` and hold the history of the one. Open watches
+    /// continue where they are. Does nothing if the hub is over several partitions already.
+    pub fn become_partitioned(&mut self, state: &State) {
+        if self.feeds.is_one() {
+            self.feeds.become_partitioned();
+            self.reroute(&|_| true, state);
+        }
     }
 
     /// The sources of all watches.

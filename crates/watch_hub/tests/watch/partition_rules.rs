@@ -13,7 +13,11 @@ const SECOND: GroupId = GroupId(2);
 const NOW: Instant = Instant(0);
 
 fn hub() -> Hub {
-    let mut hub = Hub::over_partitions(Config {
+    open(Hub::over_partitions)
+}
+
+fn open(new: fn(Config) -> Hub) -> Hub {
+    let mut hub = new(Config {
         progress_interval: Duration::from_secs(600),
         watchers_per_stream_max: 10,
         recent_bytes_max: 100_000,
@@ -108,6 +112,25 @@ fn changes_of_several_partitions_come_in_one_order_once_they_are_settled() {
     assert_eq!(drain(&mut hub), [(0, vec![10, 11, 11])]);
     answer(&mut hub, 13);
     assert_eq!(drain(&mut hub), [(0, vec![13])]);
+}
+
+#[test]
+fn a_watch_continues_when_one_partition_becomes_several() {
+    let mut hub = open(Hub::new);
+    watch(&mut hub, Source::ONLY, "a", "c");
+    put(&mut hub, GroupId::META, 9, 10, "a");
+    assert_eq!(drain(&mut hub), [(0, vec![10])]);
+    hub.become_partitioned(&State { revision: Revision(10), compacted: Revision(3), keys: 1, ahead: 0 });
+    assert_eq!(hub.sources().collect::<Vec<_>>(), [Source::All]);
+    answer(&mut hub, 10);
+    assert_eq!(drain(&mut hub), []);
+    put(&mut hub, SECOND, 10, 12, "b");
+    put(&mut hub, FIRST, 10, 11, "a");
+    answer(&mut hub, 12);
+    assert_eq!(drain(&mut hub), [(0, vec![11, 12])]);
+    hub.progress(STREAM, Revision(12));
+    answer(&mut hub, 50);
+    assert_eq!(drain(&mut hub), [(NO_WATCH, vec![50])], "progress is that of the whole store");
 }
 
 #[test]
