@@ -25,7 +25,7 @@ impl Routes {
 
     /// The groups that hold the clients' keys.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = GroupId> + use<> {
-        self.routing.map().count().partitions().map(|partition| partition.group())
+        self.routing.groups(Reach::All).into_iter()
     }
 
     /// The group that serves this request. `None` if its keys may be in several.

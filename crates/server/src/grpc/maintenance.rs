@@ -220,7 +220,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
         let runtime = tokio::runtime::Handle::current();
         tokio::task::spawn_blocking(move || {
-            let rows = match Backup::new(cluster, partitions, stores.partitioning(), WINDOW) {
+            let rows = match Backup::new(cluster, partitions, &stores.partitioning(), WINDOW) {
                 Ok(backup) => backup.rows,
                 Err(fault) => return drop(sender.blocking_send(Err(Error::from(fault).into()))),
             };

@@ -2,6 +2,7 @@
 //! thread does this; the node thread may run an inexpensive command, see [`ApplyDispatcher`].
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -90,7 +91,7 @@ impl Applier {
     pub(crate) fn open(dependencies: Dependencies) -> Result<Self, Fault> {
         let mut machines = BTreeMap::new();
         for (group, store) in dependencies.stores.each() {
-            let machine = Machine::open(&**store)?;
+            let machine = Machine::open(&*store)?;
             dependencies.stores.learn_rules(group, machine.rules())?;
             dependencies.stores.applied(group, &[], &machine.state());
             // Only the meta group decides alarms, users, members and the cluster version.
@@ -124,7 +125,7 @@ impl Applier {
         let store = self.dependencies.stores.of(group)?;
         let mut machines = self.machines.lock();
         self.dependencies.stores.engine().install(built)?;
-        let machine = Machine::open(&**store)?;
+        let machine = Machine::open(&*store)?;
         self.publish_auth(group, machine.auth(), position(&machine)?);
         self.publish_rules(group, &AddedRules::default(), machine.rules())?;
         let (leases, kept) = (mvcc::leases(&*store.view())?, mvcc::txn_records(&*store.view())?);
@@ -179,9 +180,13 @@ impl Applier {
         events: &mut Vec<Event>,
     ) -> Result<(), Fault> {
         let Decided { group, commands, mark, since } = decided;
-        let machine = machines.get_mut(&group).expect("every group has a machine");
         let stores = &self.dependencies.stores;
         let store = stores.of(group)?;
+        let machine = match machines.entry(group) {
+            Entry::Occupied(machine) => machine.into_mut(),
+            // The group was added after the start.
+            Entry::Vacant(vacant) => vacant.insert(Machine::open(&*store)?),
+        };
         let started = Instant::now();
         let count = commands.len();
         let command_bytes: usize = commands.iter().map(|task| task.payload.len()).sum();

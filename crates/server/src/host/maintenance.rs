@@ -149,7 +149,7 @@ pub(crate) fn run(
         ignore_disk_full(engine.flush_sealed())?;
         metrics.disks.waited(begun.elapsed(), SLOW_FLUSH, || engine.root().display().to_string());
         let mut events = Vec::new();
-        for (group, _) in stores.each() {
+        for group in stores.each().into_keys() {
             if let Some(mark) = engine.persisted_mark(Space::of(group)?)? {
                 let index = mark.position.index;
                 if checkpointed.insert(group, index) != Some(index) {
@@ -234,7 +234,7 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
 fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
     let mut lowest = None;
     for group in stores.groups(Reach::All) {
-        let Some(floor) = sweep_one(maintenance, stores.engine(), &**stores.of(group)?)? else { return Ok(()) };
+        let Some(floor) = sweep_one(maintenance, stores.engine(), &*stores.of(group)?)? else { return Ok(()) };
         lowest = Some(lowest.map_or(floor, |lowest: Revision| lowest.min(floor)));
     }
     maintenance.swept.send_replace(lowest.expect("there is a partition"));

@@ -54,8 +54,6 @@ pub(crate) struct NodeThread {
     pub(crate) stop: watch::Receiver<bool>,
     /// When this node learned that it had been removed from the cluster.
     pub(crate) removed: Option<Instant>,
-    /// Whether there is more than one group.
-    pub(crate) has_partitions: bool,
     /// The value of [`Node::leader_changes`] when the leaders were last published.
     pub(crate) leader_changes: Option<u64>,
     /// When the missing replicas are next published.
@@ -186,7 +184,7 @@ impl NodeThread {
             let leader = status.leader.map_or_else(|| String::from("none"), |leader| format!("{:x}", leader.0));
             info!(role = ?status.role, term = status.ballot.round, leader, "leadership");
         }
-        if self.has_partitions {
+        if let Some(transactions) = self.node.transaction_counts() {
             let changes = Some(self.node.leader_changes());
             if std::mem::replace(&mut self.leader_changes, changes) != changes {
                 self.node_status.publish_leaders(self.node.leaders());
@@ -196,7 +194,7 @@ impl NodeThread {
                 self.replicas_due = now + REPLICAS_INTERVAL;
                 self.node_status.publish_missing(self.node.missing_replicas());
             }
-            self.node_status.publish_transactions(self.node.transaction_counts());
+            self.node_status.publish_transactions(transactions);
         }
         let removed = status.removed.map(|_| *self.removed.get_or_insert(now));
         self.node_status.publish(status);

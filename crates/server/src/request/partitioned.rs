@@ -20,6 +20,7 @@ use super::write_limits::WriteLimits;
 use super::{BlockingReads, Context, NodeClient, OnLearner, Shared};
 use crate::config::Config;
 use crate::errors::Error;
+use crate::shared::quota::Reserve;
 use crate::state::MemberState;
 use crate::store::{ReadView, Stores};
 
@@ -35,7 +36,7 @@ pub(crate) struct Partitioned {
 impl Partitioned {
     pub(super) fn new(config: &Config, state: &MemberState, shared: &Shared, node: &Arc<NodeClient>) -> Self {
         Self {
-            write_limits: WriteLimits::new(config, state),
+            write_limits: WriteLimits::new(config, state, Reserve::Member),
             commit_protocol: config.commit_protocol,
             node: Arc::clone(node),
             blocking: Arc::clone(&shared.blocking),

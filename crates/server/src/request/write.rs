@@ -18,7 +18,7 @@ use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::StorageQuota;
+use crate::shared::quota::{Reserve, StorageQuota};
 use crate::state::MemberState;
 use crate::store::{Layout, Stores};
 
@@ -53,7 +53,7 @@ impl Writer {
     ) -> Self {
         Self {
             limits: Limits { txn_ops_max: config.max_txn_ops },
-            write_limits: WriteLimits::new(config, state),
+            write_limits: WriteLimits::new(config, state, Reserve::StateMachine),
             write_authorizer: WriteAuthorizer::new(state, node, authorizer),
             node: Arc::clone(node),
             authorizer: Arc::clone(authorizer),

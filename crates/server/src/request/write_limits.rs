@@ -11,22 +11,24 @@ use crate::errors::{self, Error};
 use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::member_list::MemberList;
-use crate::shared::quota::StorageQuota;
+use crate::shared::quota::{Reserve, StorageQuota};
 use crate::state::MemberState;
 
 /// The limits on one proposal.
 pub(super) struct WriteLimits {
     member_list: Arc<MemberList>,
     quota: Arc<StorageQuota>,
+    reserve: Reserve,
     metrics: Arc<Metrics>,
     max_request_bytes: usize,
 }
 
 impl WriteLimits {
-    pub(super) fn new(config: &Config, state: &MemberState) -> Self {
+    pub(super) fn new(config: &Config, state: &MemberState, reserve: Reserve) -> Self {
         Self {
             member_list: Arc::clone(&state.member_list),
             quota: Arc::clone(&state.quota),
+            reserve,
             metrics: Arc::clone(&state.metrics),
             max_request_bytes: config.max_request_bytes,
         }
@@ -39,6 +41,6 @@ impl WriteLimits {
         if payload_bytes > self.max_request_bytes || !is_supported {
             return Err(self.metrics.refusals.counted(Reason::TooLarge, errors::too_large()));
         }
-        self.quota.admit(command).map_err(|reject| self.metrics.refusals.rejected(reject))
+        self.quota.admit(command, self.reserve).map_err(|reject| self.metrics.refusals.rejected(reject))
     }
 }

@@ -91,8 +91,8 @@ impl NodeStatus {
         missing.iter().filter(|(_, node)| !missing.contains(&(GroupId::META, *node))).map(|(group, _)| *group).collect()
     }
 
-    pub(crate) fn publish_transactions(&self, counts: Option<TxnCounts>) {
-        *self.transactions.lock() = counts;
+    pub(crate) fn publish_transactions(&self, counts: TxnCounts) {
+        *self.transactions.lock() = Some(counts);
     }
 
     /// The counts of cross-partition transactions.

@@ -59,6 +59,15 @@ impl Sizes {
     }
 }
 
+/// What counts the small writes that are still admitted while the `NOSPACE` alarm is raised.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reserve {
+    /// The state machine of group 0, which knows the alarms.
+    StateMachine,
+    /// This member, because the state machines of several partitions know no alarms.
+    Member,
+}
+
 /// The quota of this member, and the alarms of all.
 pub(crate) struct StorageQuota {
     pub(crate) sizes: Arc<Sizes>,
@@ -69,16 +78,14 @@ pub(crate) struct StorageQuota {
     /// For this flag and the next: whether `alarms` has an alarm of that kind.
     no_space: AtomicBool,
     corrupt: AtomicBool,
-    /// Bytes of small writes that this member has admitted under the alarm. Counted only with several partitions, whose
-    /// state machines know no alarms.
-    reserve_used: Option<AtomicU64>,
+    /// Bytes of small writes that this member has admitted under the alarm, for [`Reserve::Member`].
+    reserve_used: AtomicU64,
     /// Notified when a write would exceed the quota.
     pub(crate) exceeded: Notify,
 }
 
 impl StorageQuota {
-    pub(crate) fn new(sizes: Arc<Sizes>, quota_bytes: Option<u64>, disk: Arc<DiskSpace>, has_partitions: bool) -> Self {
-        let reserve_used = has_partitions.then(AtomicU64::default);
+    pub(crate) fn new(sizes: Arc<Sizes>, quota_bytes: Option<u64>, disk: Arc<DiskSpace>) -> Self {
         let (no_space, corrupt) = (AtomicBool::new(false), AtomicBool::new(false));
         Self {
             sizes,
@@ -87,7 +94,7 @@ impl StorageQuota {
             alarms: Mutex::default(),
             no_space,
             corrupt,
-            reserve_used,
+            reserve_used: AtomicU64::new(0),
             exceeded: Notify::new(),
         }
     }
@@ -99,7 +106,7 @@ impl StorageQuota {
 
     /// Refuses a command that needs space if there is none. The state machine would refuse it as well, but only after
     /// it has gone through the log.
-    pub(crate) fn admit(&self, command: &Command) -> Result<(), Reject> {
+    pub(crate) fn admit(&self, command: &Command, reserve: Reserve) -> Result<(), Reject> {
         let bytes = command.space_bytes();
         if bytes == 0 {
             return Ok(());
@@ -113,7 +120,7 @@ impl StorageQuota {
             SpaceLevel::Low => !is_small,
             SpaceLevel::Short => true,
         };
-        if is_refused || !self.take_reserve(bytes) {
+        if is_refused || reserve == Reserve::Member && !self.take_reserve(bytes) {
             return Err(Reject::NoSpace);
         }
         if self.quota_bytes.is_some_and(|quota| self.sizes.taken() + bytes > quota) {
@@ -126,10 +133,10 @@ impl StorageQuota {
         Ok(())
     }
 
-    /// Counts a small write against the reserve, if this member keeps it and the alarm is up. False if it is used up.
+    /// Counts a small write against the reserve, if the alarm is raised. Returns false if it is used up.
     fn take_reserve(&self, bytes: u64) -> bool {
-        let used = self.reserve_used.as_ref().filter(|_| self.is_out_of_space());
-        used.is_none_or(|used| used.fetch_add(bytes, Ordering::Relaxed) + bytes <= limits::RESERVED_BYTES)
+        !self.is_out_of_space()
+            || self.reserve_used.fetch_add(bytes, Ordering::Relaxed) + bytes <= limits::RESERVED_BYTES
     }
 
     /// Updates the alarms from the replicated state.
@@ -140,8 +147,8 @@ impl StorageQuota {
             let is_up = |kind: AlarmKind| alarms.iter().any(|alarm| alarm.kind == kind);
             self.no_space.store(is_up(AlarmKind::NoSpace), Ordering::Relaxed);
             self.corrupt.store(is_up(AlarmKind::Corrupt), Ordering::Relaxed);
-            if let Some(used) = self.reserve_used.as_ref().filter(|_| !is_up(AlarmKind::NoSpace)) {
-                used.store(0, Ordering::Relaxed);
+            if !is_up(AlarmKind::NoSpace) {
+                self.reserve_used.store(0, Ordering::Relaxed);
             }
         }
     }
@@ -170,36 +177,37 @@ mod tests {
 
     #[test]
     fn with_partitions_small_writes_end_with_the_reserve() {
-        let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default(), true);
+        let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default());
         let put = Command::Put(mvcc::Put { key: "k".into(), value: vec![0; 500].into(), ..mvcc::Put::default() });
         let fit = limits::RESERVED_BYTES / put.space_bytes();
         for _ in 0..2 {
             quota.alarmed(&[Alarm { member: NodeId(9), kind: AlarmKind::NoSpace }]);
-            assert_eq!((0..fit + 9).filter(|_| quota.admit(&put).is_ok()).count() as u64, fit);
+            assert_eq!((0..fit + 9).filter(|_| quota.admit(&put, Reserve::Member).is_ok()).count() as u64, fit);
             quota.alarmed(&[]);
         }
     }
 
     #[test]
     fn commands_that_need_no_space_are_always_admitted() {
-        let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default(), false);
+        let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default());
+        let admit = |command: &Command| quota.admit(command, Reserve::StateMachine);
         let put = |bytes: usize| {
             Command::Put(mvcc::Put { key: "k".into(), value: vec![0; bytes].into(), ..mvcc::Put::default() })
         };
-        assert_eq!(quota.admit(&put(4000)), Ok(()));
-        assert_eq!(quota.admit(&put(4000)), Err(Reject::NoSpace), "it would not fit beside the first one");
-        assert_eq!(quota.admit(&put(1)), Ok(()), "there is a reserve for small ones");
+        assert_eq!(admit(&put(4000)), Ok(()));
+        assert_eq!(admit(&put(4000)), Err(Reject::NoSpace), "it would not fit beside the first one");
+        assert_eq!(admit(&put(1)), Ok(()), "there is a reserve for small ones");
         quota.alarmed(&[Alarm { member: NodeId(9), kind: AlarmKind::NoSpace }]);
-        assert_eq!(quota.admit(&put(4000)), Err(Reject::NoSpace), "another member is full");
-        assert_eq!(quota.admit(&put(1)), Ok(()), "the log decides");
-        assert_eq!(quota.admit(&Command::DeleteRange(mvcc::DeleteRange::default())), Ok(()));
-        assert_eq!(quota.admit(&Command::Compact(mvcc::Compact::default())), Ok(()));
+        assert_eq!(admit(&put(4000)), Err(Reject::NoSpace), "another member is full");
+        assert_eq!(admit(&put(1)), Ok(()), "the log decides");
+        assert_eq!(admit(&Command::DeleteRange(mvcc::DeleteRange::default())), Ok(()));
+        assert_eq!(admit(&Command::Compact(mvcc::Compact::default())), Ok(()));
         quota.alarmed(&[]);
-        assert_eq!(quota.admit(&put(1)), Ok(()));
+        assert_eq!(admit(&put(1)), Ok(()));
         quota.disk.measured(SpaceLevel::Low);
-        assert_eq!((quota.admit(&put(2000)), quota.admit(&put(1))), (Err(Reject::NoSpace), Ok(())));
+        assert_eq!((admit(&put(2000)), admit(&put(1))), (Err(Reject::NoSpace), Ok(())));
         quota.disk.measured(SpaceLevel::Short);
-        assert_eq!(quota.admit(&put(1)), Err(Reject::NoSpace));
-        assert_eq!(quota.admit(&Command::DeleteRange(mvcc::DeleteRange::default())), Ok(()));
+        assert_eq!(admit(&put(1)), Err(Reject::NoSpace));
+        assert_eq!(admit(&Command::DeleteRange(mvcc::DeleteRange::default())), Ok(()));
     }
 }

@@ -187,7 +187,6 @@ impl HostThreads<'_> {
                     link_meter,
                     stop,
                     removed: None,
-                    has_partitions: oracle_start.is_some(),
                     leader_changes: None,
                     replicas_due: base::Instant::default(),
                 }

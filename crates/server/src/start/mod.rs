@@ -39,7 +39,6 @@ use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::{StorageQuota, quota_bytes};
 use crate::shared::readiness::Readiness;
 use crate::state::MemberState;
-use crate::store::Layout;
 use crate::watch::{CountLimit, HeldPartitions, LocalHub, Publisher};
 use client_thread::ClientThread;
 use host_threads::HostThreads;
@@ -128,7 +127,6 @@ impl Server {
                 Arc::clone(&maintenance.sizes),
                 quota_bytes(config.quota_backend_bytes),
                 Arc::clone(&disk),
-                matches!(opened.stores.layout(), Layout::Partitioned(_)),
             )),
             disk,
             access: Arc::new(Access::new(&config.access)),

@@ -76,7 +76,7 @@ pub(super) fn open(
     }
     let stores = Arc::new(Stores::new(Arc::new(engine), member.partitioning.clone())?);
     let mut groups = Vec::new();
-    for (group, _) in stores.each() {
+    for group in stores.each().into_keys() {
         let mark = match stores.engine().persisted_mark(mvcc::Space::of(group)?)? {
             Some(mark) => mark,
             None if member_list.is_founder() => {

@@ -3,6 +3,9 @@
 //! With one partition there is one store, which is the engine itself. With several, all stores share the engine: group
 //! 0 holds the cluster-wide state (members, alarms, users, leases), and the groups from 1 on hold the clients' keys.
 //!
+//! [`Stores::layout`] is the one place that knows which of the two it is. Callers ask it for each request and keep no
+//! copy, because [`Stores::become_partitioned`] may change it while the member runs.
+//!
 //! Invariant: a read of several partitions sees their state at one revision. The reader must ensure that no write can
 //! still appear at or below that revision.
 
@@ -32,15 +35,19 @@ pub(crate) enum Layout {
 /// The store of group 0, and the partitions at one revision. [`mvcc::Saved`] merges them into one store.
 pub(crate) type Parts = (Box<dyn View>, Joined);
 
+/// The groups of this member, and how keys map to them. All of it changes together.
+struct Groups {
+    partitioning: Partitioning,
+    routing: Arc<Routing>,
+    stores: BTreeMap<GroupId, Arc<dyn Engine>>,
+}
+
 /// The stores of all groups of this member.
 pub(crate) struct Stores {
     engine: Arc<LsmEngine>,
-    /// The partitioning with which the cluster was created.
-    partitioning: Partitioning,
-    routing: RwLock<Arc<Routing>>,
+    groups: RwLock<Groups>,
     /// The number of the newest rule that any store here has applied.
     newest_rule: AtomicU32,
-    each: BTreeMap<GroupId, Arc<dyn Engine>>,
     freshness: Mutex<Freshness>,
     /// Notified when commands were applied.
     pub(crate) advanced: Notify,
@@ -50,27 +57,38 @@ pub(crate) struct Stores {
 
 impl Stores {
     pub(crate) fn new(engine: Arc<LsmEngine>, partitioning: Partitioning) -> Result<Self, Fault> {
-        let store = |group: GroupId| -> Result<(GroupId, Arc<dyn Engine>), Fault> {
-            let space = Space::of(group)?;
-            Ok((group, Arc::new(GroupEngine::new(Arc::clone(&engine), space))))
+        let single = Partitioning { map: PartitionMap::default(), start: partitioning.start };
+        let groups = Groups {
+            routing: Arc::new(Routing::new(&single.map, &AddedRules::default())?),
+            partitioning: single,
+            stores: BTreeMap::from([(GroupId::META, Arc::clone(&engine) as Arc<dyn Engine>)]),
         };
-        let each = match partitioning.map.has_several() {
-            false => BTreeMap::from([(GroupId::META, Arc::clone(&engine) as Arc<dyn Engine>)]),
-            true => groups(&partitioning.map).into_iter().map(store).collect::<Result<_, _>>()?,
-        };
-        let freshness = Freshness::new(partitioning.map.count().partitions().map(PartitionId::group));
-        let routing = Routing::new(&partitioning.map, &AddedRules::default())?;
-        let (routing, newest_rule) = (RwLock::new(Arc::new(routing)), AtomicU32::new(0));
-        Ok(Self {
+        let stores = Self {
             engine,
-            partitioning,
-            routing,
-            newest_rule,
-            each,
-            freshness: Mutex::new(freshness),
+            groups: RwLock::new(groups),
+            newest_rule: AtomicU32::new(0),
+            freshness: Mutex::new(Freshness::new([GroupId::META])),
             advanced: Notify::new(),
             gap_found: Notify::new(),
-        })
+        };
+        if partitioning.map.has_several() {
+            stores.become_partitioned(partitioning)?;
+        }
+        Ok(stores)
+    }
+
+    /// Changes from one partition to several, at startup or while the member runs. No key is moved.
+    fn become_partitioned(&self, partitioning: Partitioning) -> Result<(), Fault> {
+        let routing = Arc::new(Routing::new(&partitioning.map, &AddedRules::default())?);
+        let mut stores = BTreeMap::new();
+        for group in groups(&partitioning.map) {
+            let store = GroupEngine::new(Arc::clone(&self.engine), Space::of(group)?);
+            stores.insert(group, Arc::new(store) as Arc<dyn Engine>);
+        }
+        // A read that still names group 0 finds it untracked, and passes a read barrier.
+        *self.freshness.lock() = Freshness::new(routing.groups(Reach::All));
+        *self.groups.write() = Groups { partitioning, routing, stores };
+        Ok(())
     }
 
     /// The engine that holds all stores.
@@ -78,31 +96,32 @@ impl Stores {
         &self.engine
     }
 
-    pub(crate) const fn partitioning(&self) -> &Partitioning {
-        &self.partitioning
+    /// The partitions and their initial rules, without the rules that were added.
+    pub(crate) fn partitioning(&self) -> Partitioning {
+        self.groups.read().partitioning.clone()
     }
 
     /// The current layout.
     pub(crate) fn layout(&self) -> Layout {
-        let routing = self.routing.read();
-        if routing.map().has_several() { Layout::Partitioned(Arc::clone(&routing)) } else { Layout::Single }
+        let routing = &self.groups.read().routing;
+        if routing.map().has_several() { Layout::Partitioned(Arc::clone(routing)) } else { Layout::Single }
     }
 
     fn is_partitioned(&self) -> bool {
-        self.routing.read().map().has_several()
+        self.groups.read().routing.map().has_several()
     }
 
     /// The current routing table, in either layout.
     pub(crate) fn routing(&self) -> Arc<Routing> {
-        Arc::clone(&self.routing.read())
+        Arc::clone(&self.groups.read().routing)
     }
 
     /// Records the rules that a group has applied. Only those of group 0 change the routing.
     pub(crate) fn learn_rules(&self, group: GroupId, added: &AddedRules) -> Result<(), Fault> {
         self.newest_rule.fetch_max(added.count(), Ordering::AcqRel);
         if group == GroupId::META && self.is_partitioned() {
-            let routing = Routing::new(&self.partitioning.map, added)?;
-            *self.routing.write() = Arc::new(routing);
+            let mut groups = self.groups.write();
+            groups.routing = Arc::new(Routing::new(&groups.partitioning.map, added)?);
         }
         Ok(())
     }
@@ -119,30 +138,37 @@ impl Stores {
     }
 
     /// The store of each group, that of group 0 first.
-    pub(crate) fn each(&self) -> impl Iterator<Item = (GroupId, &Arc<dyn Engine>)> {
-        self.each.iter().map(|(group, store)| (*group, store))
+    pub(crate) fn each(&self) -> BTreeMap<GroupId, Arc<dyn Engine>> {
+        self.groups.read().stores.clone()
     }
 
     /// The store of a group.
     ///
     /// # Errors
     /// If this member has no such group.
-    pub(crate) fn of(&self, group: GroupId) -> Result<&Arc<dyn Engine>, Fault> {
-        self.each.get(&group).ok_or_else(|| Fault::Refused(format!("this member has no store for group {}", group.0)))
+    pub(crate) fn of(&self, group: GroupId) -> Result<Arc<dyn Engine>, Fault> {
+        let store = self.groups.read().stores.get(&group).cloned();
+        store.ok_or_else(|| Fault::Refused(format!("this member has no store for group {}", group.0)))
     }
 
     /// A view of group 0, which holds the cluster-wide state.
     pub(crate) fn cluster(&self) -> Box<dyn View> {
-        self.each[&GroupId::META].view()
+        self.groups.read().stores[&GroupId::META].view()
     }
 
     /// The groups that may hold some of these keys.
     pub(crate) fn groups(&self, reach: Reach) -> Vec<GroupId> {
-        self.partitions(reach).map(PartitionId::group).collect()
+        self.groups.read().routing.groups(reach)
     }
 
-    fn partitions(&self, reach: Reach) -> impl Iterator<Item = PartitionId> {
-        self.partitioning.map.count().partitions().filter(move |partition| reach.contains(*partition))
+    /// The rows of these partitions in the engine.
+    fn spaces(&self, reach: Reach) -> Result<Vec<Space>, Fault> {
+        self.groups(reach).into_iter().map(Space::of).collect()
+    }
+
+    /// A view of each of these partitions in one view of the engine.
+    fn parts_of(&self, shared: &Arc<dyn View>, reach: Reach) -> Result<Vec<Box<dyn View>>, Fault> {
+        Ok(self.spaces(reach)?.into_iter().map(|space| space.part_of(shared)).collect())
     }
 
     /// These partitions at a revision.
@@ -150,8 +176,7 @@ impl Stores {
     /// # Errors
     /// [`mvcc::Reject::Compacted`] if the revision is below a compaction floor.
     pub(super) fn at(&self, reach: Reach, revision: Revision) -> Result<Box<dyn View>, ReadError> {
-        let spaces: Result<Vec<_>, _> = self.partitions(reach).map(|partition| Space::of(partition.group())).collect();
-        Ok(Box::new(Joined::of_groups(self.engine.view(), spaces?, revision)?))
+        Ok(Box::new(Joined::of_groups(self.engine.view(), self.spaces(reach)?, revision)?))
     }
 
     /// The contents of a snapshot at a revision: the cluster-wide state and all partitions.
@@ -160,9 +185,7 @@ impl Stores {
     /// [`mvcc::Reject::Compacted`] if the revision is below a compaction floor.
     pub(crate) fn parts_at(&self, revision: Revision) -> Result<Parts, ReadError> {
         let shared: Arc<dyn View> = self.engine.view().into();
-        let stores: Result<Vec<_>, Fault> =
-            self.groups(Reach::All).into_iter().map(|group| Ok(Space::of(group)?.part_of(&shared))).collect();
-        Ok((Space::FIRST.part_of(&shared), Joined::new(stores?, revision)?))
+        Ok((Space::FIRST.part_of(&shared), Joined::new(self.parts_of(&shared, Reach::All)?, revision)?))
     }
 
     /// The contents of a snapshot from the local state alone, for when no other member is reachable.
@@ -176,14 +199,11 @@ impl Stores {
         if !self.is_partitioned() {
             return Ok(self.engine.view());
         }
-        let shared: Arc<dyn View> = self.engine.view().into();
-        let mut stores = Vec::new();
+        let stores = self.parts_of(&self.engine.view().into(), reach)?;
         let mut highest = State::FRESH.revision;
-        for partition in self.partitions(reach) {
-            let store = Space::of(partition.group())?.part_of(&shared);
-            let state = mvcc::state(&*store)?;
+        for store in &stores {
+            let state = mvcc::state(&**store)?;
             highest = highest.max(state.revision).max(state.compacted);
-            stores.push(store);
         }
         match Joined::new(stores, highest) {
             Ok(joined) => Ok(Box::new(joined)),
@@ -197,8 +217,7 @@ impl Stores {
         if !self.is_partitioned() {
             return Ok(vec![self.engine.view()]);
         }
-        let shared: Arc<dyn View> = self.engine.view().into();
-        self.partitions(Reach::All).map(|partition| Ok(Space::of(partition.group())?.part_of(&shared))).collect()
+        self.parts_of(&self.engine.view().into(), Reach::All)
     }
 
     /// Decides whether the local state satisfies a consistency level; see [`Freshness::plan`].
@@ -261,4 +280,33 @@ pub(crate) fn groups(map: &PartitionMap) -> Vec<GroupId> {
     let partitions = map.count().partitions().map(PartitionId::group);
     let first = map.has_several().then_some(GroupId::META);
     first.into_iter().chain(partitions).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use placement::PartitionCount;
+    use storage::EngineOptions;
+
+    use super::*;
+
+    #[test]
+    fn the_layout_changes_while_the_stores_are_in_use() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
+        let stores = Arc::new(Stores::new(Arc::new(engine), Partitioning::default()).expect("stores"));
+        assert!(matches!(stores.layout(), Layout::Single));
+        assert!(stores.of(GroupId(1)).is_err());
+
+        let map = PartitionMap::new(PartitionCount::new(2).expect("a power of two"), Vec::new()).expect("no rules");
+        stores.become_partitioned(Partitioning { map, start: Revision(7) }).expect("two partitions");
+        let partitions = [GroupId(1), GroupId(2)];
+        assert!(matches!(stores.layout(), Layout::Partitioned(_)));
+        assert_eq!(stores.groups(Reach::All), partitions);
+        assert_eq!(stores.each().into_keys().collect::<Vec<_>>(), [0, 1, 2].map(GroupId));
+        assert_eq!(stores.views().expect("views").len(), 2);
+        let level = Consistency::Session(Revision(9));
+        assert_eq!(stores.plan(Reach::All, level, Revision(0)), Plan::Behind);
+        stores.completed(&partitions, Revision(9));
+        assert_eq!(stores.plan(Reach::All, level, Revision(0)), Plan::Local { revision: Revision(9), refresh: false });
+    }
 }

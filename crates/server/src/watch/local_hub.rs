@@ -262,13 +262,19 @@ impl LocalHub {
         self.change(|inner| inner.hub.forbid(stream, is_allowed, state.revision));
     }
 
-    /// Reroutes the watches on this prefix, whose keys may be stored in any partition after a new rule.
+    /// Reroutes the watches on this prefix, whose keys may be stored in any partition after a new rule. If the member
+    /// has changed from one partition to several, all watches are rerouted.
     pub(crate) fn reroute(&self, prefix: &[u8]) -> Result<(), Fault> {
         let mut found = Ok(());
         self.change(|inner| {
             self.queue.want(Source::All);
             match state_of(&*self.partitions, Source::All) {
-                Ok(state) => inner.hub.reroute(&|span| prefix_overlaps(prefix, span), &state),
+                Ok(state) => {
+                    if !is_single_partition(&*self.partitions) {
+                        inner.hub.become_partitioned(&state);
+                    }
+                    inner.hub.reroute(&|span| prefix_overlaps(prefix, span), &state);
+                }
                 Err(fault) => found = Err(fault),
             }
             self.queue.want_only(inner.hub.sources());
@@ -320,7 +326,7 @@ fn is_single_partition(partitions: &dyn Partitions) -> bool {
 
 /// Sends the hub's query to the cluster. Backs off after a failure, so that retries do not spin.
 async fn send_query(partitions: Arc<dyn Partitions>, question: Question) -> (Question, Option<Revision>) {
-    let settled = partitions.read_barrier(question.groups(partitions.groups())).await.ok();
+    let settled = partitions.read_barrier(question.groups(&partitions.groups())).await.ok();
     if settled.is_none() {
         tokio::time::sleep(RETRY_BACKOFF).await;
     }

@@ -63,8 +63,8 @@ impl TwoPartitions {
 }
 
 impl Partitions for TwoPartitions {
-    fn groups(&self) -> &[GroupId] {
-        &[FIRST, SECOND]
+    fn groups(&self) -> Vec<GroupId> {
+        vec![FIRST, SECOND]
     }
 
     fn source_of(&self, key: &[u8], range_end: &[u8], _: Revision) -> Source {

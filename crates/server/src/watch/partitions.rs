@@ -19,7 +19,7 @@ pub(crate) type PendingBarrier = Pin<Box<dyn Future<Output = Result<Revision, Er
 /// One client thread's access to the partitions.
 pub(crate) trait Partitions: Send + Sync {
     /// The groups that replicate the partitions, ascending.
-    fn groups(&self) -> &[GroupId];
+    fn groups(&self) -> Vec<GroupId>;
 
     /// The partitions that hold this range, in etcd's encoding, or have held it since revision `start`.
     fn source_of(&self, key: &[u8], range_end: &[u8], start: Revision) -> Source;
@@ -41,20 +41,18 @@ pub(super) fn state_of(partitions: &dyn Partitions, source: Source) -> Result<St
 /// This member's replicas of the partitions.
 pub(crate) struct HeldPartitions {
     stores: Arc<Stores>,
-    groups: Vec<GroupId>,
     mailbox: Arc<Mailbox>,
 }
 
 impl HeldPartitions {
-    pub(crate) fn new(stores: Arc<Stores>, mailbox: Arc<Mailbox>) -> Self {
-        let groups = stores.groups(Reach::All);
-        Self { stores, groups, mailbox }
+    pub(crate) const fn new(stores: Arc<Stores>, mailbox: Arc<Mailbox>) -> Self {
+        Self { stores, mailbox }
     }
 }
 
 impl Partitions for HeldPartitions {
-    fn groups(&self) -> &[GroupId] {
-        &self.groups
+    fn groups(&self) -> Vec<GroupId> {
+        self.stores.groups(Reach::All)
     }
 
     fn source_of(&self, key: &[u8], range_end: &[u8], start: Revision) -> Source {
