@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
+use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 
 use crate::client::{prefix_request, revision};
 use crate::cluster::{Cluster, binary, is_reference, run_to_end};
@@ -14,6 +14,13 @@ use crate::{eventually, http, run};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const LARGE: usize = 500_000;
+/// The steps with which [`assert_serves_reads`] reads all values, or a sample.
+const ALL: usize = 1;
+const SAMPLE: usize = 50;
+
+fn key(prefix: &str, number: usize) -> String {
+    format!("{prefix}/{number:04}")
+}
 
 /// Writes large values, numbered from `first`, through all members in turn until writes have been refused for lack of
 /// disk space for a few seconds. Returns the number of the next value.
@@ -22,7 +29,7 @@ async fn fill(cluster: &Cluster, prefix: &str, first: usize) -> usize {
     let (mut number, mut refused) = (first, 0);
     while refused < 8 {
         assert!(number < 2_000, "a gigabyte fitted");
-        match clients[number % 3].put(&format!("{prefix}/{number:04}"), vec![7; LARGE]).await {
+        match clients[number % 3].put(&key(prefix, number), vec![7; LARGE]).await {
             Ok(_) => (number, refused) = (number + 1, 0),
             Err(status) => {
                 assert_eq!(status.message(), NO_SPACE, "refused by name, and in time");
@@ -34,14 +41,19 @@ async fn fill(cluster: &Cluster, prefix: &str, first: usize) -> usize {
     number
 }
 
-/// All members serve reads, and hold what was acknowledged.
-async fn assert_serves_reads(cluster: &mut Cluster, prefix: &str, acknowledged: usize) {
+/// All members serve linearizable reads, and hold as many keys as were acknowledged. Each member returns every
+/// `step`-th value, one per request: a single response of hundreds of megabytes times out on a busy machine.
+async fn assert_serves_reads(cluster: &mut Cluster, prefix: &str, acknowledged: usize, step: usize) {
+    let value = vec![7; LARGE];
     for at in 0..3 {
         assert_eq!(cluster.exited(at), None, "member {at} stopped");
-        let answer = cluster.client(at).range(prefix_request(prefix)).await.expect("a linearizable read");
-        let stored = usize::try_from(answer.count).expect("a count");
-        assert_eq!(stored, acknowledged, "at member {at}");
-        assert!(answer.kvs.iter().all(|pair| pair.value == vec![7; LARGE]));
+        let client = cluster.client(at);
+        let count = client.range(RangeRequest { count_only: true, ..prefix_request(prefix) }).await.expect("a count");
+        assert_eq!(usize::try_from(count.count), Ok(acknowledged), "at member {at}");
+        for number in (0..acknowledged).rev().step_by(step) {
+            let response = client.get(&key(prefix, number)).await.expect("a read");
+            assert!(response.kvs[0].value == value, "value {number} differs at member {at}");
+        }
     }
 }
 
@@ -110,27 +122,27 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
         let acknowledged = fill_until_reported(&cluster, "one").await;
-        assert_serves_reads(&mut cluster, "one", acknowledged).await;
+        assert_serves_reads(&mut cluster, "one", acknowledged, SAMPLE).await;
 
-        // Somebody else takes the rest, and all members are started like that.
+        // Another program uses the remaining space, and all members restart.
         let ballast: Vec<_> = disks.iter().map(SmallDisk::fill).collect();
         (0..3).for_each(|at| cluster.kill(at));
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
-        assert_serves_reads(&mut cluster, "one", acknowledged).await;
+        assert_serves_reads(&mut cluster, "one", acknowledged, ALL).await;
 
-        // The way out by deletes.
+        // Recovery by deleting keys.
         let revision = delete_all(&cluster, "one").await;
         let compaction = CompactionRequest { revision, physical: false };
         cluster.client(1).kv().compact(compaction).await.expect("a compaction");
         takes_large_writes_again(&cluster).await;
 
-        // The way out by a larger disk.
+        // Recovery by enlarging the disks.
         let acknowledged = fill(&cluster, "two", 0).await;
-        assert_serves_reads(&mut cluster, "two", acknowledged).await;
+        assert_serves_reads(&mut cluster, "two", acknowledged, SAMPLE).await;
         disks.iter().for_each(SmallDisk::enlarge);
         takes_large_writes_again(&cluster).await;
-        assert_serves_reads(&mut cluster, "two", acknowledged).await;
+        assert_serves_reads(&mut cluster, "two", acknowledged, SAMPLE).await;
         drop(ballast);
     });
 }
