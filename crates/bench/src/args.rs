@@ -72,7 +72,7 @@ pub struct BenchArgs {
     #[command(flatten)]
     user: IdentityArgs,
 
-    /// gRPC metadata to send with each request, for example sinew-consistency=bounded=1s. It is not sent to the
+    /// gRPC metadata to send with each request, for example sinew-consistency=eventual. It is not sent to the
     /// --compare-with servers
     #[arg(long, value_parser = parse_metadata, value_name = "KEY=VALUE")]
     metadata: Vec<(HeaderName, HeaderValue)>,
@@ -81,7 +81,7 @@ pub struct BenchArgs {
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put")]
     workload: Vec<Workload>,
 
-    /// Number of TCP connections; at most one per client is used
+    /// Total number of TCP connections, shared by the clients. Values above --clients have no further effect
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=CONNECTIONS_MAX))]
     connections: u64,
 

@@ -13,8 +13,7 @@ use connect::flags::{go_bool, go_duration};
 const EXAMPLES: &str = "\
 A history records client requests and their responses, one JSON object per line.
 The format is described in docs/formats/history.md. The command checks that:
-  - some order of the operations explains every response (checked twice: using
-    the reported revisions, and ignoring them)
+  - the operations are linearizable, and the reported revisions match their order
   - transactions have no dependency cycles, and transfers preserve totals
   - successive reads on a connection never return older data
   - watches deliver every event exactly once and in order
@@ -87,7 +86,8 @@ pub struct CheckArgs {
     /// Revision numbering to assume, overriding the one recorded in the history
     #[arg(long, value_enum)]
     numbering: Option<NumberingArg>,
-    /// Maximum number of search steps before the verdict is undecided [default: 5000000]
+    /// Maximum number of steps in the search for a valid order of operations. If the limit is reached, the check is
+    /// inconclusive [default: 5000000]
     #[arg(long, value_parser = value_parser!(u64).range(1..), value_name = "N")]
     search_steps: Option<u64>,
     #[command(subcommand)]

@@ -33,7 +33,7 @@ pub struct Globals {
     /// Timeout for each request [default: 5s]
     #[arg(long, global = true, value_parser = go_duration, value_name = "DURATION")]
     command_timeout: Option<Duration>,
-    /// Fence writes with a lock: apply them only while KEY exists and has the create revision TOKEN
+    /// Write only if the given lock is still held. KEY is the key of the lock, and TOKEN is that key's create revision
     #[arg(long, global = true, value_name = "KEY=TOKEN")]
     fence: Vec<OsString>,
     /// Members that must confirm a write before it is acknowledged: majority or all. Applies to put, del, txn and

@@ -21,8 +21,8 @@ is available.
 
 CORRUPT is raised when the leader finds that the data of a member differs from that of the
 others (sinew serve --corrupt-check-time). Keys cannot be read or written until the alarm is
-cleared. Replace the member first (sinew member remove, then add), then disarm the alarm. If no
-majority agrees on the data, the corrupt member cannot be identified, and the alarm names none.
+cleared. Replace the member first (sinew member remove, then add), then disarm the alarm. The alarm
+identifies the corrupt member only if a majority of the members have identical data.
 
 Examples:
   sinew alarm list
@@ -56,7 +56,8 @@ pub struct DefragArgs {
 /// Arguments of `downgrade`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Provided for compatibility with scripts. This version cannot be downgraded and reports an error."
+    after_help = "Provided for compatibility with scripts. This version of Sinew does not support downgrades. \
+                  These commands return an error."
 )]
 pub struct DowngradeArgs {
     #[command(subcommand)]

@@ -24,12 +24,12 @@ const POLLS_MAX: usize = 25;
 /// Arguments of `explain`.
 #[derive(Debug, Args)]
 #[command(after_help = r#"Without ID, runs a transaction from standard input (in the format of `sinew txn`) and shows
-how long each step took. The times of a partition are measured from the moment its leader
-received the transaction:
+how long each step took. The output lists these events for each partition:
   locks      the locks were acquired
   revision   the revision was assigned
   vote       the partition's vote was replicated to a majority
   free       the locks were released
+Each time is relative to the arrival of the transaction at the partition's leader.
 
 Examples:
   printf '\nput users/1 ann\nput orders/1 shoes\n\n\n' | sinew explain

@@ -54,7 +54,7 @@ pub struct PutArgs {
     /// Write the value that the key had at this revision
     #[arg(long, value_name = "REV", value_parser = clap::value_parser!(i64).range(1..))]
     pub(crate) from_revision: Option<i64>,
-    /// Write the value that the key has in this snapshot file
+    /// Restore the key's value from this snapshot file
     #[arg(long, value_name = "FILE")]
     pub(crate) snapshot: Option<PathBuf>,
 }
@@ -175,11 +175,12 @@ pub struct GetArgs {
     print_value_only: bool,
     /// Consistency level of the read:
     ///   l, strong    linearizable
-    ///   s            serializable, as in etcd; may be stale
     ///   bounded=AGE  stale by at most AGE
     ///   session=REV  at revision REV or later
     ///   snapshot     at the revision given by --rev
-    ///   eventual     the member's local state; may be stale
+    ///   eventual     served by the contacted member; may be stale
+    ///   s            serializable. Same as eventual, but tries the leader
+    ///                first if there are several partitions
     #[arg(long, default_value = "l", value_name = "LEVEL", verbatim_doc_comment)]
     consistency: String,
     /// Omit keys last modified before this revision
@@ -332,7 +333,8 @@ pub struct DelArgs {
     /// Print the deleted key-value pairs
     #[arg(long)]
     prev_kv: bool,
-    /// Delete a range at once. Otherwise the command first warns and waits for two seconds
+    /// Confirm that you want to delete a range. If RANGE_END is given without this flag, the command prints a warning
+    /// and waits two seconds before deleting
     #[arg(long)]
     range: bool,
     /// Delete a large range in batches. The deletion is not atomic: each batch has its own revision

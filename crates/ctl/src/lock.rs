@@ -59,7 +59,7 @@ Examples:
   sinew elect -l scheduler"
 )]
 pub struct ElectArgs {
-    /// Name of the election, and the value to publish as its leader
+    /// Name of the election, and the value to publish when elected
     #[arg(value_name = "NAME [VALUE]")]
     operands: Vec<OsString>,
     /// Observe the election instead of campaigning

@@ -14,8 +14,8 @@ use crate::streams::Streams;
 /// Arguments of `partition`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "By default, the first part of a key (up to a /) is its directory: users/ for users/7. All keys of a
-directory are stored in one partition, so they can be written together without a
+    after_help = "By default, keys that share their first path component, such as users/7 and
+users/8, are stored in the same partition. They can be written together without a
 cross-partition transaction. A rule changes the grouping for a prefix:
 use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
 running one.
@@ -32,7 +32,7 @@ pub struct PartitionArgs {
 
 #[derive(Debug, Subcommand)]
 enum PartitionCommand {
-    /// List the partitions with their leader, key count, revision and missing (unresponsive or lagging) replicas
+    /// List the partitions with their leader, key count, revision, and any unresponsive or lagging replicas
     List,
     /// Show the partition of each key and the rule that places it there
     Show {
@@ -49,11 +49,11 @@ enum PartitionCommand {
 enum RuleCommand {
     /// Add a rule for a prefix that has no keys yet
     Add {
-        /// PREFIX=N stores keys in the same partition if their first N slash-separated parts match; PREFIX=keys places
-        /// each key separately
+        /// The rule, written as PREFIX=N. Keys that share their first N path components are stored together. To spread
+        /// the keys over all partitions, use the word `keys` instead of a number
         rule: String,
     },
-    /// List the rules, longest prefix first; without rules, keys are grouped by their first part
+    /// List the rules, longest prefix first
     List,
 }
 

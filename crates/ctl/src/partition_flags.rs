@@ -10,15 +10,15 @@ use txn::CommitProtocol;
 /// The partitioning flags of `serve`, `demo` and `snapshot restore`.
 #[derive(Debug, Clone, Args, Default)]
 pub struct PartitionFlags {
-    /// Number of partitions: 1, 2, 4, ... 256. Must be the same on all members and is fixed when the cluster is created
-    /// [default: 1, or the cluster's existing number]
+    /// Number of partitions (shards) that the keys are divided into: 1, 2, 4, ... 256. Must be the same on all members
+    /// and is fixed when the cluster is created [default: 1, or the cluster's existing number]
     #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
     partitions: Option<PartitionCount>,
-    /// Rule for placing the keys under a prefix. PREFIX=N stores keys in the same partition if their first N
-    /// slash-separated parts are equal. For example, /registry/=2 keeps the keys under /registry/pods/ together.
-    /// PREFIX=keys places each key separately. An empty prefix matches all keys
-    /// [default: group by the first part]
-    #[arg(long, value_name = "PREFIX=PARTS", value_delimiter = ',', help_heading = "Cluster")]
+    /// Set how the keys under PREFIX are assigned to partitions. Keys that share their first N path components are
+    /// stored together. For example, with /registry/=2, all keys under /registry/pods/ are in one partition. To spread
+    /// the keys over all partitions, use the word `keys` instead of a number. An empty prefix matches all keys. By
+    /// default, keys that share their first path component are stored together
+    #[arg(long, value_name = "PREFIX=N", value_delimiter = ',', help_heading = "Cluster")]
     partition_rule: Vec<Rule>,
     /// Commit protocol for cross-partition transactions: parallel, two-phase or three-phase; a request can override it
     #[arg(long, value_name = "NAME", default_value_t, help_heading = "Cluster")]

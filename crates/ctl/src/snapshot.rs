@@ -24,8 +24,8 @@ leader. If that member fails, the next one is tried. A member that lags or has n
 used only if it is the only endpoint.
 
 With --every, the command runs until SIGTERM or SIGINT and continues after failures. Its exit
-code is 1 if the last attempt failed. Files are named by time and revision. After a restart, it
-continues with the existing snapshots in the directory. It never removes other files.
+code is 1 if the last attempt failed. Files are named by time and revision. Snapshots that are
+already in the directory count towards --keep. Other files are never removed.
 
 Examples:
   sinew snapshot save backup.snap --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
@@ -97,8 +97,8 @@ struct RestoreArgs {
     initial_advertise_peer_urls: Option<String>,
     #[command(flatten)]
     partitions: PartitionFlags,
-    /// Amount to add to the revision (at least 1 is added); must exceed the number of revisions that the old cluster
-    /// may have written since the snapshot
+    /// Increase the revision by this amount. Choose a value greater than the number of revisions written since the
+    /// snapshot was taken. 0 is treated as 1
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
     /// Mark the revisions of the old cluster as compacted (always done, even without this flag)

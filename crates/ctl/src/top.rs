@@ -25,8 +25,8 @@ const NAME_COLUMNS: usize = 56;
 /// Arguments of `top`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Rates cover the last ten seconds. A prefix is the first two slash-separated parts of a key.
-Stored sizes are estimated once a minute from a sample of a few thousand keys.
+Rates cover the last ten seconds. A prefix is the first two path components of a key. Stored sizes
+are estimated once a minute from a sample of a few thousand keys.
 
 Examples:
   sinew top
@@ -36,7 +36,7 @@ pub struct TopArgs {
     /// Print once and exit (the default if the output is not a terminal)
     #[arg(long)]
     once: bool,
-    /// Number of prefixes (per metric), keys and clients to show
+    /// Maximum number of entries in each list
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     limit: u32,
     /// Refresh interval

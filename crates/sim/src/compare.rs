@@ -83,7 +83,7 @@ scripts! {
     /// One of three links is cut, which leaves a chain (OmniPaxos, EuroSys 2023, section 2: chained).
     PartialPartition = "partial-partition", 3, "the link between the leader and one follower is cut";
     /// All nodes reach only one node, which is not the leader (section 2: quorum loss).
-    QuorumLoss = "quorum-loss", 5, "all links are cut except those of one follower";
+    QuorumLoss = "quorum-loss", 5, "one follower can reach all nodes, but the others cannot reach each other";
     /// The only node that reaches a quorum has missed the latest writes (section 2: constrained election).
     ConstrainedElection = "constrained-election", 5, "only a node that lacks the latest writes can reach a quorum";
     /// A preferred node that has missed writes comes back.

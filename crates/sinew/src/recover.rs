@@ -28,9 +28,8 @@ of them can be restarted with their data, restart them instead: that loses no
 writes.
 
 Stop the surviving member first. If several members survive, recover the one
-with the highest revision. All of its data is kept, including writes that it
-did not yet know to be committed. Writes that only the lost members held are
-lost.
+with the highest revision. All data on this member is kept, including writes that may not have been
+committed. Writes that only the lost members held are lost.
 
 Examples:
   sinew recover --dry-run /var/lib/sinew   Show what would be recovered
@@ -41,8 +40,8 @@ pub(crate) struct RecoverArgs {
     /// Show what would be recovered, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Amount to add to the revision (at least 1 is added); must exceed the number of revisions that this member may
-    /// have missed
+    /// Increase the revision by this amount. Choose a value greater than the number of revisions that this member may
+    /// have missed. 0 is treated as 1
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
 }

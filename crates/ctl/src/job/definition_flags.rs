@@ -51,7 +51,7 @@ pub(super) struct RulesArgs {
     /// Maximum number of tasks that run concurrently
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: Option<u32>,
-    /// Maximum number of concurrent tasks with the same "key"
+    /// Maximum number of concurrent tasks that have the same value in their "key" field
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     key_limit: u32,
     /// Weight of the job on workers that serve several jobs: share 20 gets twice the worker time of share 10

@@ -19,8 +19,8 @@ const PAGE: usize = 200;
 
 /// Arguments of `job result`.
 #[derive(Debug, Args)]
-#[command(after_help = "Prints the results in task order. With -w json, prints one line per task with its number,
-its token and its result as text.")]
+#[command(after_help = "Prints the results in task order. With -w json, prints one object per task,
+containing the task number, the fencing token and the result (a string).")]
 pub(crate) struct ResultArgs {
     /// Name of the job
     job: String,

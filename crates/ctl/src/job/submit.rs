@@ -16,10 +16,15 @@ use crate::streams::Streams;
 
 /// Arguments of `job submit`.
 #[derive(Debug, Args)]
-#[command(after_help = "Each line of FILE is a task: {\"target\": \"KEY\"}, {\"payload\": ...}, or a quoted string.
-An object may also have a \"key\" (--key-limit applies to tasks with the same key) and a
-\"priority\" (0 to 9; 0 runs first).
-The file may be in UTF-8 or UTF-16, with Windows line endings or CSV quoting.
+#[command(after_help = "Each line of FILE is one task, written as a JSON object with these fields:
+  target    key in the store that the task processes
+  payload   input for the task
+  key       optional label, used by --key-limit
+  priority  optional number from 0 (highest) to 9 (lowest)
+
+A task needs a target or a payload. As a shorthand, you can write \"text\" instead of {\"payload\":
+\"text\"}. FILE can be encoded in UTF-8 or UTF-16, and can have Windows line endings. FILE can also
+be a single-column CSV file with one task in each row.
 
 Examples:
   sinew job submit words -f tasks.jsonl

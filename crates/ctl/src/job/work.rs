@@ -33,19 +33,21 @@ const PARALLEL_MAX: u64 = pool_set::CAPACITY_MAX as u64;
 
 /// Arguments of `job work`.
 #[derive(Debug, Args)]
-#[command(after_help = "The command receives the task on standard input: its payload, or the value of its target key.
-{target}, {task} and {payload} in its arguments are replaced by the task's target key, ID and
-payload. A task fails without running if a placeholder has no value, could be interpreted as an
-option, or appears inside a script. To keep a value from being interpreted as an option, write `--`
-before the placeholder. To use a value in a script, pass it to the script as an argument.
+#[command(after_help = "\
+The command receives the task's payload, or the value of the task's target key, on standard input.
+In the command's arguments, {target} is replaced by the target key, {task} by the task ID, and
+{payload} by the payload. If a placeholder has no value, the task fails and the command is not run.
+A value that begins with a dash also fails the task, unless `--` precedes the placeholder.
+Placeholders are not allowed in inline scripts, such as the argument of `sh -c`.
 
 Environment of the command:
   SINEW_TARGET   the target key, if the task has one
   SINEW_TASK     the task ID; the same in every attempt, so it can serve as an idempotency key
   SINEW_TOKEN    a fencing token for other services; it increases with each attempt
-  SINEW_TRY      the attempt number, from 1; attempts whose worker was lost count too
+  SINEW_TRY      the attempt number, starting at 1. An attempt counts even if its worker crashes
   SINEW_FENCE    makes writes by `sinew` commands apply only while this worker holds the task
-  SINEW_CHANGES  a file for `put KEY VALUE` and `del KEY` lines to commit with the result
+  SINEW_CHANGES  a file to which the command can write `put KEY VALUE` and `del KEY` lines.
+                 These changes are committed together with the result
 
 Exit code of the command:
   0      success; standard output is the result
@@ -58,7 +60,8 @@ Examples:
   sinew job work rollout --update -- sed s/1.0/2.0/
   sinew job work words --parallel 64 --lines -- ./count-words")]
 pub(crate) struct WorkArgs {
-    /// Jobs to work on, weighted by their --share. Give the name of one schedule instead to work on all of its jobs
+    /// Jobs to work on, weighted by their --share. You can give one schedule name instead, to work on all jobs that the
+    /// schedule starts
     #[arg(value_name = "JOB,...")]
     jobs: String,
     /// Command to run; all following arguments, including flags, are passed to it
@@ -70,8 +73,8 @@ pub(crate) struct WorkArgs {
     /// Write standard output to the target key, unless the key has changed since it was read
     #[arg(long)]
     update: bool,
-    /// Keep the command running: it reads one task per line and writes one result per line (no placeholders or SINEW_
-    /// variables)
+    /// Reuse the command's process for many tasks. The command must read one task per line and write one result per
+    /// line. In this mode, the SINEW_ variables are not set, and placeholders such as {target} cannot be used
     #[arg(long)]
     lines: bool,
     /// With --direct: seconds until other workers take over the tasks if this one dies

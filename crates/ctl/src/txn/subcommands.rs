@@ -30,7 +30,8 @@ pub(crate) enum TxnCommand {
         /// that it only reads do not
         #[arg(long)]
         snapshot: bool,
-        /// Unique ID for a later `txn outcome`; requires read and write permission on the key sinew-txn/ID
+        /// Assign a unique ID to the transaction, so that you can look up its result with `sinew txn outcome`. Requires
+        /// read and write permission on the key sinew-txn/ID
         #[arg(long)]
         id: Option<String>,
     },
@@ -47,8 +48,8 @@ pub(crate) enum TxnCommand {
         /// Transaction ID, from `txn list`
         id: String,
     },
-    /// Finish a transaction whose coordinator has failed, by committing or aborting it as its state requires; this also
-    /// happens automatically after a few seconds
+    /// Commit or abort a transaction whose coordinator has failed. The cluster does this automatically after a few
+    /// seconds
     Resolve {
         /// Transaction ID, from `txn list`
         id: String,

@@ -172,7 +172,7 @@ pub(crate) struct ServeFlags {
     /// Type of token issued to authenticated clients: simple, or jwt,sign-method=RS256,priv-key=FILE,...
     #[arg(long, value_name = "KIND", default_value = "simple", help_heading = "Authentication and auditing")]
     pub(crate) auth_token: String,
-    /// Time after its last use at which a simple token expires, in seconds
+    /// Time in seconds after which an unused simple token expires
     #[arg(long, value_name = "SECONDS", help_heading = "Authentication and auditing")]
     #[arg(default_value_t = AccessConfig::default().token_ttl.as_secs())]
     pub(crate) auth_token_ttl: u64,
