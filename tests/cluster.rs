@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::client::Client;
 use crate::{TIMEOUT, eventually};
@@ -254,9 +254,13 @@ impl Cluster {
         process.wait().expect("a dead process");
     }
 
-    /// Freezes a node (SIGSTOP): it holds its sockets and says nothing.
+    /// Freezes a node (SIGSTOP): it keeps its sockets open and sends nothing. Returns when all its threads have
+    /// stopped; on a busy machine some keep running for a while after the signal.
     pub(crate) fn pause(&self, at: usize) {
         self.signal(at, Signal::STOP);
+        let process = self.nodes[at].process.as_ref().expect("the node is running");
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(process)), stopped).expect("a child process");
     }
 
     /// Lets a frozen node go on.
