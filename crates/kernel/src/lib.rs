@@ -7,7 +7,7 @@
 //!   what a leader sends. `progress`: flow control.
 //! - `policy`: the points at which the protocols differ, in one table.
 //! - `log`, `snapshot`: the log in memory, and its compaction. `durable`: messages that wait for the disk.
-//! - `membership`, `change`, `quorum`: members, how they change, and quorums.
+//! - `membership`, `membership_change`, `quorum`: members, how they change, and quorums.
 //! - `read`: linearizable reads. `quiescence`: an idle group stops its timers.
 //! - `remains`: reads the log of a group's last surviving replica, to start a new cluster from it.
 //! - `wire`: encoding. `check`: invariants.
@@ -25,7 +25,6 @@ pub mod wire;
 
 mod cache;
 mod candidate;
-mod change;
 mod check;
 mod contacts;
 mod durable;
@@ -34,6 +33,7 @@ mod image;
 mod input;
 mod leader;
 mod log;
+mod membership_change;
 mod output;
 mod peers;
 mod planted;

@@ -1,7 +1,5 @@
 //! Conversions between the wire types of the etcd API and those of the state machine and the watch hub.
 
-use std::collections::VecDeque;
-
 use api::{etcdserverpb as pb, mvccpb};
 use base::{LeaseId, Revision};
 use bytes::Bytes;
@@ -9,7 +7,6 @@ use mvcc::{
     Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, DeleteResult, Event, EventKind, KeyValue, Op,
     OpOutcome, OpResult, Put, PutResult, RangeRequest, RangeResult, Reject, SortOrder, SortTarget, Txn, TxnResult,
 };
-use prost::Message as _;
 use watch_hub::{Create, NO_WATCH, Response, ResponseKind};
 
 use crate::errors::{self, BadTxn, Error};
@@ -239,28 +236,6 @@ pub(crate) fn event(event: Event) -> mvccpb::Event {
     mvccpb::Event { r#type: kind as i32, kv: Some(key_value(event.kv)), prev_kv: event.prev_kv.map(key_value) }
 }
 
-/// Splits a response into fragments below `bytes_max`, as far as its events allow. All but the last have `fragment`
-/// set.
-pub(crate) fn fragments(mut response: pb::WatchResponse, bytes_max: usize) -> VecDeque<pb::WatchResponse> {
-    let events = std::mem::take(&mut response.events);
-    // Bytes of the `fragment` flag, and of the tag and length before each event.
-    let (empty, overhead) = (response.encoded_len() + 2, 1 + 10);
-    let mut pieces = VecDeque::new();
-    let (mut piece, mut bytes) = (Vec::new(), empty);
-    for event in events {
-        let event_bytes = event.encoded_len() + overhead;
-        if !piece.is_empty() && bytes + event_bytes >= bytes_max {
-            let events = std::mem::take(&mut piece);
-            pieces.push_back(pb::WatchResponse { events, fragment: true, ..response.clone() });
-            bytes = empty;
-        }
-        bytes += event_bytes;
-        piece.push(event);
-    }
-    pieces.push_back(pb::WatchResponse { events: piece, ..response });
-    pieces
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -272,22 +247,6 @@ mod tests {
             txn = pb::TxnRequest { success: vec![op], ..Default::default() };
         }
         txn
-    }
-
-    #[test]
-    fn a_response_is_split_by_events_and_all_pieces_but_the_last_are_marked() {
-        let event = |bytes: usize| mvccpb::Event {
-            kv: Some(mvccpb::KeyValue { value: vec![7; bytes].into(), ..Default::default() }),
-            ..Default::default()
-        };
-        let events: Vec<_> = [10, 40, 50, 300, 10].into_iter().map(event).collect();
-        let whole = pb::WatchResponse { watch_id: 3, events: events.clone(), ..Default::default() };
-        let pieces = fragments(whole.clone(), 140);
-        let shape: Vec<_> = pieces.iter().map(|piece| (piece.events.len(), piece.fragment, piece.watch_id)).collect();
-        assert_eq!(shape, [(2, true, 3), (1, true, 3), (1, true, 3), (1, false, 3)]);
-        assert!(pieces.iter().all(|piece| piece.events.len() == 1 || piece.encoded_len() < 140));
-        assert_eq!(pieces.into_iter().flat_map(|piece| piece.events).collect::<Vec<_>>(), events);
-        assert_eq!(fragments(whole.clone(), 10_000), [whole]);
     }
 
     #[test]

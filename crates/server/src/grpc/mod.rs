@@ -16,6 +16,7 @@ mod partitions;
 mod range_stream;
 mod recipe;
 mod transactions;
+mod watch_fragments;
 mod watch_stream;
 
 use std::sync::Arc;

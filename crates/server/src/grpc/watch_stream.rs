@@ -20,6 +20,7 @@ use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 
 use super::Headers;
 use super::input_readiness::InputReadiness;
+use super::watch_fragments::fragments;
 use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::grpc::convert;
@@ -229,7 +230,7 @@ impl WatchStream {
                     let response = convert::watch_response(header, response);
                     if may_split {
                         let bytes_max = self.service.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
-                        self.pieces = convert::fragments(response, bytes_max);
+                        self.pieces = fragments(response, bytes_max);
                     } else {
                         return Poll::Ready(Ok(response));
                     }
