@@ -12,7 +12,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use api::etcdserverpb::kv_client::KvClient;
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
@@ -20,10 +19,9 @@ use api::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, ResponseHeader,
     WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use api::v3lockpb::lock_client::LockClient;
 use api::v3lockpb::{LockRequest, UnlockRequest};
 use check::history::{Bytes, CompareTarget, Lease, Lock, Op, Outcome, Range, Request, Response, Revision, Txn, Watch};
-use connect::client::set_consistency;
+use connect::client::{UnaryRequest, set_consistency, unary};
 use connect::transport::{Dialler, TrackedSocket};
 use connect::{Client, Settings};
 use http::Uri;
@@ -132,26 +130,25 @@ impl Connection {
     }
 
     async fn send(&self, request: &Request) -> Result<Received, Status> {
-        let mut client = KvClient::new(self.channel.clone()).max_decoding_message_size(self.receive_bytes_max);
         Ok(match request {
             Request::Range(range) => {
                 let mut request = self.framed(convert::range(range))?;
                 if let Some(level) = convert::level(range.level) {
                     set_consistency(&mut request, level);
                 }
-                let response = client.range(request).await?.into_inner();
+                let response = self.unary(request).await?.into_inner();
                 (response.header, Some(convert::range_response(response)))
             }
             Request::Put(put) => {
-                let response = client.put(self.framed(convert::put(put))?).await?.into_inner();
+                let response = self.unary(self.framed(convert::put(put))?).await?.into_inner();
                 (response.header, Some(convert::put_response(response)))
             }
             Request::DeleteRange(delete) => {
-                let response = client.delete_range(self.framed(convert::delete(delete))?).await?.into_inner();
+                let response = self.unary(self.framed(convert::delete(delete))?).await?.into_inner();
                 (response.header, Some(convert::delete_response(response)))
             }
             Request::Txn(txn) => {
-                let response = client.txn(self.framed(convert::txn(txn))?).await?.into_inner();
+                let response = self.unary(self.framed(convert::txn(txn))?).await?.into_inner();
                 (response.header, convert::txn_response(response))
             }
             Request::Lease(lease) => self.send_lease(lease).await?,
@@ -172,18 +169,16 @@ impl Connection {
         let mut request = self.framed(convert::put(put))?;
         let fence = [&compare.key[..], b"=", token.to_string().as_bytes()].concat();
         request.metadata_mut().append_bin(FENCE, MetadataValue::from_bytes(&fence));
-        let mut client = KvClient::new(self.channel.clone());
-        let mut response = client.put(request).await?.into_inner();
+        let mut response = self.unary(request).await?.into_inner();
         let header = response.header.take();
         Ok((header, Some(Response::Txn { succeeded: true, responses: vec![convert::put_response(response)] })))
     }
 
     async fn send_lock(&self, lock: &Lock) -> Result<Received, Status> {
-        let mut client = LockClient::new(self.channel.clone());
         Ok(match lock {
             Lock::Acquire { name, lease } => {
                 let request = LockRequest { name: bytes::Bytes::copy_from_slice(name), lease: *lease };
-                let response = client.lock(self.framed(request)?).await?;
+                let response = self.unary(self.framed(request)?).await?;
                 let returned = response.metadata().get(TOKEN).and_then(|token| token.to_str().ok()?.parse().ok());
                 self.supports_fences.set(returned.is_some());
                 let response = response.into_inner();
@@ -196,7 +191,7 @@ impl Connection {
             }
             Lock::Release { key } => {
                 let request = UnlockRequest { key: bytes::Bytes::copy_from_slice(key) };
-                let response = client.unlock(self.framed(request)?).await?.into_inner();
+                let response = self.unary(self.framed(request)?).await?.into_inner();
                 (response.header, Some(Response::Lock { key: key.clone(), token: 0 }))
             }
         })
@@ -205,25 +200,25 @@ impl Connection {
     /// Reads the create revision of the holder's key, because etcd does not return it with the lock.
     async fn read_token(&self, key: &Bytes) -> Result<Revision, Status> {
         let range = convert::range(&Range { key: key.clone(), ..Range::default() });
-        let found = KvClient::new(self.channel.clone()).range(self.framed(range)?).await?.into_inner();
+        let found = self.unary(self.framed(range)?).await?.into_inner();
         let pair = found.kvs.first().ok_or_else(|| Status::aborted("the lock was lost before its token was known"))?;
         Ok(pair.create_revision)
     }
 
     async fn send_lease(&self, lease: &Lease) -> Result<Received, Status> {
-        let mut client = LeaseClient::new(self.channel.clone());
         let lease_response = |id, ttl| Some(Response::Lease { id, ttl });
         Ok(match *lease {
             Lease::Grant { id, ttl } => {
-                let response = client.lease_grant(self.framed(LeaseGrantRequest { id, ttl })?).await?.into_inner();
+                let response = self.unary(self.framed(LeaseGrantRequest { id, ttl })?).await?.into_inner();
                 (response.header, lease_response(response.id, response.ttl))
             }
             Lease::Revoke { id } => {
-                let response = client.lease_revoke(self.framed(LeaseRevokeRequest { id })?).await?.into_inner();
+                let response = self.unary(self.framed(LeaseRevokeRequest { id })?).await?.into_inner();
                 (response.header, lease_response(id, 0))
             }
             Lease::KeepAlive { id } => {
                 let once = tokio_stream::once(LeaseKeepAliveRequest { id });
+                let mut client = LeaseClient::new(self.channel.clone());
                 let mut responses = client.lease_keep_alive(self.framed(once)?).await?.into_inner();
                 match responses.message().await? {
                     Some(response) => (response.header, lease_response(response.id, response.ttl)),
@@ -232,7 +227,7 @@ impl Connection {
             }
             Lease::TimeToLive { id } => {
                 let request = self.framed(LeaseTimeToLiveRequest { id, keys: false })?;
-                let response = client.lease_time_to_live(request).await?.into_inner();
+                let response = self.unary(request).await?.into_inner();
                 (response.header, lease_response(response.id, response.ttl))
             }
             Lease::Expire { .. } => return Err(Status::unimplemented("lease expiry cannot be requested")),
@@ -251,6 +246,10 @@ impl Connection {
         let opened = tokio::time::timeout(self.timeout, client.watch(request)).await;
         let opened = opened.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))??;
         Ok(WatchStream { requests, responses: opened.into_inner() })
+    }
+
+    async fn unary<M: UnaryRequest>(&self, request: tonic::Request<M>) -> Result<tonic::Response<M::Response>, Status> {
+        unary(self.channel.clone(), request, self.receive_bytes_max).await
     }
 
     fn framed<M>(&self, message: M) -> Result<tonic::Request<M>, Status> {

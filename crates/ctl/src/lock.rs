@@ -7,10 +7,9 @@ use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::v3electionpb::election_client::ElectionClient;
 use api::v3electionpb::{CampaignRequest, LeaderRequest};
 use api::v3lockpb::LockRequest;
-use api::v3lockpb::lock_client::LockClient;
 use bytes::Bytes;
 use clap::Args;
-use connect::client::describe;
+use connect::client::{RECEIVE_BYTES_DEFAULT, describe, unary};
 use connect::signals::stop;
 use connect::{Client, Failure, Settings};
 use tokio::signal::unix::{SignalKind, signal};
@@ -78,7 +77,7 @@ pub(crate) async fn lock(arguments: &LockArgs, settings: &Settings, streams: &mu
     let request = LockRequest { name: bytes_of(name).into(), lease: session.lease };
     let acquire = async {
         let (channel, request) = client.connected(request).await?;
-        let response = LockClient::new(channel).lock(request).await;
+        let response = unary(channel, request, RECEIVE_BYTES_DEFAULT).await;
         response.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     };
     let held = match session.run(acquire, stop()).await {
@@ -127,7 +126,7 @@ pub(crate) async fn elect(
     let request = CampaignRequest { name: name.into(), lease: session.lease, value: value.into() };
     let campaign = async {
         let (channel, request) = client.connected(request).await?;
-        let response = ElectionClient::new(channel).campaign(request).await;
+        let response = unary(channel, request, RECEIVE_BYTES_DEFAULT).await;
         response.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     };
     let leader = match session.run(campaign, stop()).await {

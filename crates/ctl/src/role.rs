@@ -14,7 +14,6 @@ use mvcc::end_of_prefix;
 use crate::kv::bytes_of;
 use crate::print::AuthOutput;
 use crate::streams::Streams;
-use crate::users::call_auth;
 
 /// Arguments of `role`.
 #[derive(Debug, Args)]
@@ -121,25 +120,23 @@ pub(crate) async fn run(arguments: &RoleArgs, settings: &Settings, streams: &mut
     let output = match &arguments.subcommand {
         RoleCommand::Add { name } => {
             let add = pb::AuthRoleAddRequest { name: name.clone() };
-            AuthOutput::RoleAdd(name.clone(), call_auth!(client, Kind::Write, role_add, add)?)
+            AuthOutput::RoleAdd(name.clone(), client.call(Kind::Write, add).await?)
         }
         RoleCommand::Delete { name } => {
             let delete = pb::AuthRoleDeleteRequest { role: name.clone() };
-            AuthOutput::RoleDelete(name.clone(), call_auth!(client, Kind::Write, role_delete, delete)?)
+            AuthOutput::RoleDelete(name.clone(), client.call(Kind::Write, delete).await?)
         }
         RoleCommand::Get { name } => {
             let get = pb::AuthRoleGetRequest { role: name.clone() };
-            AuthOutput::RoleGet(name.clone(), call_auth!(client, Kind::Read, role_get, get)?)
+            AuthOutput::RoleGet(name.clone(), client.call(Kind::Read, get).await?)
         }
-        RoleCommand::List => {
-            AuthOutput::RoleList(call_auth!(client, Kind::Read, role_list, pb::AuthRoleListRequest {})?)
-        }
+        RoleCommand::List => AuthOutput::RoleList(client.call(Kind::Read, pb::AuthRoleListRequest {}).await?),
         RoleCommand::GrantPermission { role, permission, keys } => {
             let kind = kind(permission)?;
             let (key, range_end) = keys.span()?;
             let perm = Some(Permission { perm_type: kind as i32, key, range_end });
             let grant = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm };
-            AuthOutput::GrantPermission(role.clone(), call_auth!(client, Kind::Write, role_grant_permission, grant)?)
+            AuthOutput::GrantPermission(role.clone(), client.call(Kind::Write, grant).await?)
         }
         RoleCommand::RevokePermission { role, keys } => {
             let (key, range_end) = keys.span()?;
@@ -148,7 +145,7 @@ pub(crate) async fn run(arguments: &RoleArgs, settings: &Settings, streams: &mut
                 key: key.clone(),
                 range_end: range_end.clone(),
             };
-            let response = call_auth!(client, Kind::Write, role_revoke_permission, revoke)?;
+            let response = client.call(Kind::Write, revoke).await?;
             AuthOutput::RevokePermission { role: role.clone(), key, range_end, response }
         }
     };

@@ -105,18 +105,6 @@ enum UserCommand {
     },
 }
 
-/// Calls one method of the `Auth` service.
-macro_rules! call_auth {
-    ($client:expr, $kind:expr, $call:ident, $message:expr) => {
-        $client
-            .call($kind, $message, async |channel, request| {
-                api::etcdserverpb::auth_client::AuthClient::new(channel).$call(request).await
-            })
-            .await
-    };
-}
-pub(crate) use call_auth;
-
 /// Runs `auth`.
 pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let client = Client::new(settings);
@@ -126,11 +114,11 @@ pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mu
             writeln!(streams.out, "Authentication Enabled")?;
         }
         AuthCommand::Disable => {
-            call_auth!(client, Kind::Write, auth_disable, pb::AuthDisableRequest {})?;
+            client.call(Kind::Write, pb::AuthDisableRequest {}).await?;
             writeln!(streams.out, "Authentication Disabled")?;
         }
         AuthCommand::Status => {
-            let response = call_auth!(client, Kind::Read, auth_status, pb::AuthStatusRequest {})?;
+            let response = client.call(Kind::Read, pb::AuthStatusRequest {}).await?;
             streams.show_auth(&AuthOutput::Status(response), settings)?;
         }
     }
@@ -139,7 +127,7 @@ pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mu
 
 /// Enables authentication. Like etcdctl, first grants the root role to the root user if necessary.
 async fn enable(client: &Client) -> Result<(), Failure> {
-    let enable = async || call_auth!(client, Kind::Write, auth_enable, pb::AuthEnableRequest {}).map(drop);
+    let enable = async || client.call(Kind::Write, pb::AuthEnableRequest {}).await.map(drop);
     match enable().await {
         Err(failure) if failure.server_error() == Some(ServerError::RootRoleMissing) => {}
         Err(Failure::Request(reason)) if ServerError::parse(&reason) == Some(ServerError::RootUserMissing) => {
@@ -148,12 +136,12 @@ async fn enable(client: &Client) -> Result<(), Failure> {
         other => return other,
     }
     let root = || "root".to_owned();
-    match call_auth!(client, Kind::Write, role_add, pb::AuthRoleAddRequest { name: root() }) {
+    match client.call(Kind::Write, pb::AuthRoleAddRequest { name: root() }).await {
         Err(failure) if failure.server_error() == Some(ServerError::RoleExists) => {}
         other => drop(other?),
     }
     let grant = pb::AuthUserGrantRoleRequest { user: root(), role: root() };
-    call_auth!(client, Kind::Write, user_grant_role, grant)?;
+    client.call(Kind::Write, grant).await?;
     enable().await
 }
 
@@ -191,35 +179,33 @@ pub(crate) async fn user(arguments: &UserArgs, settings: &Settings, streams: &mu
             };
             let options = Some(UserAddOptions { no_password: *no_password });
             let add = pb::AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() };
-            AuthOutput::UserAdd(name.to_owned(), call_auth!(client, Kind::Write, user_add, add)?)
+            AuthOutput::UserAdd(name.to_owned(), client.call(Kind::Write, add).await?)
         }
         UserCommand::Delete { name } => {
             let delete = pb::AuthUserDeleteRequest { name: name.clone() };
-            AuthOutput::UserDelete(name.clone(), call_auth!(client, Kind::Write, user_delete, delete)?)
+            AuthOutput::UserDelete(name.clone(), client.call(Kind::Write, delete).await?)
         }
         UserCommand::Get { name, detail } => {
-            let response = call_auth!(client, Kind::Read, user_get, pb::AuthUserGetRequest { name: name.clone() })?;
+            let response = client.call(Kind::Read, pb::AuthUserGetRequest { name: name.clone() }).await?;
             if *detail {
                 return show_roles(&client, name, response.roles, settings, streams).await;
             }
             AuthOutput::UserGet(name.clone(), response)
         }
-        UserCommand::List => {
-            AuthOutput::UserList(call_auth!(client, Kind::Read, user_list, pb::AuthUserListRequest {})?)
-        }
+        UserCommand::List => AuthOutput::UserList(client.call(Kind::Read, pb::AuthUserListRequest {}).await?),
         UserCommand::Passwd { name, interactive } => {
             let password = read_new_password(name, *interactive, streams)?;
             let change = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
-            AuthOutput::Password(call_auth!(client, Kind::Write, user_change_password, change)?)
+            AuthOutput::Password(client.call(Kind::Write, change).await?)
         }
         UserCommand::GrantRole { user, role } => {
             let grant = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-            let response = call_auth!(client, Kind::Write, user_grant_role, grant)?;
+            let response = client.call(Kind::Write, grant).await?;
             AuthOutput::Grant(user.clone(), role.clone(), response)
         }
         UserCommand::RevokeRole { user, role } => {
             let revoke = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
-            let response = call_auth!(client, Kind::Write, user_revoke_role, revoke)?;
+            let response = client.call(Kind::Write, revoke).await?;
             AuthOutput::Revoke(user.clone(), role.clone(), response)
         }
     };
@@ -236,7 +222,7 @@ async fn show_roles(
     writeln!(streams.out, "User: {name}")?;
     for role in roles {
         writeln!(streams.out)?;
-        let response = call_auth!(client, Kind::Read, role_get, pb::AuthRoleGetRequest { role: role.clone() })?;
+        let response = client.call(Kind::Read, pb::AuthRoleGetRequest { role: role.clone() }).await?;
         streams.show_auth(&AuthOutput::RoleGet(role, response), settings)?;
     }
     Ok(())

@@ -1,16 +1,13 @@
 //! The client of the command-line tools: sends each request to the first endpoint that responds.
 
+mod encoded;
+mod methods;
 mod retry;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use api::etcdserverpb::auth_client::AuthClient;
-use api::etcdserverpb::cluster_client::ClusterClient;
-use api::etcdserverpb::kv_client::KvClient;
-use api::etcdserverpb::lease_client::LeaseClient;
-use api::etcdserverpb::maintenance_client::MaintenanceClient;
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::{
     AlarmRequest, AlarmResponse, AuthenticateRequest, CompactionRequest, CompactionResponse, DefragmentRequest,
@@ -21,8 +18,6 @@ use api::etcdserverpb::{
     MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, PutRequest, PutResponse,
     RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
-use api::sinew::v1::insight_client::InsightClient;
-use api::sinew::v1::partitions_client::PartitionsClient;
 use api::sinew::v1::{
     AddRuleRequest, AddRuleResponse, ListPartitionsRequest, ListPartitionsResponse, ListTransactionsRequest,
     ListTransactionsResponse, LocateRequest, LocateResponse, ResolveRequest, ResolveResponse, TopRequest, TopResponse,
@@ -31,13 +26,10 @@ use bytes::Bytes;
 use node::consistency::{Ack, Consistency};
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status, Streaming};
-use tonic_prost::ProstCodec;
 
 use crate::identity::Identity;
 use crate::security::Security;
@@ -45,6 +37,8 @@ use crate::server_error::{ServerError, has_etcd_prefix};
 use crate::transport::{self, Dialler, TlsRejection};
 use crate::{Failure, Settings};
 
+pub use encoded::{Boxed, RECEIVE_BYTES_DEFAULT, unary};
+pub use methods::UnaryRequest;
 pub use retry::Kind;
 
 /// The maximum number of keys per request when a range is deleted in parts.
@@ -113,20 +107,17 @@ impl Client {
 
     /// Reads a range.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
-        let send = async |channel, request| self.kv(channel).range(request).await;
-        self.call(Kind::Read, request, send).await
+        self.call_for_data(Kind::Read, request).await
     }
 
     /// Writes a key.
     pub async fn put(&self, request: PutRequest) -> Result<PutResponse, Failure> {
-        let send = async |channel, request| self.kv(channel).put(request).await;
-        self.call(Kind::Write, request, send).await
+        self.call_for_data(Kind::Write, request).await
     }
 
     /// Deletes a range.
     pub async fn delete(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Failure> {
-        let send = async |channel, request| self.kv(channel).delete_range(request).await;
-        self.call(Kind::Write, request, send).await
+        self.call_for_data(Kind::Write, request).await
     }
 
     /// Deletes a range that may be too large for one request. Each part is deleted at its own revision.
@@ -166,44 +157,32 @@ impl Client {
 
     /// Runs a transaction, and distinguishes an unreachable cluster from a failed request.
     pub async fn try_txn(&self, kind: Kind, request: TxnRequest) -> Result<TxnResponse, AttemptError> {
-        let send = async |channel, request| self.kv(channel).txn(request).await;
-        self.try_call(kind, request, send).await
+        self.try_call(kind, request, self.receive_bytes_max).await
     }
 
     /// Compacts the history.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Failure> {
-        let send = async |channel, request| self.kv(channel).compact(request).await;
-        self.call(Kind::Write, request, send).await
+        self.call_for_data(Kind::Write, request).await
     }
 
     /// Grants a lease.
     pub async fn lease_grant(&self, ttl: i64) -> Result<LeaseGrantResponse, Failure> {
-        let send = async |channel, request| LeaseClient::new(channel).lease_grant(request).await;
-        self.call(Kind::Write, LeaseGrantRequest { id: 0, ttl }, send).await
+        self.call(Kind::Write, LeaseGrantRequest { id: 0, ttl }).await
     }
 
     /// Revokes a lease.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Failure> {
-        let send = async |channel, request| LeaseClient::new(channel).lease_revoke(request).await;
-        self.call(Kind::Write, LeaseRevokeRequest { id }, send).await
+        self.call(Kind::Write, LeaseRevokeRequest { id }).await
     }
 
     /// Returns the remaining TTL of a lease, and optionally its keys.
     pub async fn lease_time_to_live(&self, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse, Failure> {
-        let bytes_max = self.receive_bytes_max;
-        let send = async |channel, request| {
-            LeaseClient::new(channel).max_decoding_message_size(bytes_max).lease_time_to_live(request).await
-        };
-        self.call(Kind::Read, LeaseTimeToLiveRequest { id, keys }, send).await
+        self.call_for_data(Kind::Read, LeaseTimeToLiveRequest { id, keys }).await
     }
 
     /// Lists the leases.
     pub async fn leases(&self) -> Result<LeaseLeasesResponse, Failure> {
-        let bytes_max = self.receive_bytes_max;
-        let send = async |channel, request| {
-            LeaseClient::new(channel).max_decoding_message_size(bytes_max).lease_leases(request).await
-        };
-        self.call(Kind::Read, LeaseLeasesRequest {}, send).await
+        self.call_for_data(Kind::Read, LeaseLeasesRequest {}).await
     }
 
     /// Connects to the first reachable endpoint and builds a request without a timeout, for blocking calls and streams.
@@ -225,110 +204,92 @@ impl Client {
 
     /// Lists the members.
     pub async fn members(&self, linearizable: bool) -> Result<MemberListResponse, Failure> {
-        let send = async |channel, request| ClusterClient::new(channel).member_list(request).await;
-        self.call(Kind::Read, MemberListRequest { linearizable }, send).await
+        self.call(Kind::Read, MemberListRequest { linearizable }).await
     }
 
     /// Returns the status of one member. Use with [`Client::only`].
     pub async fn status(&self) -> Result<StatusResponse, Failure> {
-        let send = async |channel, request| MaintenanceClient::new(channel).status(request).await;
-        self.call(Kind::Read, StatusRequest {}, send).await
+        self.call(Kind::Read, StatusRequest {}).await
     }
 
     /// Returns the load statistics of one member.
     pub async fn top(&self, limit: u32) -> Result<TopResponse, Failure> {
-        let send = async |channel, request| InsightClient::new(channel).top(request).await;
-        self.call(Kind::Read, TopRequest { limit }, send).await
+        self.call(Kind::Read, TopRequest { limit }).await
     }
 
     /// Lists the partitions and placement rules.
     pub async fn partitions(&self) -> Result<ListPartitionsResponse, Failure> {
-        let send = async |channel, request| PartitionsClient::new(channel).list(request).await;
-        self.call(Kind::Read, ListPartitionsRequest {}, send).await
+        self.call(Kind::Read, ListPartitionsRequest {}).await
     }
 
     /// Adds a placement rule.
     pub async fn add_rule(&self, rule: String) -> Result<AddRuleResponse, Failure> {
-        let send = async |channel, request| PartitionsClient::new(channel).add_rule(request).await;
-        self.call(Kind::Read, AddRuleRequest { rule }, send).await
+        self.call(Kind::Read, AddRuleRequest { rule }).await
     }
 
     /// Returns one cross-partition transaction, or all open ones.
     pub async fn transactions(&self, which: ListTransactionsRequest) -> Result<ListTransactionsResponse, Failure> {
-        let send = async |channel, request| PartitionsClient::new(channel).transactions(request).await;
-        self.call(Kind::Read, which, send).await
+        self.call(Kind::Read, which).await
     }
 
     /// Resolves a transaction on behalf of its coordinator.
     pub async fn resolve(&self, id: String) -> Result<ResolveResponse, Failure> {
-        let send = async |channel, request| PartitionsClient::new(channel).resolve(request).await;
-        self.call(Kind::Read, ResolveRequest { id }, send).await
+        self.call(Kind::Read, ResolveRequest { id }).await
     }
 
     /// Returns the partition of each key.
     pub async fn locate(&self, keys: Vec<Bytes>) -> Result<LocateResponse, Failure> {
-        let send = async |channel, request| PartitionsClient::new(channel).locate(request).await;
-        self.call(Kind::Read, LocateRequest { keys }, send).await
+        self.call(Kind::Read, LocateRequest { keys }).await
     }
 
     /// Lists the alarms.
     pub async fn alarms(&self) -> Result<AlarmResponse, Failure> {
-        let send = async |channel, request| MaintenanceClient::new(channel).alarm(request).await;
-        self.call(Kind::Read, AlarmRequest::default(), send).await
+        self.call(Kind::Read, AlarmRequest::default()).await
     }
 
     /// Adds a member.
     pub async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Failure> {
-        let send = async |channel, request| ClusterClient::new(channel).member_add(request).await;
-        self.call(Kind::Write, request, send).await
+        self.call(Kind::Write, request).await
     }
 
     /// Promotes a learner to a voter.
     pub async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse, Failure> {
-        let send = async |channel, request| ClusterClient::new(channel).member_promote(request).await;
-        self.call(Kind::Write, MemberPromoteRequest { id }, send).await
+        self.call(Kind::Write, MemberPromoteRequest { id }).await
     }
 
     /// Removes a member.
     pub async fn member_remove(&self, id: u64) -> Result<MemberRemoveResponse, Failure> {
-        let send = async |channel, request| ClusterClient::new(channel).member_remove(request).await;
-        self.call(Kind::Write, MemberRemoveRequest { id }, send).await
+        self.call(Kind::Write, MemberRemoveRequest { id }).await
     }
 
     /// Changes the peer URLs of a member.
     pub async fn member_update(&self, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Failure> {
-        let send = async |channel, request| ClusterClient::new(channel).member_update(request).await;
-        self.call(Kind::Write, request, send).await
+        self.call(Kind::Write, request).await
     }
 
     /// Raises or clears an alarm.
     pub async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Failure> {
-        let send = async |channel, request| MaintenanceClient::new(channel).alarm(request).await;
-        self.call(Kind::Write, request, send).await
+        self.call(Kind::Write, request).await
     }
 
     /// Returns the hash of one member's keys at `revision`.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Failure> {
-        let send = async |channel, request| MaintenanceClient::new(channel).hash_kv(request).await;
-        self.call(Kind::Read, HashKvRequest { revision }, send).await
+        self.call(Kind::Read, HashKvRequest { revision }).await
     }
 
     /// Reclaims the disk space of deleted data on one member.
     pub async fn defragment(&self) -> Result<(), Failure> {
-        let send = async |channel, request| MaintenanceClient::new(channel).defragment(request).await;
-        self.call(Kind::Read, DefragmentRequest {}, send).await.map(drop)
+        self.call(Kind::Read, DefragmentRequest {}).await.map(drop)
     }
 
     /// Validates, starts or cancels a downgrade.
     pub async fn downgrade(&self, request: DowngradeRequest) -> Result<DowngradeResponse, Failure> {
-        let send = async |channel, request| MaintenanceClient::new(channel).downgrade(request).await;
-        self.call(Kind::Write, request, send).await
+        self.call(Kind::Write, request).await
     }
 
     /// Transfers leadership. The endpoint must be the leader.
     pub async fn move_leader(&self, target_id: u64) -> Result<(), Failure> {
-        let send = async |channel, request| MaintenanceClient::new(channel).move_leader(request).await;
-        self.call(Kind::Write, MoveLeaderRequest { target_id }, send).await.map(drop)
+        self.call(Kind::Write, MoveLeaderRequest { target_id }).await.map(drop)
     }
 
     /// Opens a watch stream at one endpoint. The stream terminates when that member has no leader.
@@ -342,10 +303,6 @@ impl Client {
         let mut client = WatchClient::new(channel).max_decoding_message_size(self.receive_bytes_max);
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         client.watch(request).await.map(Response::into_inner).map_err(|status| self.classify(status))
-    }
-
-    fn kv(&self, channel: Channel) -> KvClient<Channel> {
-        KvClient::new(channel).max_decoding_message_size(self.receive_bytes_max)
     }
 
     /// Distinguishes a rejected connection from a rejected request.
@@ -407,14 +364,16 @@ impl Client {
     }
 
     /// Connects to one endpoint.
-    pub async fn connect(&self, endpoint: &str) -> Result<Channel, String> {
-        let (target, dialler) = self.target(endpoint)?;
-        let channel = target.connect_with_connector(dialler).await.map_err(|error| root_cause(&error))?;
-        // The kernel accepts connections even for a process that is suspended.
-        if self.endpoints.len() > 1 && timeout(self.dial_timeout, wait_for_response(&channel)).await.is_err() {
-            return Err("no response".to_owned());
-        }
-        Ok(channel)
+    pub fn connect<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Channel, String>> {
+        Box::pin(async move {
+            let (target, dialler) = self.target(endpoint)?;
+            let channel = target.connect_with_connector(dialler).await.map_err(|error| root_cause(&error))?;
+            // The kernel accepts connections even for a process that is suspended.
+            if self.endpoints.len() > 1 && timeout(self.dial_timeout, wait_for_response(&channel)).await.is_err() {
+                return Err("no response".to_owned());
+            }
+            Ok(channel)
+        })
     }
 
     /// Returns the tonic endpoint and the connector for `endpoint`.
@@ -434,7 +393,7 @@ impl Client {
             Identity::Token(token) => return Ok(Some(token.clone())),
             Identity::Password { name, password } => (name.clone(), password.clone()),
         };
-        match AuthClient::new(channel).authenticate(AuthenticateRequest { name, password }).await {
+        match unary(channel, Request::new(AuthenticateRequest { name, password }), RECEIVE_BYTES_DEFAULT).await {
             Ok(response) => Ok(Some(response.into_inner().token)),
             // Credentials are ignored if authentication is disabled.
             Err(status) if ServerError::of(&status) == Some(ServerError::AuthNotEnabled) => Ok(None),
@@ -445,11 +404,8 @@ impl Client {
 
 /// Waits for any response to a health check, including `Unimplemented`.
 async fn wait_for_response(channel: &Channel) {
-    let mut grpc = Grpc::new(channel.clone());
-    if grpc.ready().await.is_ok() {
-        let health = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
-        let _: Result<Response<()>, Status> = grpc.unary(Request::new(()), health, ProstCodec::default()).await;
-    }
+    let check = Request::new(Bytes::new());
+    let _ = encoded::send(channel.clone(), "/grpc.health.v1.Health/Check", check, RECEIVE_BYTES_DEFAULT).await;
 }
 
 /// Whether the token has expired, or users or roles have changed since it was issued.

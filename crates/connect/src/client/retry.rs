@@ -6,10 +6,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 
+use super::encoded::{self, Boxed, RECEIVE_BYTES_DEFAULT};
+use super::methods::UnaryRequest;
 use super::{AttemptError, Client, is_stale_token};
 use crate::Failure;
 use crate::server_error::ServerError;
@@ -26,6 +28,14 @@ pub enum Kind {
     Write,
 }
 
+/// An encoded request, and how to send it.
+struct Call {
+    kind: Kind,
+    path: &'static str,
+    message: Bytes,
+    receive_bytes_max: usize,
+}
+
 impl Client {
     /// All endpoints, beginning with the one that was reached last.
     pub(super) fn endpoints_in_order(&self) -> impl Iterator<Item = (usize, &String)> {
@@ -39,46 +49,47 @@ impl Client {
     }
 
     /// Sends a message, and retries it as far as `kind` and the timeouts allow.
-    pub async fn call<M: Clone, R>(
-        &self,
-        kind: Kind,
-        message: M,
-        send: impl AsyncFn(Channel, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, Failure> {
-        self.try_call(kind, message, send).await.map_err(Failure::from)
+    pub async fn call<M: UnaryRequest>(&self, kind: Kind, message: M) -> Result<M::Response, Failure> {
+        self.try_call(kind, message, RECEIVE_BYTES_DEFAULT).await.map_err(Failure::from)
     }
 
-    pub(super) async fn try_call<M: Clone, R>(
+    /// Like [`Client::call`], for a response with stored data, whose size the user limits.
+    pub(super) async fn call_for_data<M: UnaryRequest>(&self, kind: Kind, message: M) -> Result<M::Response, Failure> {
+        self.try_call(kind, message, self.receive_bytes_max).await.map_err(Failure::from)
+    }
+
+    pub(super) async fn try_call<M: UnaryRequest>(
         &self,
         kind: Kind,
         message: M,
-        send: impl AsyncFn(Channel, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, AttemptError> {
-        let attempts = self.try_endpoints(kind, message, send);
-        let timed_out = |_| Err(AttemptError::Refused(Status::deadline_exceeded("the command timed out")));
-        timeout(self.command_timeout, attempts).await.unwrap_or_else(timed_out)
+        receive_bytes_max: usize,
+    ) -> Result<M::Response, AttemptError> {
+        let call = Call { kind, path: M::PATH, message: message.encode_to_vec().into(), receive_bytes_max };
+        encoded::decode(self.try_until_timeout(call).await?).map_err(AttemptError::Refused)
+    }
+
+    fn try_until_timeout(&self, call: Call) -> Boxed<'_, Result<Bytes, AttemptError>> {
+        Box::pin(async move {
+            let timed_out = |_| Err(AttemptError::Refused(Status::deadline_exceeded("the command timed out")));
+            timeout(self.command_timeout, self.try_endpoints(&call)).await.unwrap_or_else(timed_out)
+        })
     }
 
     /// Tries the endpoints in turn until one responds or the dial timeout expires.
-    async fn try_endpoints<M: Clone, R>(
-        &self,
-        kind: Kind,
-        message: M,
-        send: impl AsyncFn(Channel, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, AttemptError> {
+    async fn try_endpoints(&self, call: &Call) -> Result<Bytes, AttemptError> {
         let deadline = Instant::now() + self.dial_timeout;
         loop {
             let mut unreachable = Vec::new();
             let mut refused = None;
             for (at, endpoint) in self.endpoints_in_order() {
-                match self.attempt(endpoint, message.clone(), &send).await {
+                match self.attempt(endpoint, call).await {
                     Ok(response) => {
                         self.first.store(at, Ordering::Relaxed);
                         return Ok(response);
                     }
                     Err(AttemptError::Unreachable(reason)) => unreachable.push(format!("{endpoint}: {reason}")),
                     Err(AttemptError::Refused(status))
-                        if kind == Kind::Read && status.code() == Code::Unavailable
+                        if call.kind == Kind::Read && status.code() == Code::Unavailable
                             || self.endpoints.len() > 1
                                 && ServerError::of(&status) == Some(ServerError::NotSupportedForLearner) =>
                     {
@@ -97,19 +108,14 @@ impl Client {
         }
     }
 
-    async fn attempt<M: Clone, R>(
-        &self,
-        endpoint: &str,
-        message: M,
-        send: impl AsyncFn(Channel, Request<M>) -> Result<Response<R>, Status>,
-    ) -> Result<R, AttemptError> {
+    async fn attempt(&self, endpoint: &str, call: &Call) -> Result<Bytes, AttemptError> {
         let channel = self.connect(endpoint).await.map_err(AttemptError::Unreachable)?;
         loop {
             let (token, is_new) = self.cached_token(&channel).await.map_err(|status| self.classify(status))?;
-            let mut request = self.with_metadata(token, message.clone()).map_err(AttemptError::Refused)?;
+            let mut request = self.with_metadata(token, call.message.clone()).map_err(AttemptError::Refused)?;
             // The server uses the same deadline as the client.
             request.set_timeout(self.command_timeout);
-            match send(channel.clone(), request).await {
+            match encoded::send(channel.clone(), call.path, request, call.receive_bytes_max).await {
                 // The request was not applied. Authenticate again and retry.
                 Err(status) if !is_new && is_stale_token(&status) => *self.token.lock() = None,
                 response => return response.map(Response::into_inner).map_err(|status| self.classify(status)),

@@ -6,16 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::etcdserverpb::kv_client::KvClient;
-use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use api::sinew::v1::TimeRequest;
-use api::sinew::v1::jobs_client::JobsClient;
 use base::Revision;
 use bytes::Bytes;
-use connect::client::describe;
+use connect::client::{RECEIVE_BYTES_DEFAULT, describe, unary};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings};
 use jobs::{StoreResponse, txn};
@@ -86,7 +83,7 @@ impl Connection {
         let mut request = Request::new(convert::request(txn));
         *request.metadata_mut() = open.metadata;
         request.set_timeout(self.timeout);
-        match KvClient::new(open.channel).max_decoding_message_size(usize::MAX).txn(request).await {
+        match unary(open.channel, request, usize::MAX).await {
             Ok(response) => {
                 let response = response.into_inner();
                 let revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -120,7 +117,7 @@ impl Connection {
             let mut request = Request::new(TimeRequest {});
             *request.metadata_mut() = open.metadata;
             request.set_timeout(self.timeout);
-            let status = match JobsClient::new(open.channel).time(request).await {
+            let status = match unary(open.channel, request, RECEIVE_BYTES_DEFAULT).await {
                 Ok(response) => return Ok(Some(response.into_inner().unix_ms)),
                 Err(status) if status.code() == Code::Unimplemented => return Ok(None),
                 Err(status) => status,
@@ -173,7 +170,7 @@ impl Connection {
         // Not retried, so it must not use the token of the kept connection, which may have expired.
         let (channel, mut request) = self.client.connected(LeaseGrantRequest { id: 0, ttl }).await?;
         request.set_timeout(self.timeout);
-        let granted = LeaseClient::new(channel).lease_grant(request).await;
+        let granted = unary(channel, request, RECEIVE_BYTES_DEFAULT).await;
         let granted = granted.map_err(|status| Failure::Request(self.client.explain(status)))?.into_inner();
         Ok((granted.id, granted.ttl))
     }
@@ -184,7 +181,7 @@ impl Connection {
         let mut request = Request::new(LeaseRevokeRequest { id });
         *request.metadata_mut() = open.metadata;
         request.set_timeout(self.timeout);
-        let _ = LeaseClient::new(open.channel).lease_revoke(request).await;
+        let _ = unary(open.channel, request, RECEIVE_BYTES_DEFAULT).await;
     }
 
     /// Watches all keys with this prefix for new events.
