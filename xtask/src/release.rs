@@ -12,6 +12,9 @@ use crate::{say, target};
 /// The version of the crates built here. No release has it.
 const VERSION: &str = "0.0.0";
 
+/// Crates that take long to optimize. An upgrade test sends too few requests to benefit from it.
+const UNOPTIMIZED: [&str; 9] = ["api", "check", "jobs", "kernel", "mvcc", "node", "sim", "tls", "txn"];
+
 /// Builds the binary at `commit` unless it already exists, and returns its path.
 ///
 /// # Errors
@@ -28,8 +31,7 @@ pub fn build(root: &Path, commit: &str) -> Result<PathBuf, String> {
     rename_version(&source.join("Cargo.toml"))?;
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--package", "sinew", "--target-dir"]).arg(target(root)).current_dir(&source);
-    // An upgrade runs neither, and they take long to optimise.
-    cargo.args(["sim", "check"].map(|name| format!("--config=profile.dev.package.{name}.opt-level=0")));
+    cargo.args(UNOPTIMIZED.map(|name| format!("--config=profile.dev.package.{name}.opt-level=0")));
     run(&mut cargo, "the build")?;
     // The next build of the current sources overwrites this binary.
     fs::copy(target(root).join("debug/sinew"), &program).map_err(|error| format!("{}: {error}", program.display()))?;
