@@ -52,8 +52,12 @@ pub const PEER_QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const PEER_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Payload bytes in one chunk of a snapshot.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
-/// Bytes per second a leader spends on one snapshot, so that a follower that catches up does not slow down the others.
+/// Bytes per second of all snapshots that a node sends and receives, so that they do not slow down its other work.
 pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
+/// Snapshots that a node sends at a time. Each pins a view of the engine.
+pub const SNAPSHOTS_SENDING_MAX: usize = 2;
+/// Snapshots that a node receives or installs at a time. Each takes disk space for a second copy of its group.
+pub const SNAPSHOTS_RECEIVING_MAX: usize = 2;
 /// Bytes of pairs in one response. A client that needs more must paginate or stream.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Bytes of pairs in the responses to one batch of commands, and in large responses not yet sent, per node.

@@ -12,7 +12,7 @@ macro_rules! defects {
     ($($(#[$doc:meta])* $name:ident = $id:literal),+ $(,)?) => {
         /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
         /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
-        /// oracle, X cross-partition transactions, M the multi-version store, B backups.
+        /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -64,6 +64,10 @@ defects! {
     SnapshotRollback = "C14",
     /// A snapshot carries no membership.
     SnapshotWithoutMembership = "C15",
+    /// A node sends any number of snapshots at a time.
+    SnapshotsSentUnbounded = "N1",
+    /// A node receives any number of snapshots at a time.
+    SnapshotsReceivedUnbounded = "N2",
     /// The applied position is written in another step than the state.
     MarkApart = "C16",
     /// After a restart entries are applied a second time.

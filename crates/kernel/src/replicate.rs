@@ -68,6 +68,13 @@ impl Replica {
         }
     }
 
+    /// Whether this replica leads, and waits for `to` to install a snapshot.
+    #[must_use]
+    pub fn awaits_snapshot(&self, to: ReplicaId) -> bool {
+        let RoleState::Leader(leadership) = &self.role else { return false };
+        leadership.peers.get(to).is_some_and(|peer| peer.mode == Mode::Snapshot)
+    }
+
     /// The snapshot for `to` could not be delivered.
     pub fn snapshot_failed(&mut self, to: ReplicaId) {
         let RoleState::Leader(leadership) = &mut self.role else { return };

@@ -51,3 +51,4 @@ pub use protocol::{
     Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress,
     TxnQuery, TxnSteps, TxnView, Uncertainty,
 };
+pub use snapshot::SnapshotCounts;

@@ -15,7 +15,7 @@ use crate::partitioned::{Partitioned, TxnCounts};
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Event, PeerMessage, ReplyTo, Request, Response, Ticket};
 use crate::requests::{self, LeaseRequests, Writes, membership, reads};
-use crate::snapshot;
+use crate::snapshot::{self, SnapshotCounts};
 use crate::turn::Turn;
 
 /// How often waiting requests are checked for timeouts and retried.
@@ -32,7 +32,7 @@ pub struct Node {
     writes: Writes,
     leases: LeaseRequests,
     versions: PeerVersions,
-    snapshots: snapshot::Sender,
+    snapshots: snapshot::Transfers,
     /// Present if the cluster has several partitions.
     partitioned: Option<Box<Partitioned>>,
     /// How often the leader or the ballot of any group has changed.
@@ -76,7 +76,7 @@ impl Node {
             writes: Writes::new(seed),
             leases: LeaseRequests::new(seed),
             versions: PeerVersions::default(),
-            snapshots: snapshot::Sender::new(seed),
+            snapshots: snapshot::Transfers::new(seed, now),
             partitioned: None,
             leader_changes: 0,
             next_lsn: first_lsn,
@@ -159,17 +159,17 @@ impl Node {
                     self.has_checkpointed = true;
                 }
             }
-            Event::SnapshotOpened { id, mark } => snapshot::on_opened(turn, id, mark),
-            Event::SnapshotChunk { id, chunk, last } => snapshot::on_chunk_read(turn, id, chunk, last),
-            Event::SnapshotWritten { id, sequence } => snapshot::on_written(turn, id, sequence),
+            Event::SnapshotOpened { id, mark } => self.snapshots.on_opened(turn, id, mark),
+            Event::SnapshotChunk { id, chunk, last } => self.snapshots.on_chunk_read(turn, id, chunk, last),
+            Event::SnapshotWritten { id, sequence } => self.snapshots.on_written(turn, id, sequence),
             Event::SnapshotInstalled { id } => {
-                if let Some((group, mark)) = snapshot::on_installed(turn, id)
+                if let Some((group, mark)) = self.snapshots.on_installed(turn, id)
                     && let Some(partitioned) = partitioned
                 {
                     partitioned.oracle.on_installed(group, &mark);
                 }
             }
-            Event::SnapshotFailed { id } => snapshot::on_failed(turn, id),
+            Event::SnapshotFailed { id } => self.snapshots.on_failed(turn, id),
         }
     }
 
@@ -227,10 +227,10 @@ impl Node {
             (PeerMessage::Understands(version), _) => self.versions.on_announced(turn.now, from, version),
             (PeerMessage::SnapshotChunk { group, ballot, id, sequence, mark, chunk, last }, _) => {
                 let offered = Incoming::new(id, from, ballot, mark, turn.now);
-                snapshot::on_chunk(turn, group, offered, sequence, chunk, last);
+                self.snapshots.on_chunk(turn, group, offered, sequence, chunk, last);
             }
-            (PeerMessage::SnapshotAck { id, next }, _) => snapshot::on_ack(turn, from, id, next),
-            (PeerMessage::SnapshotRefused { id }, _) => snapshot::on_refused(turn, from, id),
+            (PeerMessage::SnapshotAck { id, next }, _) => self.snapshots.on_ack(turn, from, id, next),
+            (PeerMessage::SnapshotRefused { id }, _) => self.snapshots.on_refused(turn, from, id),
             // The host has already handled it.
             (PeerMessage::Host(_), _) => {}
             (PeerMessage::Oracle { promised, auth_index, message }, Some(partitioned)) => {
@@ -265,6 +265,7 @@ impl Node {
         // A known replica may send only through its own node. An unknown one may be a member that we have yet to learn.
         if group.replica.node_of(message.from).is_none_or(|node| node == from) {
             group.replica.step(turn.now, message);
+            self.snapshots.on_group_message(group);
         }
     }
 
@@ -336,7 +337,7 @@ impl Node {
         if let Some(partitioned) = &self.partitioned {
             partitioned.colocation.reconcile(&mut self.turn);
         }
-        snapshot::tick(&mut self.turn);
+        self.snapshots.on_poll();
     }
 
     /// Retries the writes and reads that found no leader.
@@ -378,9 +379,10 @@ impl Node {
         effects
     }
 
-    /// Starts the rounds of leases, reads, writes and revisions that are due.
+    /// Starts the rounds of leases, reads, writes and revisions that are due, and advances snapshot transfers.
     fn start_rounds(&mut self) {
         let turn = &mut self.turn;
+        self.snapshots.advance(turn);
         self.leases.advance(turn, self.partitioned.as_deref_mut());
         reads::start_rounds(turn);
         self.writes.propose_due(turn, self.partitioned.as_deref_mut());
@@ -435,7 +437,7 @@ impl Node {
         }
         batch.rest.extend(ready.loads.drain(..).map(|load| Effect::Load(id, load)));
         for to in ready.snapshots_to_send.drain(..) {
-            self.snapshots.start(self.turn.now, group, to, &mut batch.rest);
+            self.snapshots.request(group, to, &mut self.turn.effects);
         }
         if ready.status_changed {
             self.on_status_changed(id);
@@ -458,6 +460,7 @@ impl Node {
         let (turn, partitioned) = (&self.turn, self.partitioned.as_deref());
         let has_waiters = self.writes.has_waiters()
             || self.leases.has_waiters()
+            || self.snapshots.has_waiters(&turn.peers)
             || partitioned.is_some_and(Partitioned::has_waiters)
             || turn.groups.awake().any(Group::has_waiters);
         let poll = if has_waiters { self.next_poll } else { self.next_poll + IDLE_POLL_DELAY };
@@ -530,6 +533,12 @@ impl Node {
     #[must_use]
     pub fn transaction_counts(&self) -> Option<TxnCounts> {
         self.partitioned.as_ref().map(|partitioned| partitioned.transactions.counts())
+    }
+
+    /// The snapshot transfers in progress.
+    #[must_use]
+    pub const fn snapshot_counts(&self) -> SnapshotCounts {
+        self.snapshots.counts()
     }
 
     /// Checks every invariant that the state of one node can show, and panics if one is violated.

@@ -34,7 +34,7 @@ use proposals::Proposals;
 pub(crate) use reads::Reader;
 use reads::Reads;
 pub(crate) use set::Groups;
-pub(crate) use snapshot_flow_control::{Incoming, Outgoing, SendAction};
+pub(crate) use snapshot_flow_control::{Acked, Incoming, Outgoing, SendAction, SendPhase};
 
 /// A local client's write that is parked until a leader is known, or was forwarded to the leader.
 #[derive(Debug)]

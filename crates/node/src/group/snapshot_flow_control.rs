@@ -1,26 +1,28 @@
 //! The two ends of a snapshot transfer: chunk by chunk, each acknowledged, resumed after a lost connection.
 //!
-//! The sender pins a view, keeps at most `WINDOW` chunks unacknowledged, resends them if no acknowledgement arrives,
-//! and reads no faster than its rate limit. The receiver stores chunks strictly in order and acknowledges with the next
-//! one that it needs. Chunks are opaque here.
+//! The sender pins a view, keeps at most `WINDOW` chunks unacknowledged, and resends them if no acknowledgement
+//! arrives. The receiver stores chunks strictly in order and acknowledges with the next one that it needs. Chunks are
+//! opaque here. The limits that transfers share are in `snapshot`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use base::{Ballot, Instant, NodeId, ReplicaId, limits};
+use base::{Ballot, Instant, NodeId, ReplicaId};
 use bytes::Bytes;
 use kernel::Mark;
 
 use crate::protocol::SnapshotId;
 
-/// Chunks sent and not acknowledged.
+/// Chunks sent and not acknowledged. The first chunk is sent alone, because the receiver may refuse it.
 const WINDOW: usize = 4;
-/// Most bytes that may be sent in one go: a fifth of a second's worth.
-const ALLOWANCE_MAX: i64 = limits::SNAPSHOT_BYTES_PER_SECOND as i64 / 5;
 /// Silence after which unacknowledged chunks are sent again.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Silence after which a transfer is aborted. The leader starts a new one if it is still needed.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Silence after which an incoming transfer yields its slot to another one. A live sender has resent by then.
+const RECEIVE_STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time without progress after which an outgoing transfer yields its slot to another one. It allows for two resends.
+const SEND_STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time without progress after which any transfer ends. The leader starts a new one if it is still needed.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A snapshot this node sends.
 #[derive(Debug)]
@@ -30,30 +32,47 @@ pub(crate) struct Outgoing {
     pub(crate) node: NodeId,
     /// Known once the view is pinned.
     pub(crate) mark: Option<Mark>,
+    phase: SendPhase,
     unacked: VecDeque<(u64, Bytes, bool)>,
     next_sequence: u64,
     reading: bool,
     read_all: bool,
-    last_received: Instant,
+    /// When the receiver last acknowledged a new chunk, or had none left to acknowledge.
+    progressed: Instant,
     sent: Instant,
-    /// Bytes that may be read now. An overdraft is deducted from the next refill.
-    allowance: i64,
-    /// When the allowance was last raised.
-    raised: Instant,
+}
+
+/// How far an outgoing transfer is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SendPhase {
+    /// The view is open, and the receiver lacks chunks.
+    Streaming,
+    /// The receiver has stored all chunks.
+    Installing,
+    /// The receiver continues from the log, which is retained for it until the transfer ends.
+    Installed,
 }
 
 /// What the sender should do next.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SendAction {
-    Nothing,
     /// Read one more chunk.
     Read,
-    /// Send these chunks (again).
+    /// Send these chunks again.
     Send(Vec<(u64, Bytes, bool)>),
-    /// The receiver has all chunks: the view may be released. Whether the snapshot gets installed is not known yet.
-    Close,
-    /// The receiver has not responded for too long.
+    /// End the transfer.
     Abort,
+}
+
+/// The effect of an acknowledgement.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Acked {
+    /// The phase is unchanged.
+    Partly,
+    /// The receiver now has all chunks, so the view may be released.
+    Completely,
+    /// It names a chunk that was never sent.
+    Invalid,
 }
 
 impl Outgoing {
@@ -63,71 +82,87 @@ impl Outgoing {
             to,
             node,
             mark: None,
+            phase: SendPhase::Streaming,
             unacked: VecDeque::new(),
             next_sequence: 0,
             reading: false,
             read_all: false,
-            last_received: now,
+            progressed: now,
             sent: now,
-            allowance: ALLOWANCE_MAX,
-            raised: now,
         }
     }
 
-    pub(crate) fn opened(&mut self, mark: Mark) -> SendAction {
-        self.mark = Some(mark);
-        self.want_more()
+    pub(crate) const fn phase(&self) -> SendPhase {
+        self.phase
     }
 
-    fn want_more(&mut self) -> SendAction {
-        if self.mark.is_none() || self.reading || self.read_all || self.unacked.len() >= WINDOW || self.allowance <= 0 {
-            return SendAction::Nothing;
-        }
-        self.reading = true;
-        SendAction::Read
-    }
-
-    /// A chunk was read: what to send, and whether to read on.
-    pub(crate) fn chunk(&mut self, chunk: Bytes, last: bool, now: Instant) -> (u64, SendAction) {
+    /// Records a chunk that was read and is sent now. Returns its sequence number.
+    pub(crate) fn chunk(&mut self, chunk: Bytes, last: bool, now: Instant) -> u64 {
         assert!(self.reading, "the host read a chunk that was not requested");
         self.reading = false;
         self.read_all = last;
-        self.allowance -= i64::try_from(chunk.len()).unwrap_or(i64::MAX);
+        if self.unacked.is_empty() {
+            self.progressed = now;
+        }
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         self.unacked.push_back((sequence, chunk, last));
         self.sent = now;
-        (sequence, self.want_more())
+        sequence
     }
 
-    /// The receiver has everything below `next`.
-    pub(crate) fn acked(&mut self, next: u64, now: Instant) -> SendAction {
+    /// The receiver has everything below `next`. A repeated acknowledgement is no progress: a receiver whose disk is
+    /// stuck still responds to resent chunks.
+    pub(crate) fn acked(&mut self, next: u64, now: Instant) -> Acked {
         if next > self.next_sequence {
-            return SendAction::Abort; // It acknowledges a chunk that was never sent.
+            return Acked::Invalid;
         }
-        self.last_received = now;
-        let before = self.unacked.len();
-        while self.unacked.front().is_some_and(|(sequence, ..)| *sequence < next) {
-            self.unacked.pop_front();
+        while self.unacked.pop_front_if(|(sequence, ..)| *sequence < next).is_some() {
+            self.progressed = now;
         }
-        if self.read_all && before > 0 && self.unacked.is_empty() {
-            return SendAction::Close;
+        if self.phase == SendPhase::Streaming && self.read_all && self.unacked.is_empty() {
+            self.phase = SendPhase::Installing;
+            return Acked::Completely;
         }
-        self.want_more()
+        Acked::Partly
     }
 
-    pub(crate) fn tick(&mut self, now: Instant) -> SendAction {
-        if now.since(self.last_received) >= SILENCE_TIMEOUT {
-            return SendAction::Abort;
+    /// The receiver no longer needs the snapshot.
+    pub(crate) fn installed(&mut self, now: Instant) {
+        (self.phase, self.progressed) = (SendPhase::Installed, now);
+        self.unacked.clear();
+    }
+
+    /// The action that is due, if any. `may_continue` is whether the rate limit allows more chunks.
+    pub(crate) fn step(&mut self, now: Instant, may_continue: bool) -> Option<SendAction> {
+        if now.since(self.progressed) >= PROGRESS_TIMEOUT {
+            return Some(SendAction::Abort);
         }
-        let earned = now.since(self.raised).as_micros() * u128::from(limits::SNAPSHOT_BYTES_PER_SECOND) / 1_000_000;
-        self.allowance = self.allowance.saturating_add(i64::try_from(earned).unwrap_or(i64::MAX)).min(ALLOWANCE_MAX);
-        self.raised = now;
-        if !self.unacked.is_empty() && now.since(self.sent) >= RESEND_TIMEOUT {
-            self.sent = now;
-            return SendAction::Send(self.unacked.iter().cloned().collect());
+        let is_resend_due = now.since(self.sent) >= RESEND_TIMEOUT;
+        let chunks = match self.phase {
+            SendPhase::Streaming if !may_continue => return None,
+            SendPhase::Streaming if is_resend_due && !self.unacked.is_empty() => self.unacked.iter().cloned().collect(),
+            SendPhase::Streaming => return self.maybe_read(),
+            // A probe: a receiver ignores a chunk after the last one, but refuses it if it has lost the snapshot.
+            SendPhase::Installing if is_resend_due => vec![(self.next_sequence, Bytes::new(), true)],
+            SendPhase::Installing | SendPhase::Installed => return None,
+        };
+        self.sent = now;
+        Some(SendAction::Send(chunks))
+    }
+
+    fn maybe_read(&mut self) -> Option<SendAction> {
+        let is_accepted = self.unacked.front().is_none_or(|(sequence, ..)| *sequence > 0);
+        if self.mark.is_none() || self.reading || self.read_all || !is_accepted || self.unacked.len() >= WINDOW {
+            return None;
         }
-        self.want_more()
+        self.reading = true;
+        Some(SendAction::Read)
+    }
+
+    /// Whether the receiver has stopped storing chunks.
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+        !self.unacked.is_empty() && now.since(self.progressed) >= SEND_STALL_TIMEOUT
     }
 }
 
@@ -140,48 +175,72 @@ pub(crate) struct Incoming {
     pub(crate) mark: Mark,
     /// Chunks below this are handed to the host.
     handed: u64,
-    /// Chunks below this are stored.
+    /// Chunks below this are stored; `stored <= handed`.
     stored: u64,
-    last: Option<u64>,
+    /// Chunks below this are acknowledged; `acknowledged <= stored`.
+    acknowledged: u64,
+    has_last: bool,
     pub(crate) installing: bool,
     last_received: Instant,
 }
 
 impl Incoming {
     pub(crate) fn new(id: SnapshotId, from: NodeId, ballot: Ballot, mark: Mark, now: Instant) -> Self {
-        Self { id, from, ballot, mark, handed: 0, stored: 0, last: None, installing: false, last_received: now }
+        Self {
+            id,
+            from,
+            ballot,
+            mark,
+            handed: 0,
+            stored: 0,
+            acknowledged: 0,
+            has_last: false,
+            installing: false,
+            last_received: now,
+        }
     }
 
     /// Whether the chunk is the one to store now; a repeated or early one is not.
     pub(crate) fn accept(&mut self, sequence: u64, last: bool, now: Instant) -> bool {
         self.last_received = now;
-        if sequence != self.handed || self.last.is_some() {
+        if sequence != self.handed || self.has_last {
             return false;
         }
         self.handed += 1;
-        if last {
-            self.last = Some(sequence);
-        }
+        self.has_last = last;
         true
     }
 
-    /// A chunk is stored; true when it was the last one.
-    pub(crate) fn stored(&mut self, sequence: u64) -> bool {
-        if sequence != self.stored {
-            return false; // From an earlier attempt at the same snapshot.
+    /// Records that a chunk is stored. A report from an earlier attempt at the same snapshot may be out of order.
+    pub(crate) fn stored(&mut self, sequence: u64) {
+        if sequence == self.stored && sequence < self.handed {
+            self.stored += 1;
         }
-        self.stored += 1;
-        self.last == Some(sequence)
+    }
+
+    /// Moves [`Self::next`] past the stored chunks. Returns whether it moved.
+    pub(crate) fn acknowledge_stored(&mut self) -> bool {
+        std::mem::replace(&mut self.acknowledged, self.stored) < self.stored
     }
 
     /// The chunk wanted next, for the acknowledgement.
     pub(crate) fn next(&self) -> u64 {
-        self.stored
+        self.acknowledged
+    }
+
+    /// Whether all chunks are stored.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.has_last && self.stored == self.handed
+    }
+
+    /// Whether the sender has stopped sending.
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+        now.since(self.last_received) >= RECEIVE_STALL_TIMEOUT
     }
 
     /// The sender went silent before the end.
     pub(crate) fn is_abandoned(&self, now: Instant) -> bool {
-        !self.installing && now.since(self.last_received) >= SILENCE_TIMEOUT
+        !self.installing && now.since(self.last_received) >= PROGRESS_TIMEOUT
     }
 }
 
@@ -190,66 +249,73 @@ mod tests {
     use super::*;
 
     const CHUNK: Bytes = Bytes::from_static(b"rows");
+    const START: Instant = Instant(0);
 
-    fn outgoing() -> Outgoing {
-        let mut outgoing = Outgoing::new(SnapshotId(1), ReplicaId(2), NodeId(2), Instant(0));
-        assert_eq!(outgoing.opened(Mark::default()), SendAction::Read);
+    /// A transfer that has sent its first chunk.
+    fn outgoing(last: bool) -> Outgoing {
+        let mut outgoing = Outgoing::new(SnapshotId(1), ReplicaId(2), NodeId(2), START);
+        assert_eq!(outgoing.step(START, true), None, "the view is not open yet");
+        outgoing.mark = Some(Mark::default());
+        assert_eq!(outgoing.step(START, false), None, "the rate limit is reached");
+        assert_eq!(outgoing.step(START, true), Some(SendAction::Read));
+        assert_eq!(outgoing.chunk(CHUNK, last, START), 0);
         outgoing
     }
 
     #[test]
     fn the_window_holds_the_sender_until_the_receiver_acknowledges() {
-        let mut outgoing = outgoing();
-        for sequence in 0..WINDOW as u64 {
-            let (number, action) = outgoing.chunk(CHUNK, false, Instant(0));
-            assert_eq!(number, sequence);
-            assert_eq!(action, if sequence + 1 < WINDOW as u64 { SendAction::Read } else { SendAction::Nothing });
+        let mut outgoing = outgoing(false);
+        assert_eq!(outgoing.step(START, true), None, "the first chunk may be refused");
+        assert_eq!(outgoing.acked(1, START), Acked::Partly);
+        for sequence in 1..=WINDOW as u64 {
+            assert_eq!(outgoing.step(START, true), Some(SendAction::Read));
+            assert_eq!(outgoing.chunk(CHUNK, false, START), sequence);
         }
-        assert_eq!(outgoing.acked(1, Instant(1)), SendAction::Read);
-        assert_eq!(outgoing.acked(99, Instant(1)), SendAction::Abort);
+        assert_eq!(outgoing.step(START, true), None);
+        assert_eq!(outgoing.acked(2, START), Acked::Partly);
+        assert_eq!(outgoing.step(START, true), Some(SendAction::Read));
+        assert_eq!(outgoing.acked(99, START), Acked::Invalid);
     }
 
     #[test]
-    fn the_rate_is_limited() {
-        let mut outgoing = outgoing();
-        let chunk = Bytes::from(vec![0; ALLOWANCE_MAX as usize / 2 + 1]);
-        assert_eq!(outgoing.chunk(chunk.clone(), false, Instant(0)).1, SendAction::Read);
-        assert_eq!(outgoing.chunk(chunk, false, Instant(0)).1, SendAction::Nothing, "the allowance is spent");
-        assert_eq!(outgoing.acked(2, Instant(0)), SendAction::Nothing);
-        assert_eq!(outgoing.tick(Instant(0) + Duration::from_millis(100)), SendAction::Read);
+    fn a_delivered_snapshot_is_probed_until_it_is_installed() {
+        let mut outgoing = outgoing(true);
+        assert_eq!(outgoing.acked(1, START), Acked::Completely);
+        assert_eq!(outgoing.acked(1, START), Acked::Partly);
+        let probe = SendAction::Send(vec![(1, Bytes::new(), true)]);
+        assert_eq!(outgoing.step(START + RESEND_TIMEOUT, false), Some(probe));
+        outgoing.installed(START + RESEND_TIMEOUT);
+        assert_eq!(outgoing.step(START + PROGRESS_TIMEOUT, true), None);
+        assert_eq!(outgoing.step(START + RESEND_TIMEOUT + PROGRESS_TIMEOUT, true), Some(SendAction::Abort));
     }
 
     #[test]
-    fn the_view_goes_once_everything_is_acknowledged() {
-        let mut outgoing = outgoing();
-        outgoing.chunk(CHUNK, true, Instant(0));
-        assert_eq!(outgoing.acked(1, Instant(1)), SendAction::Close);
-        assert_eq!(outgoing.acked(1, Instant(2)), SendAction::Nothing);
-    }
-
-    #[test]
-    fn silence_repeats_and_then_gives_up() {
-        let mut outgoing = outgoing();
-        outgoing.chunk(CHUNK, true, Instant(0));
-        assert_eq!(outgoing.tick(Instant(0) + RESEND_TIMEOUT), SendAction::Send(vec![(0, CHUNK, true)]));
-        assert_eq!(
-            outgoing.tick(Instant(1) + RESEND_TIMEOUT),
-            SendAction::Nothing,
-            "read to the end and sent again just now"
-        );
-        assert_eq!(outgoing.tick(Instant(0) + SILENCE_TIMEOUT), SendAction::Abort);
+    fn a_transfer_without_progress_resends_then_stalls_then_ends() {
+        let mut outgoing = outgoing(true);
+        let resent = START + RESEND_TIMEOUT;
+        assert_eq!(outgoing.step(resent, true), Some(SendAction::Send(vec![(0, CHUNK, true)])));
+        assert_eq!(outgoing.step(resent, true), None);
+        assert_eq!(outgoing.acked(0, resent), Acked::Partly);
+        assert!(!outgoing.is_stalled(resent));
+        assert!(outgoing.is_stalled(START + SEND_STALL_TIMEOUT));
+        assert_eq!(outgoing.step(START + PROGRESS_TIMEOUT, true), Some(SendAction::Abort));
     }
 
     #[test]
     fn the_receiver_stores_each_chunk_once_and_in_order() {
-        let mut incoming = Incoming::new(SnapshotId(1), NodeId(1), Ballot::ZERO, Mark::default(), Instant(0));
-        assert!(!incoming.accept(1, false, Instant(0)), "early");
-        assert!(incoming.accept(0, false, Instant(0)));
-        assert!(!incoming.accept(0, false, Instant(0)), "repeated");
-        assert!(incoming.accept(1, true, Instant(0)));
-        assert!(!incoming.accept(2, true, Instant(0)), "after the end");
-        assert!(!incoming.stored(0));
-        assert_eq!(incoming.next(), 1);
-        assert!(incoming.stored(1));
+        let mut incoming = Incoming::new(SnapshotId(1), NodeId(1), Ballot::ZERO, Mark::default(), START);
+        assert!(!incoming.accept(1, false, START), "early");
+        assert!(incoming.accept(0, false, START));
+        assert!(!incoming.accept(0, false, START), "repeated");
+        incoming.stored(0);
+        incoming.stored(1);
+        assert_eq!(incoming.next(), 0, "the acknowledgement waits for the rate limit");
+        assert!(incoming.acknowledge_stored());
+        assert_eq!(incoming.next(), 1, "chunk 1 was stored by an earlier attempt");
+        assert!(incoming.accept(1, true, START));
+        assert!(!incoming.accept(2, true, START), "after the end");
+        assert!(!incoming.is_complete());
+        incoming.stored(1);
+        assert!(incoming.is_complete());
     }
 }

@@ -147,7 +147,8 @@ pub enum Effect {
         /// Encoded rows.
         chunk: Bytes,
     },
-    /// All chunks are stored: make the snapshot the group's state, atomically and durably.
+    /// All chunks are stored: make the snapshot the group's state, atomically and durably, after the group's earlier
+    /// `Apply`s. The node issues no `Apply` for this group until the host reports the result; other groups continue.
     SnapshotInstall {
         /// The group.
         group: GroupId,

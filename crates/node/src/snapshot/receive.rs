@@ -1,58 +1,111 @@
-//! The receiving side of a snapshot transfer: has the host store the peer's chunks, and then install them.
+//! The receiving side of snapshot transfers: has the host store the peer's chunks, and then install them.
 //!
 //! Invariant: a snapshot replaces the state only if all its chunks are stored and the replica still needs it.
+//!
+//! A transfer occupies a slot from its first chunk until it is installed, because its rows take disk space for that
+//! long. An offer that finds no slot is refused, and the leader repeats it. The rate limit delays acknowledgements,
+//! which slows down senders of any release.
 
-use base::GroupId;
+use std::time::Duration;
+
+use base::planted::{Defect, planted};
+use base::{GroupId, Instant, limits};
 use bytes::Bytes;
 use kernel::Mark;
 
-use crate::group::{Group, Incoming};
+use super::rate::RateLimit;
+use crate::group::{Group, Groups, Incoming};
 use crate::protocol::{Effect, PeerMessage, SnapshotId};
 use crate::turn::Turn;
 
-/// Handles a chunk from a peer. `offered` becomes the group's incoming transfer if this chunk starts one.
-pub(crate) fn on_chunk(turn: &mut Turn, id: GroupId, offered: Incoming, sequence: u64, chunk: Bytes, last: bool) {
-    let (snapshot, from) = (offered.id, offered.from);
-    let Some(group) = turn.groups.touch(id) else { return };
-    let incoming = match &mut group.incoming {
-        Some(incoming) if incoming.id == snapshot => incoming,
-        current => {
-            let stays = current.as_ref().is_some_and(|current| current.installing || current.ballot > offered.ballot);
-            if sequence != 0 || stays || !group.replica.wants_snapshot(&offered.mark) {
-                return turn.send(from, PeerMessage::SnapshotRefused { id: snapshot });
-            }
-            turn.effects.extend(current.take().map(|replaced| Effect::SnapshotDiscard(replaced.id)));
-            current.insert(offered)
+/// How long a slot is reserved for group 0 after its snapshot found none. This exceeds a sender's longest backoff.
+const RESERVATION: Duration = Duration::from_secs(2);
+
+/// Admits the transfers to this node.
+#[derive(Debug, Default)]
+pub(super) struct Receiver {
+    /// Until then partitions leave one slot free. Otherwise their leaders could keep the leader of group 0 waiting.
+    reserved_until: Instant,
+}
+
+impl Receiver {
+    /// Whether a chunk belongs to the group's incoming transfer, or starts one. Refuses any other chunk.
+    pub(super) fn admit(&mut self, turn: &mut Turn, id: GroupId, offered: Incoming, sequence: u64) -> bool {
+        let Some(group) = turn.groups.touch(id) else { return false };
+        let current = group.incoming.as_ref();
+        if current.is_some_and(|current| current.id == offered.id) {
+            return true;
         }
-    };
-    turn.effects.push(if incoming.accept(sequence, last, turn.now) {
-        Effect::SnapshotWrite { group: id, id: snapshot, sequence, chunk }
+        let stays = current.is_some_and(|current| current.installing || current.ballot > offered.ballot);
+        let (is_wanted, has_slot) = (group.replica.wants_snapshot(&offered.mark), current.is_some());
+        if sequence != 0 || stays || !is_wanted || !(has_slot || self.claim_slot(turn, id)) {
+            turn.send(offered.from, PeerMessage::SnapshotRefused { id: offered.id });
+            return false;
+        }
+        let replaced = turn.groups.get_mut(id).and_then(|group| group.incoming.replace(offered));
+        turn.effects.extend(replaced.map(|replaced| Effect::SnapshotDiscard(replaced.id)));
+        true
+    }
+
+    /// Whether a group may start to receive. If necessary, transfers that are unlikely to finish are dropped.
+    fn claim_slot(&mut self, turn: &mut Turn, id: GroupId) -> bool {
+        let is_reserved = id != GroupId::META && turn.now < self.reserved_until;
+        let slots = limits::SNAPSHOTS_RECEIVING_MAX - usize::from(is_reserved);
+        while count(&turn.groups) >= slots && evict_stalled(turn) {}
+        let is_free = count(&turn.groups) < slots || planted(Defect::SnapshotsReceivedUnbounded);
+        if id == GroupId::META {
+            self.reserved_until = if is_free { turn.now } else { turn.now + RESERVATION };
+        }
+        is_free
+    }
+}
+
+/// Handles a chunk of the group's incoming transfer.
+pub(super) fn on_chunk(turn: &mut Turn, rate: &mut RateLimit, group: GroupId, sequence: u64, chunk: Bytes, last: bool) {
+    let Some(incoming) = turn.groups.get_mut(group).and_then(|group| group.incoming.as_mut()) else { return };
+    if incoming.accept(sequence, last, turn.now) {
+        rate.charge(turn.now, chunk.len());
+        turn.effects.push(Effect::SnapshotWrite { group, id: incoming.id, sequence, chunk });
     } else {
-        Effect::Send(from, PeerMessage::SnapshotAck { id: snapshot, next: incoming.next() })
+        turn.effects.push(acknowledge(incoming));
+    }
+}
+
+pub(super) fn on_written(turn: &mut Turn, id: SnapshotId, sequence: u64) {
+    if let Some(incoming) = turn.groups.find_mut(receives(id)).and_then(|group| group.incoming.as_mut()) {
+        incoming.stored(sequence);
+    }
+}
+
+/// Discards abandoned transfers. If `may_continue` is set, acknowledges the stored chunks, and has the host install or
+/// discard the snapshots that are complete.
+pub(super) fn advance(turn: &mut Turn, may_continue: bool) {
+    turn.groups.for_each_awake(|group| {
+        if let Some(incoming) = group.incoming.take_if(|incoming| incoming.is_abandoned(turn.now)) {
+            turn.effects.push(Effect::SnapshotDiscard(incoming.id));
+        }
+        let Some(incoming) = group.incoming.as_mut().filter(|_| may_continue) else { return };
+        if !incoming.acknowledge_stored() {
+            return;
+        }
+        turn.effects.push(acknowledge(incoming));
+        if !incoming.is_complete() {
+            return;
+        }
+        let (id, mark) = (incoming.id, &incoming.mark);
+        if mark.position.index > group.handed && group.replica.wants_snapshot(mark) {
+            turn.effects.push(Effect::SnapshotInstall { group: group.id, id, mark: mark.clone() });
+            incoming.installing = true;
+            group.replica.snapshot_installing(true);
+        } else {
+            group.incoming = None;
+            turn.effects.push(Effect::SnapshotDiscard(id));
+        }
     });
 }
 
-/// Acknowledges a stored chunk. After the last one, has the host install the snapshot or discard it.
-pub(crate) fn on_written(turn: &mut Turn, id: SnapshotId, sequence: u64) {
-    let Some(group) = turn.groups.find_mut(receives(id)) else { return };
-    let Some(incoming) = &mut group.incoming else { return };
-    let is_complete = incoming.stored(sequence);
-    turn.effects.push(Effect::Send(incoming.from, PeerMessage::SnapshotAck { id, next: incoming.next() }));
-    if !is_complete {
-        return;
-    }
-    incoming.installing = incoming.mark.position.index > group.handed && group.replica.wants_snapshot(&incoming.mark);
-    group.replica.snapshot_installing(incoming.installing);
-    if incoming.installing {
-        turn.effects.push(Effect::SnapshotInstall { group: group.id, id, mark: incoming.mark.clone() });
-    } else {
-        group.incoming = None;
-        turn.effects.push(Effect::SnapshotDiscard(id));
-    }
-}
-
 /// Moves the group to the installed snapshot. Returns the group and the snapshot's mark.
-pub(crate) fn on_installed(turn: &mut Turn, id: SnapshotId) -> Option<(GroupId, Mark)> {
+pub(super) fn on_installed(turn: &mut Turn, id: SnapshotId) -> Option<(GroupId, Mark)> {
     let group = turn.groups.find_mut(receives(id))?;
     let Incoming { ballot, mark, .. } = group.incoming.take()?;
     group.on_installed(turn.now, ballot, mark.clone(), &mut turn.effects);
@@ -68,6 +121,32 @@ pub(super) fn on_failed(turn: &mut Turn, id: SnapshotId) {
     let group = group.id;
     turn.groups.mark_dirty(group);
     turn.send(incoming.from, PeerMessage::SnapshotRefused { id });
+    // The failure may be that of an earlier attempt with the same id, and then the host still has this one.
+    turn.effects.push(Effect::SnapshotDiscard(id));
+}
+
+/// The number of occupied slots.
+pub(super) fn count(groups: &Groups) -> usize {
+    groups.iter().filter(|group| group.incoming.is_some()).count()
+}
+
+/// Drops one transfer whose sender is silent or deposed, or that the log has overtaken. Returns whether there was one.
+fn evict_stalled(turn: &mut Turn) -> bool {
+    let is_stalled = |group: &Group| {
+        group.incoming.as_ref().filter(|incoming| !incoming.installing).is_some_and(|incoming| {
+            incoming.is_stalled(turn.now)
+                || incoming.ballot < group.replica.ballot()
+                || !group.replica.wants_snapshot(&incoming.mark)
+        })
+    };
+    let Some(incoming) = turn.groups.find_mut(is_stalled).and_then(|group| group.incoming.take()) else { return false };
+    turn.effects.push(Effect::SnapshotDiscard(incoming.id));
+    turn.send(incoming.from, PeerMessage::SnapshotRefused { id: incoming.id });
+    true
+}
+
+fn acknowledge(incoming: &Incoming) -> Effect {
+    Effect::Send(incoming.from, PeerMessage::SnapshotAck { id: incoming.id, next: incoming.next() })
 }
 
 fn receives(id: SnapshotId) -> impl Fn(&Group) -> bool {

@@ -1,10 +1,11 @@
 //! One node with its logs and state machines in memory. It carries out effects at once and in order.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Revision, Synced};
+use base::{ClusterVersion, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Revision, Synced, limits};
 use bytes::Bytes;
 use kernel::{Entry, Mark, Member, Membership, Protocol, Record};
 use mvcc::{Batch, Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space};
@@ -61,6 +62,13 @@ pub(crate) struct Host {
     pub(crate) answers: BTreeMap<Ticket, Answer>,
     pub(crate) snapshots_out: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
     pub(crate) snapshots_in: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
+    /// The groups of the snapshots that were opened here, and of those that were installed here, in order.
+    pub(crate) snapshots_opened: Vec<GroupId>,
+    pub(crate) snapshots_installed: Vec<GroupId>,
+    /// Bytes added to each chunk that is sent, as a row with an empty key.
+    pub(crate) chunk_padding: usize,
+    /// A stuck io thread: received chunks are never reported as stored.
+    pub(crate) stuck_io: bool,
     /// A stalled disk: persistence is promised and not acknowledged.
     pub(crate) stalled: bool,
     pub(crate) unacknowledged: Option<Lsn>,
@@ -132,6 +140,10 @@ impl Host {
             answers: BTreeMap::new(),
             snapshots_out: BTreeMap::new(),
             snapshots_in: BTreeMap::new(),
+            snapshots_opened: Vec::new(),
+            snapshots_installed: Vec::new(),
+            chunk_padding: 0,
+            stuck_io: false,
             stalled: false,
             unacknowledged: None,
             keeps_word: false,
@@ -207,41 +219,52 @@ impl Host {
                 let entries = self.logs[&group].range(request.from..request.until).map(|(_, e)| e.clone()).collect();
                 return vec![Event::Loaded { group, to: request.to, entries }];
             }
-            Effect::SnapshotOpen(_, id) => {
-                assert_eq!(self.stores.len(), 1, "a snapshot here is the whole engine");
-                self.snapshots_out.insert(id, self.engine.rows());
-                let mark = mvcc::mark(&*self.engine.view()).unwrap().unwrap();
+            Effect::SnapshotOpen(group, id) => {
+                self.snapshots_opened.push(group);
+                self.snapshots_out.insert(id, self.rows(group));
+                assert!(self.snapshots_out.len() <= limits::SNAPSHOTS_SENDING_MAX, "too many open snapshots");
+                let mark = mvcc::mark(&*self.stores[&group].engine.view()).unwrap().unwrap();
                 return vec![Event::SnapshotOpened { id, mark: kernel::wire::decode_mark(mark).unwrap() }];
             }
             Effect::SnapshotRead(id) => {
                 let rows = self.snapshots_out.get_mut(&id).unwrap();
-                let rest = rows.split_off(rows.len().min(3));
-                let chunk = encode_rows(&std::mem::replace(rows, rest));
-                return vec![Event::SnapshotChunk { id, chunk, last: rows.is_empty() }];
+                let mut chunk: Vec<_> = rows.drain(..rows.len().min(3)).collect();
+                chunk.push((Bytes::new(), vec![0; self.chunk_padding].into()));
+                return vec![Event::SnapshotChunk { id, chunk: encode_rows(&chunk), last: rows.is_empty() }];
             }
             Effect::SnapshotClose(id) => drop(self.snapshots_out.remove(&id)),
             Effect::SnapshotWrite { id, sequence, chunk, .. } => {
                 if sequence == 0 {
                     self.snapshots_in.insert(id, Vec::new());
                 }
-                self.snapshots_in.get_mut(&id).unwrap().extend(decode_rows(chunk));
-                return vec![Event::SnapshotWritten { id, sequence }];
+                assert!(self.snapshots_in.len() <= limits::SNAPSHOTS_RECEIVING_MAX, "too many received snapshots");
+                let rows = decode_rows(chunk).into_iter().filter(|(key, _)| !key.is_empty());
+                self.snapshots_in.get_mut(&id).unwrap().extend(rows);
+                if !self.stuck_io {
+                    return vec![Event::SnapshotWritten { id, sequence }];
+                }
             }
             Effect::SnapshotInstall { group, id, .. } => {
                 if self.slow_install {
                     self.install = Some(id);
                     return Vec::new();
                 }
-                let rows = self.snapshots_in.remove(&id).unwrap();
-                self.engine = Arc::new(MemEngine::new());
-                self.engine.write(Batch { rows: rows.into_iter().map(|(k, v)| (k, Some(v))).collect() }).unwrap();
+                self.snapshots_installed.push(group);
+                let mut rows: BTreeMap<_, _> = self.rows(group).into_iter().map(|(key, _)| (key, None)).collect();
+                rows.extend(self.snapshots_in.remove(&id).unwrap().into_iter().map(|(key, row)| (key, Some(row))));
+                self.stores[&group].engine.write(Batch { rows: rows.into_iter().collect() }).unwrap();
                 self.stores.insert(group, Store::open(&self.engine, group));
-                let leases = mvcc::leases(&*self.engine.view()).unwrap();
+                let leases = mvcc::leases(&*self.stores[&group].engine.view()).unwrap();
                 return vec![Event::LeasesLoaded { group, leases }, Event::SnapshotInstalled { id }];
             }
             Effect::SnapshotDiscard(id) => drop(self.snapshots_in.remove(&id)),
         }
         Vec::new()
+    }
+
+    /// All rows of a group.
+    pub(crate) fn rows(&self, group: GroupId) -> Vec<(Bytes, Bytes)> {
+        self.stores[&group].engine.view().scan(Bound::Unbounded, Bound::Unbounded).map(Result::unwrap).collect()
     }
 
     fn record(&mut self, group: GroupId, record: Record) {

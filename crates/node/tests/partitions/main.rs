@@ -8,6 +8,7 @@
 mod harness;
 mod quiescence;
 mod removal;
+mod snapshots;
 mod watches;
 mod world;
 
