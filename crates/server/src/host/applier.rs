@@ -1,19 +1,20 @@
 //! Runs decided commands on the state machines, and reports the results to clients, watches and the node. The apply
-//! thread does this; the node thread may run an inexpensive command, see [`ApplyDispatcher`].
+//! thread does this; the node thread may run an inexpensive command, see [`ApplyDispatcher`]. The install thread
+//! replaces the state machine of one group while the others continue.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision, limits};
 use kernel::Mark;
-use mvcc::{AddedRules, Auth, Command, Machine};
+use mvcc::{AddedRules, Auth, Command, Machine, Space};
 use node::{CommittedCommand, Event, SnapshotId};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
+use storage::disk::is_full;
 use storage::{Built, DataDir, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::access::state::AuthState;
 use crate::host::applied_events::AppliedEvents;
@@ -60,8 +61,21 @@ impl Decided {
 pub(crate) enum ApplyJob {
     /// Run these commands.
     Apply(Decided),
-    /// Make a received snapshot the group's state. Runs after all earlier jobs.
-    Install { group: GroupId, id: SnapshotId, built: Built },
+    /// Pass a snapshot to the install thread, once all earlier jobs are done.
+    Install(Received),
+}
+
+/// A snapshot whose rows are durable in a tree of their own.
+pub(crate) struct Received {
+    pub(crate) group: GroupId,
+    pub(crate) id: SnapshotId,
+    pub(crate) built: Built,
+}
+
+/// A job for the install thread. It owns the group's state machine, so no command can run on the rows that it replaces.
+pub(crate) struct Install {
+    snapshot: Received,
+    replaced: Machine,
 }
 
 /// What the state machines use, and what they report to.
@@ -81,10 +95,21 @@ pub(crate) struct Dependencies {
 /// The state machines of a node.
 pub(crate) struct Applier {
     dependencies: Dependencies,
-    machines: Mutex<BTreeMap<GroupId, Machine>>,
+    machines: Mutex<Machines>,
 }
 
-type Machines<'a> = MutexGuard<'a, BTreeMap<GroupId, Machine>>;
+struct Machines {
+    by_group: BTreeMap<GroupId, Machine>,
+    /// The number of machines that an [`Install`] owns.
+    installing: usize,
+}
+
+/// The result of replacing the rows of a group.
+enum Replacement {
+    Done,
+    /// Nothing has changed.
+    DiskFull(Fault),
+}
 
 impl Applier {
     /// Opens the state machines of all groups.
@@ -102,7 +127,7 @@ impl Applier {
             }
             machines.insert(group, machine);
         }
-        Ok(Self { dependencies, machines: Mutex::new(machines) })
+        Ok(Self { dependencies, machines: Mutex::new(Machines { by_group: machines, installing: 0 }) })
     }
 
     /// How far maintenance of the engine lags behind.
@@ -120,42 +145,86 @@ impl Applier {
         self.apply_on(&mut self.machines.lock(), round, outbox)
     }
 
-    /// Makes a received snapshot the group's state.
-    pub(crate) fn install(&self, group: GroupId, id: SnapshotId, built: Built) -> Result<(), Fault> {
-        let store = self.dependencies.stores.of(group)?;
+    /// Suspends a group until [`Self::install`] is done. All its earlier commands must be applied.
+    pub(crate) fn begin_install(&self, snapshot: Received) -> Install {
         let mut machines = self.machines.lock();
-        self.dependencies.stores.engine().install(built)?;
+        let replaced = machines.by_group.remove(&snapshot.group).expect("a group installs one snapshot at a time");
+        machines.installing += 1;
+        Install { snapshot, replaced }
+    }
+
+    /// Makes a received snapshot the group's state, or reports it as failed if it does not fit on the disk. This takes
+    /// time proportional to the group's rows; other groups continue to apply.
+    pub(crate) fn install(&self, install: Install) -> Result<(), Fault> {
+        let Install { snapshot: Received { group, id, built }, replaced } = install;
+        let (machine, events) = match self.replace_rows(group, built)? {
+            Replacement::Done => self.publish_installed(group, id)?,
+            Replacement::DiskFull(fault) => {
+                warn!(%group, %fault, "cannot install the snapshot; the leader will send it again");
+                (replaced, vec![Event::SnapshotFailed { id }])
+            }
+        };
+        let mut machines = self.machines.lock();
+        machines.by_group.insert(group, machine);
+        machines.installing -= 1;
+        drop(machines);
+        // This comes last, because the node responds with further commands and releases reads of the new state.
+        self.dependencies.applied.push_and_wake(events);
+        Ok(())
+    }
+
+    /// Replaces the rows of a group and its mark in one durable step.
+    fn replace_rows(&self, group: GroupId, built: Built) -> Result<Replacement, Fault> {
+        let (engine, space) = (self.dependencies.stores.engine(), Space::of(group)?);
+        // Without other groups the engine switches to the new tree. If that fails, either tree may be current on disk.
+        let may_switch = engine.groups().iter().chain([&space]).all(|space| space.is_first());
+        let before = engine.applied_mark(space)?;
+        match self.dependencies.maintenance.sweep_lock.exclude(group, || engine.install(built)) {
+            Ok(()) => Ok(Replacement::Done),
+            Err(fault) if is_full(&fault) && !may_switch && engine.applied_mark(space)? == before => {
+                Ok(Replacement::DiskFull(fault))
+            }
+            Err(fault) => Err(fault),
+        }
+    }
+
+    /// Publishes the state that a snapshot has brought. Returns its state machine, and the events for the node.
+    ///
+    /// The new rows are visible before this, like those of any batch. Until [`Stores::applied`], reads of several
+    /// partitions stay at older revisions, which the snapshot's history serves or rejects as compacted.
+    fn publish_installed(&self, group: GroupId, id: SnapshotId) -> Result<(Machine, Vec<Event>), Fault> {
+        let store = self.dependencies.stores.of(group)?;
         let machine = Machine::open(&*store)?;
         self.publish_auth(group, machine.auth(), position(&machine)?);
         self.publish_rules(group, &AddedRules::default(), machine.rules())?;
-        let (leases, kept) = (mvcc::leases(&*store.view())?, mvcc::txn_records(&*store.view())?);
         // Watches read the changes up to here from the history that came with the snapshot.
         self.dependencies.publisher.publish(group, Revision::default(), machine.state().revision, None);
         self.dependencies.key_waits.anything();
         self.dependencies.stores.applied(group, &[], &machine.state());
         self.dependencies.stores.report_applied();
-        let version = machine.level();
+        // The sweep resumes, and the new mark is a checkpoint.
+        self.dependencies.maintenance.wake();
+        let (view, version) = (store.view(), machine.level());
         if group == GroupId::META {
             self.dependencies.quota.alarmed(machine.alarms());
-            self.dependencies.member_list.load(mvcc::members(&*store.view())?);
+            self.dependencies.member_list.load(mvcc::members(&*view)?);
             self.dependencies.data.raise_format(version)?;
             self.dependencies.member_list.reached(version);
         }
-        machines.insert(group, machine);
-        self.dependencies.applied.push_and_wake([
-            Event::LeasesLoaded { group, leases },
-            Event::TransactionsLoaded { group, kept },
-            Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? },
+        let events = vec![
+            Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? },
+            Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? },
+            Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view)? },
             Event::ClusterVersionReached { group, version },
             Event::SnapshotInstalled { id },
-        ]);
-        Ok(())
+        ];
+        Ok((machine, events))
     }
 
     /// Applies a round with the machines locked. The client threads and the node are woken once for all groups.
     fn apply_on(
         &self,
-        machines: &mut Machines<'_>,
+        machines: &mut Machines,
         round: impl IntoIterator<Item = Decided>,
         outbox: &mut Outbox,
     ) -> Result<(), Fault> {
@@ -174,19 +243,15 @@ impl Applier {
 
     fn apply_group(
         &self,
-        machines: &mut Machines<'_>,
+        machines: &mut Machines,
         decided: Decided,
         outbox: &mut Outbox,
         events: &mut Vec<Event>,
     ) -> Result<(), Fault> {
         let Decided { group, commands, mark, since } = decided;
+        let machine = machines.by_group.get_mut(&group).expect("a group applies nothing while it installs a snapshot");
         let stores = &self.dependencies.stores;
         let store = stores.of(group)?;
-        let machine = match machines.entry(group) {
-            Entry::Occupied(machine) => machine.into_mut(),
-            // The group was added after the start.
-            Entry::Vacant(vacant) => vacant.insert(Machine::open(&*store)?),
-        };
         let started = Instant::now();
         let count = commands.len();
         let command_bytes: usize = commands.iter().map(|task| task.payload.len()).sum();
@@ -349,17 +414,25 @@ impl ApplyDispatcher {
 
     /// Runs that command, unless this thread would have to wait for something; then the apply thread gets it.
     pub(crate) fn run_small(&mut self, outbox: &mut Outbox) -> Result<(), Fault> {
-        let Some(decided) = self.order.small.take() else { return Ok(()) };
-        let machines = self.applier.machines.try_lock();
-        match machines {
-            Some(mut machines) if self.applier.pressure() == Pressure::None => {
-                self.applier.apply_on(&mut machines, [decided], outbox)
-            }
-            _ => {
-                self.order.mark_dispatched(&decided);
-                self.send_to_thread(decided);
-                Ok(())
-            }
+        if !self.has_small() {
+            return Ok(());
+        }
+        // An installation blocks all writers of the engine while it syncs the new list of tables.
+        if let Some(mut machines) = self.applier.machines.try_lock()
+            && machines.installing == 0
+            && self.applier.pressure() == Pressure::None
+        {
+            return self.applier.apply_on(&mut machines, self.order.small.take(), outbox);
+        }
+        self.flush();
+        Ok(())
+    }
+
+    /// Gives the apply thread the command that the node thread was to run, so that it precedes all later jobs.
+    pub(crate) fn flush(&mut self) {
+        if let Some(decided) = self.order.small.take() {
+            self.order.mark_dispatched(&decided);
+            self.send_to_thread(decided);
         }
     }
 

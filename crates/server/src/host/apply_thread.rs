@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use base::Fault;
@@ -10,7 +11,7 @@ use storage::Pressure;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
-use crate::host::applier::{Applier, ApplyJob, Decided};
+use crate::host::applier::{Applier, ApplyJob, Decided, Install};
 use crate::shared::mailbox::Outbox;
 
 /// The maximum number of commands per round. Bounds the size of the overlay and the latency of the first response.
@@ -21,6 +22,7 @@ const STALL_PAUSE: Duration = Duration::from_millis(1);
 pub(crate) struct ApplyThread {
     pub(crate) applier: Arc<Applier>,
     pub(crate) outbox: Outbox,
+    pub(crate) installs: Sender<Install>,
     pub(crate) stop: watch::Receiver<bool>,
 }
 
@@ -42,7 +44,8 @@ impl ApplyThread {
                     round.sort_by_key(|decided| decided.group);
                     self.applier.apply(round, &mut self.outbox)?;
                 }
-                ApplyJob::Install { group, id, built } => self.applier.install(group, id, built)?,
+                // The install thread is gone only when it failed, which stops the node, or while the process stops.
+                ApplyJob::Install(snapshot) => drop(self.installs.send(self.applier.begin_install(snapshot))),
             }
         }
         Ok(())

@@ -15,7 +15,7 @@ use storage::{LsmEngine, SnapshotReader, SnapshotWriter, WalReader};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 
-use crate::host::applier::ApplyJob;
+use crate::host::applier::{ApplyJob, Received};
 
 /// A job for the I/O thread, named after the effect that requests it.
 pub(crate) enum IoJob {
@@ -99,7 +99,7 @@ impl IoThread {
                     Err(fault) => return self.fail_snapshot(id, fault),
                 };
                 // The apply thread is gone only while the process stops.
-                drop(self.apply.send(ApplyJob::Install { group, id, built }));
+                drop(self.apply.send(ApplyJob::Install(Received { group, id, built })));
             }
             IoJob::SnapshotDiscard(id) => drop(self.incoming.remove(&id)),
         }

@@ -14,6 +14,7 @@ use storage::{LsmEngine, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
+use crate::host::sweep_lock::SweepLock;
 use crate::metrics::Metrics;
 use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
 use crate::shared::quota::Sizes;
@@ -51,6 +52,7 @@ pub(crate) struct Maintenance {
     /// Requests for a full compaction that are done; one compaction may serve several.
     compacted_fully: watch::Sender<u64>,
     pub(crate) sizes: Arc<Sizes>,
+    pub(super) sweep_lock: SweepLock,
 }
 
 impl Maintenance {
@@ -61,6 +63,7 @@ impl Maintenance {
             swept: watch::Sender::new(Revision(-1)),
             compacted_fully: watch::Sender::new(0),
             sizes: Arc::default(),
+            sweep_lock: SweepLock::default(),
         })
     }
 
@@ -245,11 +248,13 @@ fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
 /// later.
 fn sweep_one(maintenance: &Maintenance, engine: &LsmEngine, store: &dyn Engine) -> Result<Option<Revision>, Fault> {
     loop {
+        let Some(step) = maintenance.sweep_lock.begin_step(store.space().group()) else { return Ok(None) };
         let floor = mvcc::state(&*store.view())?.compacted;
         let piece = mvcc::sweep(&*store.view(), SWEEP_EVENTS)?;
         if !piece.batch.rows.is_empty() {
             store.write(piece.batch)?;
         }
+        drop(step);
         if piece.done {
             return Ok(Some(floor));
         }

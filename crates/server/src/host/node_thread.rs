@@ -163,6 +163,7 @@ impl NodeThread {
                 hand_over(&self.io, IoJob::SnapshotWrite { group, id, sequence, chunk });
             }
             Effect::SnapshotInstall { group, id, mark } => {
+                self.apply.flush();
                 hand_over(&self.io, IoJob::SnapshotInstall { group, id, mark });
             }
             Effect::SnapshotDiscard(id) => hand_over(&self.io, IoJob::SnapshotDiscard(id)),
@@ -175,6 +176,7 @@ impl NodeThread {
     }
 
     fn publish(&mut self, now: Instant) -> Result<(), Fault> {
+        self.metrics.snapshots.set(self.node.snapshot_counts());
         let Some(status) = self.node.cluster_status() else { return Ok(()) };
         let before = self.node_status.look(|before| (before.leader, before.ballot, before.role));
         if before.0 != status.leader || before.1 != status.ballot {

@@ -7,6 +7,7 @@ pub(crate) mod line_limit;
 pub(crate) mod peers;
 mod process;
 pub(crate) mod refusals;
+mod snapshots;
 mod transactions;
 
 use std::fmt::Write as _;
@@ -22,6 +23,7 @@ use crate::metrics::disks::Disks;
 use crate::metrics::line_limit::LineLimit;
 use crate::metrics::peers::Traffic;
 use crate::metrics::refusals::Refusals;
+use crate::metrics::snapshots::Snapshots;
 
 /// A monotonic counter.
 #[derive(Debug, Default)]
@@ -104,6 +106,7 @@ pub(crate) struct Metrics {
     pub(crate) proposals_failed: Counter,
     pub(crate) leader_changes: Counter,
     pub(crate) traffic: Traffic,
+    pub(crate) snapshots: Snapshots,
     pub(crate) peer_dropped: Counter,
     /// Heartbeats that left later than twice their interval.
     pub(crate) late_heartbeats: Counter,
@@ -201,6 +204,7 @@ impl Metrics {
         if let Some(counts) = &gauges.transactions {
             transactions::render(o, counts);
         }
+        self.snapshots.render(o);
         gauge(o, "etcd_server_is_leader", "Whether this member is the leader.", u64::from(gauges.is_leader));
         counter(o, "etcd_server_leader_changes_seen_total", "Leader changes seen.", &self.leader_changes);
         gauge(o, "etcd_server_proposals_committed_total", "Commit index.", gauges.committed_index);

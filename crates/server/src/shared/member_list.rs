@@ -74,6 +74,14 @@ impl MemberList {
         Ok(Self::known(config, cluster, me, members, true))
     }
 
+    /// The member list of a node that knows no members.
+    #[cfg(test)]
+    pub(crate) fn empty(cluster: ClusterId, id: NodeId) -> Self {
+        let me = Arc::new(Member { id, name: String::new(), peer_urls: Vec::new(), promotes: false });
+        let (version, level) = (AtomicU64::new(0), AtomicU32::new(ClusterVersion::FIRST.0));
+        Self { cluster, me, is_founder: false, known: Mutex::default(), version, level }
+    }
+
     /// The member list of a node that knows its own id. `members` are those it was told of; the node itself may be
     /// missing there.
     pub(crate) fn known(

@@ -1,4 +1,4 @@
-//! Starts the threads that run the node: node, log, disk, apply, io, compaction and maintenance.
+//! Starts the threads that run the node: node, log, disk, apply, install, io, compaction and maintenance.
 
 use std::rc::Rc;
 use std::sync::{Arc, mpsc as std_mpsc};
@@ -20,6 +20,7 @@ use crate::host::applied_events::AppliedEvents;
 use crate::host::applier::{self, Applier, ApplyDispatcher};
 use crate::host::apply_thread::ApplyThread;
 use crate::host::disk_thread::DiskThread;
+use crate::host::install_thread;
 use crate::host::io_thread::IoThread;
 use crate::host::log::{Log, LogWriter};
 use crate::host::log_thread;
@@ -117,7 +118,10 @@ impl HostThreads<'_> {
             applied: Arc::clone(&applied),
         })?);
         let dispatcher = ApplyDispatcher::new(Arc::clone(&applier), apply_jobs.clone());
-        let apply = ApplyThread { applier, outbox: Outbox::new(mailboxes), stop: self.failure.watch() };
+        let (installs, install_receiver) = std_mpsc::channel();
+        let (installer, stop) = (Arc::clone(&applier), self.failure.watch());
+        threads.push(self.spawn("install", move || install_thread::run(&installer, &install_receiver, &stop))?);
+        let apply = ApplyThread { applier, outbox: Outbox::new(mailboxes), installs, stop: self.failure.watch() };
         threads.push(self.spawn("apply", move || apply.run(&mut apply_receiver))?);
 
         let io = IoThread::new(Arc::clone(stores.engine()), reader, node_sender.clone(), apply_jobs);
