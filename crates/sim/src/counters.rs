@@ -71,6 +71,10 @@ counters! {
     SnapshotsSent = "snapshots begun",
     /// Snapshots installed.
     SnapshotsInstalled = "snapshots installed",
+    /// Batches that a node applied while it installed a snapshot of another group.
+    AppliesInInstalls = "batches applied during installations",
+    /// Crashes injected just before or after a snapshot replaced the rows of its group.
+    CrashesInInstalls = "crashes inside installations",
     /// Node starts with existing data.
     Recoveries = "recoveries",
     /// Starts that truncated a torn tail.

@@ -79,7 +79,15 @@ pub(crate) struct LogThread {
 /// A job for the apply thread.
 pub(crate) enum ApplyJob {
     Apply { group: GroupId, commands: Vec<CommittedCommand>, mark: Mark },
-    Install { group: GroupId, id: SnapshotId, mark: Mark, rows: Vec<(Bytes, Bytes)> },
+    Install(Install),
+}
+
+/// A received snapshot. It passes through the apply thread, behind the group's earlier jobs, to the install thread.
+pub(crate) struct Install {
+    pub(crate) group: GroupId,
+    pub(crate) id: SnapshotId,
+    pub(crate) mark: Mark,
+    pub(crate) rows: Vec<(Bytes, Bytes)>,
 }
 
 /// A job for the I/O thread.
@@ -123,6 +131,8 @@ pub(crate) struct Process {
     pub(crate) apply: VecDeque<ApplyJob>,
     /// Jobs of the batch that is being applied.
     pub(crate) applying: usize,
+    /// The jobs of the install thread. The first one is in progress.
+    pub(crate) installs: VecDeque<Install>,
     pub(crate) io: VecDeque<IoJob>,
     pub(crate) io_busy: bool,
     pub(crate) outgoing: BTreeMap<SnapshotId, VecDeque<(Bytes, Bytes)>>,
@@ -357,6 +367,7 @@ impl Machine {
             log: LogThread { since_upkeep: 1, ..LogThread::default() },
             apply: VecDeque::new(),
             applying: 0,
+            installs: VecDeque::new(),
             io: VecDeque::new(),
             io_busy: false,
             outgoing: BTreeMap::new(),

@@ -77,6 +77,7 @@ impl Hunt {
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
             b'X' => (4, true),
+            b'N' => (4, false),
             _ if over_partitions.contains(&defect) => (4, true),
             _ => (1, false),
         };
@@ -195,6 +196,8 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::LearnerVotes, By::Raft, On::Members, 40),
         hunt(D::RemovedCounts, By::Raft, On::Members, 200),
         hunt(D::SnapshotWithoutMembership, By::Raft, On::Crash, 40),
+        hunt(D::SnapshotsSentUnbounded, By::Raft, On::Crash, 40),
+        hunt(D::SnapshotsReceivedUnbounded, By::Raft, On::Crash, 60),
         hunt(D::MarkApart, By::Raft, On::Crash, 40),
         hunt(D::ApplyTwice, By::Raft, On::Crash, 40),
         hunt(D::LateConfirmation, By::Raft, On::Network, 40),

@@ -24,6 +24,8 @@ pub enum FailureKind {
     Answers,
     /// A message cannot be decoded.
     Wire,
+    /// A node sends or receives more snapshots at a time than it may.
+    Transfers,
     /// A node stopped without an injected fault that explains it.
     Stopped,
     /// There was no progress although a quorum was healthy.

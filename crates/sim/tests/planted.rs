@@ -53,6 +53,12 @@ fn an_unusable_snapshot_is_found_by_the_lack_of_progress() {
 }
 
 #[test]
+fn too_many_snapshots_at_a_time_are_found() {
+    hunted(Defect::SnapshotsSentUnbounded, &[FailureKind::Transfers]);
+    hunted(Defect::SnapshotsReceivedUnbounded, &[FailureKind::Transfers]);
+}
+
+#[test]
 fn a_leader_that_waits_for_its_disk_is_found() {
     found(Defect::TicksWaitForDisk, Profile::Disk, &[FailureKind::Availability]);
 }

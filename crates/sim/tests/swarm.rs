@@ -15,7 +15,8 @@ fn every_protocol_survives_every_profile() {
         panic!("seed {seed} of {profile}, {protocol}: {failure}\n{:#?}", sim::shrink(config, 60).map(|s| s.describe()));
     }
     let faults = [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals];
-    for counter in faults.into_iter().chain([Counter::SessionReads, Counter::BoundedReads]) {
+    let installs = [Counter::AppliesInInstalls, Counter::CrashesInInstalls];
+    for counter in faults.into_iter().chain(installs).chain([Counter::SessionReads, Counter::BoundedReads]) {
         assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());
     }
     // Simulated clients stay within the limits that refuse a request. The property tests of `mvcc` exceed those.

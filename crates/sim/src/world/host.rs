@@ -448,7 +448,7 @@ impl World<'_> {
                 commands += more.len();
                 commands <= BATCH_COMMANDS_MAX && *first.get_or_insert(*group) == *group
             }
-            ApplyJob::Install { .. } => false,
+            ApplyJob::Install(_) => false,
         });
         process.applying = batch.count().max(1);
         let duration = between(&mut self.random.host, low, high);
@@ -465,10 +465,7 @@ impl World<'_> {
                     commands.extend(more);
                     last = Some((group, mark));
                 }
-                ApplyJob::Install { group, id, mark, rows } => {
-                    self.install(machine, group, id, &mark, rows);
-                    return self.work_on_apply(machine);
-                }
+                ApplyJob::Install(install) => self.submit_install(machine, install),
             }
         }
         if let Some((group, mark)) = last
@@ -486,6 +483,7 @@ impl World<'_> {
         commands: Vec<node::CommittedCommand>,
         mark: &kernel::Mark,
     ) -> Result<(), Fault> {
+        self.check_not_installing(machine, group);
         let state = &mut self.machines[machine];
         let (store, settled) = (state.store(group), &mut self.settled[group]);
         let Some(process) = &mut state.process else { return Ok(()) };
@@ -674,12 +672,5 @@ impl World<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Creates an engine from the rows of a snapshot.
-    pub(super) fn engine_from(rows: Vec<(bytes::Bytes, bytes::Bytes)>) -> Result<mvcc::MemEngine, Fault> {
-        let engine = mvcc::MemEngine::new();
-        engine.write(mvcc::Batch { rows: rows.into_iter().map(|(key, value)| (key, Some(value))).collect() })?;
-        Ok(engine)
     }
 }

@@ -1,20 +1,19 @@
 //! The I/O thread of a node's host: loads entries for lagging followers, and sends and receives snapshots.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 
 use base::codec::put_bytes;
-use base::{DecodeError, Fault, GroupId, Reader};
+use base::{DecodeError, Fault, Reader, limits};
 use bytes::Bytes;
-use kernel::Mark;
-use mvcc::{Batch, Engine, View};
-use node::{Event, SnapshotId};
+use mvcc::{Engine, View};
+use node::Event;
 use storage::wal::Loaded;
 
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::ledger::EntryKey;
-use crate::machine::{ApplyJob, IoJob, decode_mark, store};
+use crate::machine::{ApplyJob, Install, IoJob, decode_mark, store};
 use crate::random::between;
 use crate::report::FailureKind;
 
@@ -43,7 +42,10 @@ impl World<'_> {
         process.io_busy = false;
         let Some(job) = process.io.pop_front() else { return };
         match self.execute_io(machine, job) {
-            Ok(()) => self.work_on_io(machine),
+            Ok(()) => {
+                self.check_transfers(machine);
+                self.work_on_io(machine);
+            }
             Err(fault) => self.stop(machine, &fault),
         }
     }
@@ -114,7 +116,7 @@ impl World<'_> {
                     self.notify(machine, Event::SnapshotFailed { id });
                     return Ok(());
                 };
-                process.apply.push_back(ApplyJob::Install { group, id, mark, rows });
+                process.apply.push_back(ApplyJob::Install(Install { group, id, mark, rows }));
                 self.work_on_apply(machine);
             }
             IoJob::SnapshotDiscard(id) => drop(process.incoming.remove(&id)),
@@ -122,66 +124,21 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Makes received rows the state of a group, atomically and durably.
-    pub(super) fn install(&mut self, machine: usize, group: GroupId, id: SnapshotId, mark: &Mark, rows: Rows) {
-        if let Err(fault) = self.try_install(machine, group, id, mark, rows) {
-            self.stop(machine, &fault);
+    /// Checks the number of snapshots that a host holds: open views, and received rows that are not installed yet.
+    fn check_transfers(&mut self, machine: usize) {
+        let state = &self.machines[machine];
+        let Some(process) = &state.process else { return };
+        let queued = process.apply.iter().filter(|job| matches!(job, ApplyJob::Install(_))).count();
+        let (sending, receiving) = (process.outgoing.len(), process.incoming.len() + queued + process.installs.len());
+        if sending > limits::SNAPSHOTS_SENDING_MAX || receiving > limits::SNAPSHOTS_RECEIVING_MAX {
+            let detail = format!("{} sends {sending} and receives {receiving} snapshots at a time", state.id);
+            self.fail(FailureKind::Transfers, detail);
         }
-    }
-
-    fn try_install(
-        &mut self,
-        machine: usize,
-        group: GroupId,
-        id: SnapshotId,
-        mark: &Mark,
-        new: Rows,
-    ) -> Result<(), Fault> {
-        let index = mark.position.index;
-        let (at, before) = (self.now(), Self::applied(&self.machines[machine], group));
-        let node = self.machines[machine].id;
-        if index < before {
-            let detail = format!("{node} installs a snapshot at {index} over its state at {before}");
-            self.fail(FailureKind::Agreement, detail);
-        }
-        let engine = Self::engine_from(new.clone())?;
-        let found = mvcc::mark(&*engine.view())?.map(decode_mark).transpose()?;
-        if found.as_ref().map(|mark| mark.position) != Some(mark.position) {
-            self.notify(machine, Event::SnapshotFailed { id });
-            return Ok(());
-        }
-        let state = &mut self.machines[machine];
-        let store = state.store(group);
-        let mut changes: BTreeMap<_, _> = rows(&*store.view())?.into_iter().map(|(key, _)| (key, None)).collect();
-        changes.extend(new.into_iter().map(|(key, row)| (key, Some(row))));
-        store.write(Batch { rows: changes.into_iter().collect() })?;
-        state.flush(self.config)?;
-        state.directory.load(&*state.view(GroupId::META))?;
-        let Some(process) = &mut state.process else { return Ok(()) };
-        let running = &mut process.groups[group];
-        running.state = mvcc::Machine::open(&store)?;
-        running.handed = index.max(running.handed);
-        let revision = running.state.state().revision;
-        self.trace.note(at, 9, || format!("{node} installs a snapshot at {index}"));
-        self.counters.count(Counter::SnapshotsInstalled);
-        self.timeline.installs(node, at);
-        // Watches read the skipped changes from the snapshot's history.
-        self.publish(machine, group, (base::Revision(0), revision), None);
-        self.compare_state(machine, group, index)?;
-        self.follow_members(machine);
-        let leases = mvcc::leases(&*store.view())?;
-        self.notify(machine, Event::LeasesLoaded { group, leases });
-        self.notify(machine, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*store.view())? });
-        self.notify(machine, Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*store.view())? });
-        let level = mvcc::level(&*store.view())?;
-        self.notify(machine, Event::ClusterVersionReached { group, version: level });
-        self.notify(machine, Event::SnapshotInstalled { id });
-        Ok(())
     }
 }
 
 /// All rows of a store.
-fn rows(view: &dyn View) -> Result<Rows, Fault> {
+pub(super) fn rows(view: &dyn View) -> Result<Rows, Fault> {
     view.scan(Bound::Unbounded, Bound::Unbounded).collect()
 }
 

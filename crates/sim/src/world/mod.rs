@@ -9,6 +9,7 @@ mod describe;
 mod expiry;
 mod faults;
 mod host;
+mod install;
 mod io;
 mod links;
 mod local_reads;
@@ -77,6 +78,7 @@ pub(crate) enum SimEvent {
     LogDone { machine: usize, life: u64 },
     LogUpkeep { machine: usize, life: u64 },
     ApplyDone { machine: usize, life: u64 },
+    InstallDone { machine: usize, life: u64 },
     IoDone { machine: usize, life: u64 },
     Checkpoint { machine: usize, life: u64 },
     Restart { machine: usize, life: u64 },
@@ -263,6 +265,12 @@ impl<'a> World<'a> {
             SimEvent::ApplyDone { machine, life } => {
                 if self.is_due(machine, life, 0, || SimEvent::ApplyDone { machine, life }) {
                     self.apply_done(machine);
+                }
+            }
+            SimEvent::InstallDone { machine, life } => {
+                let stalled = self.machines[machine].stalled_until;
+                if self.is_due(machine, life, stalled, || SimEvent::InstallDone { machine, life }) {
+                    self.install_done(machine);
                 }
             }
             SimEvent::IoDone { machine, life } => {
