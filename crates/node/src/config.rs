@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::{ClusterVersion, NodeId, Revision};
+use base::{ClusterVersion, GroupId, NodeId, Revision};
 
 /// The identity and the limits of a node.
 #[derive(Clone, Debug)]
@@ -24,6 +24,13 @@ pub struct NodeConfig {
     pub partitions: Option<PartitionConfig>,
 }
 
+impl NodeConfig {
+    /// Whether the leader priority applies to a group. In a partition it would undo the spreading of leaders.
+    pub(crate) fn has_leader_priority(&self, group: GroupId) -> bool {
+        group == GroupId::META || self.partitions.is_none_or(|partitions| partitions.leaders != LeaderPolicy::Spread)
+    }
+}
+
 /// The configuration of a node with several partitions, which get their revisions from the leader of group 0.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionConfig {
@@ -32,8 +39,20 @@ pub struct PartitionConfig {
     /// Revisions per window of the oracle, the same on all nodes. Tests use less than
     /// [`WINDOW`](crate::revision_oracle::WINDOW), so that windows run out often.
     pub window: u64,
-    /// Whether partitions follow the membership and the leader of group 0. If not, the host manages both.
-    pub is_colocated: bool,
+    /// Who chooses the members and the leaders of the partitions.
+    pub leaders: LeaderPolicy,
+}
+
+/// How the members and the leaders of the partitions are chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaderPolicy {
+    /// The host changes the members of each partition, and any voter may lead it.
+    Manual,
+    /// Partitions follow the membership and the leader of group 0.
+    Colocated,
+    /// Partitions follow the membership of group 0. Their leaders are spread evenly over the voters that have this
+    /// policy, and the leader priority applies to group 0 only. Below cluster version 3 they are colocated.
+    Spread,
 }
 
 /// A group as found on disk at startup.

@@ -42,13 +42,13 @@ pub mod routing;
 mod snapshot;
 mod turn;
 
-pub use config::{GroupStart, NodeConfig, PartitionConfig};
+pub use config::{GroupStart, LeaderPolicy, NodeConfig, PartitionConfig};
 pub use lease::lease_ttl_min_s;
 pub use node::Node;
 pub use partitioned::TxnCounts;
 pub use protocol::{
-    CommittedCommand, Effect, Event, ForwardAnswer, LeaseAsk, LeaseReply, LeaseTimes, PeerMessage, Reconfiguration,
-    Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress,
-    TxnQuery, TxnSteps, TxnView, Uncertainty,
+    CommittedCommand, Condition, Effect, Event, ForwardAnswer, LeaseAsk, LeaseReply, LeaseTimes, PeerMessage,
+    Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView,
+    TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty,
 };
 pub use snapshot::SnapshotCounts;

@@ -2,6 +2,7 @@
 //!
 //! Each part owns its state and receives the shared [`Turn`].
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::{Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, Synced};
@@ -60,14 +61,18 @@ impl Node {
     ///
     /// # Errors
     /// The durable state of a replica is inconsistent.
-    pub fn new(config: NodeConfig, groups: Vec<GroupStart>, first_lsn: Lsn, now: Instant) -> Result<Self, Fault> {
+    pub fn new(config: NodeConfig, mut groups: Vec<GroupStart>, first_lsn: Lsn, now: Instant) -> Result<Self, Fault> {
         let silence_max = groups.iter().map(|start| start.config.election_timeout).max().unwrap_or_default();
+        let heartbeat_interval = groups.iter().map(|start| start.config.heartbeat_interval).min().unwrap_or_default();
+        for start in groups.iter_mut().filter(|start| !config.has_leader_priority(start.config.group)) {
+            start.config.leader_priority = 0;
+        }
         let (seed, partitions) = (config.seed, config.partitions);
         let turn = Turn {
             now,
             groups: Groups::start(groups, config.log_retained_bytes, now)?,
             config,
-            peers: Peers::new(silence_max),
+            peers: Peers::new(silence_max, heartbeat_interval),
             load: Load::default(),
             next_read: ReadId(seed >> 1),
             effects: Vec::new(),
@@ -127,6 +132,11 @@ impl Node {
             Event::PeerConnected(node) => self.on_peer_connected(node),
             Event::PeerLost(node) => self.on_peer_lost(node),
             Event::Peer(from, message) => self.on_peer_message(from, message),
+            Event::ConditionChanged(condition) => {
+                if let Some(partitioned) = partitioned {
+                    partitioned.colocation.balance.on_condition(condition);
+                }
+            }
             Event::Request(ticket, request) => self.on_request(ticket, request),
             Event::Persisted(lsn) => self.on_persisted(lsn),
             Event::Applied { group, index } => self.on_applied(group, index),
@@ -245,7 +255,16 @@ impl Node {
             (PeerMessage::Quiesced { accepted, awake }, Some(Partitioned { quiescence, colocation, .. })) => {
                 quiescence.on_quiesced(turn, colocation, from, &accepted, &awake);
             }
+            (PeerMessage::Ping, Some(partitioned)) => {
+                let reach = partitioned.colocation.reach(turn);
+                turn.send(from, PeerMessage::Pong { reach });
+            }
+            (PeerMessage::Pong { reach }, Some(partitioned)) => {
+                turn.peers.on_response(turn.now, from);
+                partitioned.colocation.balance.on_pong(turn, from, reach);
+            }
             // A cluster with one partition sends none of these.
+            (PeerMessage::Ping | PeerMessage::Pong { .. }, None) => {}
             (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_), None) => {}
             (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. }, None) => {}
         }
@@ -255,6 +274,9 @@ impl Node {
         let turn = &mut self.turn;
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.quiescence.wake_for_message(turn, from, message.group);
+            if matches!(message.body, kernel::Body::AppendReply { .. }) {
+                turn.peers.on_response(turn.now, from);
+            }
         }
         let Some(group) = turn.groups.touch(message.group) else { return };
         // A follower whose state machine cannot keep up drops new entries; the leader resends them.
@@ -272,7 +294,7 @@ impl Node {
     fn on_peer_connected(&mut self, node: NodeId) {
         let turn = &mut self.turn;
         if let Some(partitioned) = &mut self.partitioned {
-            partitioned.quiescence.lose_contact(turn, node);
+            partitioned.quiescence.lose_contact(turn, &partitioned.colocation, node);
             partitioned.lease_copies.resend();
         }
         turn.peers.on_connected(turn.now, node);
@@ -282,7 +304,8 @@ impl Node {
 
     fn on_peer_lost(&mut self, node: NodeId) {
         if let Some(partitioned) = &mut self.partitioned {
-            partitioned.quiescence.lose_contact(&mut self.turn, node);
+            partitioned.quiescence.lose_contact(&mut self.turn, &partitioned.colocation, node);
+            partitioned.colocation.balance.on_peer_lost(node);
             partitioned.resend();
         }
         self.turn.peers.on_lost(node);
@@ -315,7 +338,7 @@ impl Node {
     fn on_tick(&mut self) {
         let turn = &mut self.turn;
         match self.partitioned.as_deref_mut() {
-            Some(Partitioned { quiescence, colocation, .. }) => quiescence.tick_groups(turn, colocation),
+            Some(partitioned) => partitioned.tick(turn),
             None => turn.groups.tick(turn.now, |_| {}),
         }
         if self.next_poll <= turn.now {
@@ -334,7 +357,7 @@ impl Node {
         }
         self.retry_waiting();
         cluster_version::announce_to_leaders(&mut self.turn);
-        if let Some(partitioned) = &self.partitioned {
+        if let Some(partitioned) = &mut self.partitioned {
             partitioned.colocation.reconcile(&mut self.turn);
         }
         self.snapshots.on_poll();
@@ -515,12 +538,20 @@ impl Node {
         self.leader_changes
     }
 
-    /// The replicas that are unreachable or far behind, in the groups that this node leads.
+    /// The replicas that are unreachable or far behind, in the groups that this node leads. A node that is down is also
+    /// reported for group 0, whoever leads that, because the problem is not one of single partitions.
     #[must_use]
     pub fn missing_replicas(&self) -> Vec<(GroupId, NodeId)> {
         let is_connected = |node| node == self.turn.config.id || self.turn.peers.is_connected(node);
         let led = self.turn.groups.iter().filter(|group| group.leading().is_some());
-        led.flat_map(|group| group.missing_replicas(is_connected).into_iter().map(|node| (group.id, node))).collect()
+        let mut missing = BTreeSet::new();
+        for group in led {
+            for node in group.missing_replicas(is_connected) {
+                missing.insert((group.id, node));
+                missing.extend((!self.turn.peers.is_alive(self.turn.now, node)).then_some((GroupId::META, node)));
+            }
+        }
+        missing.into_iter().collect()
     }
 
     /// When a lease expires by this node's timer, which is authoritative only while the node leads.

@@ -9,6 +9,8 @@ use base::{Instant, NodeId};
 struct Connection {
     since: Instant,
     last_received: Instant,
+    /// Unlike other messages, a response shows that the link works in both directions.
+    last_response: Option<Instant>,
 }
 
 /// The connections to other nodes.
@@ -17,15 +19,17 @@ pub(crate) struct Peers {
     connections: BTreeMap<NodeId, Connection>,
     /// A node that sends nothing for this long is considered dead: the longest election timeout of any group.
     pub(crate) silence_max: Duration,
+    /// The shortest heartbeat interval of any group.
+    pub(crate) heartbeat_interval: Duration,
 }
 
 impl Peers {
-    pub(crate) const fn new(silence_max: Duration) -> Self {
-        Self { connections: BTreeMap::new(), silence_max }
+    pub(crate) const fn new(silence_max: Duration, heartbeat_interval: Duration) -> Self {
+        Self { connections: BTreeMap::new(), silence_max, heartbeat_interval }
     }
 
     pub(crate) fn on_connected(&mut self, now: Instant, node: NodeId) {
-        self.connections.insert(node, Connection { since: now, last_received: now });
+        self.connections.insert(node, Connection { since: now, last_received: now, last_response: None });
     }
 
     pub(crate) fn on_lost(&mut self, node: NodeId) {
@@ -36,6 +40,21 @@ impl Peers {
         if let Some(connection) = self.connections.get_mut(&from) {
             connection.last_received = now;
         }
+    }
+
+    /// A pong or a response to an append has arrived. Only a node with several partitions records these.
+    pub(crate) fn on_response(&mut self, now: Instant, from: NodeId) {
+        if let Some(connection) = self.connections.get_mut(&from) {
+            connection.last_response = Some(now);
+        }
+    }
+
+    pub(crate) fn last_response(&self, node: NodeId) -> Option<Instant> {
+        self.connections.get(&node)?.last_response
+    }
+
+    pub(crate) fn is_responsive(&self, now: Instant, node: NodeId) -> bool {
+        self.last_response(node).is_some_and(|at| now < at + self.silence_max)
     }
 
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {

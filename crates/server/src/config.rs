@@ -71,7 +71,8 @@ pub struct Config {
     /// The member with the highest priority should lead, if it can. 0 is no preference.
     pub leader_priority: u8,
     /// For tests and benchmarks: spread the leaders of the partitions over the members, and serve the partitions that
-    /// this member does not lead through other members.
+    /// this member does not lead through other members. Only members with this setting get a share. Their leader
+    /// priority applies to group 0 alone, so if any member has a priority, all or none must have this setting.
     pub spread_partitions: bool,
     /// Interval between a leader's heartbeats.
     pub heartbeat_interval: Duration,

@@ -4,10 +4,12 @@
 //! is the leader at that time.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use base::NodeId;
 use base::time::micros;
+use node::LeaderPolicy;
 
 use crate::compare::leader_at;
 use crate::config::{Config, Profile};
@@ -20,14 +22,16 @@ use crate::timeline::SpanKind;
 use crate::workload::{Intent, PlannedOperation};
 use crate::world::START_US;
 
-/// When the clients start, which is after the first election.
-const LOAD_US: u64 = 3_000_000;
-/// When the fault begins.
+/// When the fault begins, which is after the first election.
 const FAULT_US: u64 = 4_000_000;
 /// The duration of the fault.
 const LASTS_US: u64 = 3_000_000;
-/// Clients continue for a second after the fault, because a returning member may also disturb the others.
-const END_US: u64 = FAULT_US + LASTS_US + 1_000_000;
+/// The same for spread leaders, which take longer to settle, and of which the fault hits some.
+const SPREAD_FAULT_US: u64 = 8_000_000;
+const SPREAD_LASTS_US: u64 = 5_000_000;
+/// Clients start this long before the fault. They continue as long after it, because a returning member may also
+/// disturb the others.
+const MARGIN_US: u64 = 1_000_000;
 /// The time between two requests of a client.
 const INTERVAL_US: u64 = 200_000;
 const CLIENTS_PER_NODE: u64 = 4;
@@ -77,10 +81,10 @@ impl Outage {
         Self::StalledDisk,
     ];
 
-    fn fault(self, node: NodeId, leader: NodeId, nodes: u64) -> Fault {
+    fn fault(self, node: NodeId, leader: NodeId, nodes: u64, for_us: u64) -> Fault {
         let cut = |is_cut: &dyn Fn(Link) -> bool| {
             let links = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (NodeId(from), NodeId(to))));
-            Fault::Cut { links: links.filter(|link| link.0 != link.1 && is_cut(*link)).collect(), for_us: LASTS_US }
+            Fault::Cut { links: links.filter(|link| link.0 != link.1 && is_cut(*link)).collect(), for_us }
         };
         match self {
             Self::ReceivesNothing => cut(&|(_, to)| to == node),
@@ -90,10 +94,10 @@ impl Outage {
             Self::CutFromFollowers => cut(&|(from, to)| to == node && from != leader),
             Self::CutToFollowers => cut(&|(from, to)| from == node && to != leader),
             Self::Isolated => cut(&|(from, to)| from == node || to == node),
-            Self::Paused => Fault::Pause { node, for_us: LASTS_US },
-            Self::Killed => Fault::Crash { node, power: false, down_us: LASTS_US },
-            Self::PowerLoss => Fault::Crash { node, power: true, down_us: LASTS_US },
-            Self::StalledDisk => Fault::Stall { node, for_us: LASTS_US },
+            Self::Paused => Fault::Pause { node, for_us },
+            Self::Killed => Fault::Crash { node, power: false, down_us: for_us },
+            Self::PowerLoss => Fault::Crash { node, power: true, down_us: for_us },
+            Self::StalledDisk => Fault::Stall { node, for_us },
         }
     }
 }
@@ -104,19 +108,26 @@ pub struct Scenario {
     config: Config,
     plan: Plan,
     leader: NodeId,
+    /// The time of the fault, from the start of the run.
+    fault: Range<u64>,
 }
 
 impl Scenario {
     /// The election timeout of the cluster.
     pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-    /// Takes the seed, the size, the protocols and the defect from `config`.
+    /// Takes the seed, the size, the protocols, the defect and whether leaders are spread from `config`.
     ///
     /// # Errors
     /// The run without a fault fails, or has no leader.
     pub fn new(config: Config) -> Result<Self, Failure> {
-        let duration = Duration::from_micros(END_US);
-        let config = Config { duration, follows: true, distributes_keys: true, ..config.with_profile(Profile::Calm) };
+        let (leaders, fault) = match config.leaders {
+            LeaderPolicy::Manual | LeaderPolicy::Colocated => (LeaderPolicy::Colocated, FAULT_US..FAULT_US + LASTS_US),
+            LeaderPolicy::Spread => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + SPREAD_LASTS_US),
+        };
+        let duration = Duration::from_micros(fault.end + MARGIN_US);
+        let config = Config { duration, leaders, distributes_keys: true, ..config.with_profile(Profile::Calm) };
+        let drawn = plan(&config).shape;
         let shape = Shape {
             heartbeat: Self::ELECTION_TIMEOUT / 10,
             election_timeout: Self::ELECTION_TIMEOUT,
@@ -125,12 +136,14 @@ impl Scenario {
             apply_us: (20, 200),
             apply_backlog_max: 20_000,
             replies_lost: 0,
-            ..plan(&config).shape
+            // An older release would keep the leaders colocated.
+            upgrades_from: drawn.upgrades_from.filter(|_| leaders != LeaderPolicy::Spread),
+            ..drawn
         };
-        let plan = Plan { shape, faults: Vec::new(), operations: operations(config.nodes) };
+        let plan = Plan { shape, faults: Vec::new(), operations: operations(config.nodes, &fault) };
         let report = passed(&config, plan.clone())?;
-        let leader = leader_at(&report, START_US + FAULT_US).ok_or_else(|| unavailable("no leader".to_owned()))?;
-        Ok(Self { config, plan, leader })
+        let leader = leader_at(&report, START_US + fault.start).ok_or_else(|| unavailable("no leader".to_owned()))?;
+        Ok(Self { config, plan, leader, fault })
     }
 
     /// Checks that every request at the other members succeeds within an election timeout while a follower is faulty.
@@ -138,14 +151,28 @@ impl Scenario {
     /// # Errors
     /// A request fails or is late, or another check of the simulator fails.
     pub fn check_faulty_follower(&self, outage: Outage) -> Result<(), Failure> {
-        let follower = NodeId(self.leader.0 % self.config.nodes + 1);
+        let follower = self.follower();
         let report = self.play(follower, outage)?;
-        let is_late = |operation: &&Operation| {
-            let deadline = operation.called_at + micros(Self::ELECTION_TIMEOUT);
-            !operation.is_done() || operation.returned_at.is_none_or(|at| at >= deadline)
-        };
         let late = report.history.iter().filter(|operation| operation.node != follower).find(is_late);
         late.map_or(Ok(()), |late| Err(unavailable(format!("no timely response while {follower} is faulty: {late:?}"))))
+    }
+
+    /// After an outage of a follower in group 0 that leads partitions: the time from which every new request at the
+    /// other members succeeds within an election timeout, while the outage continues.
+    ///
+    /// # Errors
+    /// A check of the simulator fails.
+    pub fn recovery(&self, outage: Outage) -> Result<Duration, Failure> {
+        let (mut scenario, follower) = (self.clone(), self.follower());
+        // A request that was forwarded to the faulty member gets no response; its client must not wait for longer.
+        let timeout_us = micros(Self::ELECTION_TIMEOUT);
+        scenario.plan.operations.iter_mut().for_each(|operation| operation.timeout_us = timeout_us);
+        let report = scenario.play(follower, outage)?;
+        let late = report.history.iter().filter(|operation| operation.node != follower).filter(is_late);
+        // When the outage ends, the transactions that piled up on the faulty member compete for the few keys.
+        let calls = late.map(|operation| operation.called_at).filter(|at| at + timeout_us <= START_US + self.fault.end);
+        let last = calls.max().unwrap_or_default();
+        Ok(Duration::from_micros(last.saturating_sub(START_US + self.fault.start)))
     }
 
     /// After an outage of the leader: the time from the election of its successor until the other members have served
@@ -159,14 +186,14 @@ impl Scenario {
         scenario.plan.operations.iter_mut().for_each(|operation| operation.timeout_us = INTERVAL_US);
         // Transactions hold locks when the fault begins. Later ones would pile up, and then queue for the few keys.
         let is_transaction = |operation: &PlannedOperation| matches!(operation.intent, Intent::PutBoth { .. });
-        scenario.plan.operations.retain(|operation| operation.at < FAULT_US || !is_transaction(operation));
+        scenario.plan.operations.retain(|operation| operation.at < self.fault.start || !is_transaction(operation));
         let report = scenario.play(self.leader, outage)?;
-        let began = START_US + FAULT_US;
+        let began = START_US + self.fault.start;
         let terms = report.timeline.spans.iter().filter(|span| span.kind == SpanKind::Leads);
         let elected = terms.map(|span| span.from).filter(|from| *from > began).min();
         let elected = elected.ok_or_else(|| unavailable("no new leader".to_owned()))?;
         let mut last = elected;
-        let later = scenario.plan.operations.iter().filter(|operation| operation.at >= FAULT_US);
+        let later = scenario.plan.operations.iter().filter(|operation| operation.at >= self.fault.start);
         let clients = later.filter(|operation| operation.node != self.leader).map(|operation| operation.client);
         for client in clients.collect::<BTreeSet<_>>() {
             let mut later = report.history.iter().filter(|call| call.client == client && call.called_at >= began);
@@ -176,10 +203,19 @@ impl Scenario {
         Ok(Duration::from_micros(last - elected))
     }
 
-    fn play(&self, node: NodeId, outage: Outage) -> Result<Report, Failure> {
-        let fault = outage.fault(node, self.leader, self.config.nodes);
-        passed(&self.config, Plan { faults: vec![PlannedFault { at: FAULT_US, fault }], ..self.plan.clone() })
+    const fn follower(&self) -> NodeId {
+        NodeId(self.leader.0 % self.config.nodes + 1)
     }
+
+    fn play(&self, node: NodeId, outage: Outage) -> Result<Report, Failure> {
+        let fault = outage.fault(node, self.leader, self.config.nodes, self.fault.end - self.fault.start);
+        passed(&self.config, Plan { faults: vec![PlannedFault { at: self.fault.start, fault }], ..self.plan.clone() })
+    }
+}
+
+fn is_late(operation: &&Operation) -> bool {
+    let deadline = operation.called_at + micros(Scenario::ELECTION_TIMEOUT);
+    !operation.is_done() || operation.returned_at.is_none_or(|at| at >= deadline)
 }
 
 fn passed(config: &Config, plan: Plan) -> Result<Report, Failure> {
@@ -198,8 +234,8 @@ const fn home(client: u64) -> NodeId {
 
 /// Each member has a client that writes, one that reads all keys, and two that run transactions. All send a request
 /// two milliseconds before the fault, which therefore interrupts transactions that hold locks.
-fn operations(nodes: u64) -> Vec<PlannedOperation> {
-    let times = (LOAD_US - 2_000..END_US).step_by(INTERVAL_US as usize);
+fn operations(nodes: u64, fault: &Range<u64>) -> Vec<PlannedOperation> {
+    let times = (fault.start - MARGIN_US - 2_000..fault.end + MARGIN_US).step_by(INTERVAL_US as usize);
     let requests = times.zip(0..).flat_map(|(at, round)| {
         (0..nodes * CLIENTS_PER_NODE).map(move |client| {
             let key = (client + round) % KEYS;

@@ -15,7 +15,7 @@ use mvcc::{AddedRules, Batch, Command, Engine as _, Joined, Machine, MemEngine, 
 use node::backup::{Backup, Layout, Origin};
 use node::revision_oracle::WINDOW;
 use node::routing::Routing;
-use node::{Effect, Event, GroupStart, Node, NodeConfig, PartitionConfig, Request, Ticket};
+use node::{Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig, Request, Ticket};
 use placement::{PartitionCount, PartitionId, PartitionMap};
 use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 
@@ -201,7 +201,7 @@ impl Restored {
             partitions: self.layout.map().has_several().then_some(PartitionConfig {
                 start,
                 window: WINDOW,
-                is_colocated: false,
+                leaders: LeaderPolicy::Manual,
             }),
         };
         let starts: Vec<_> = groups.map(group).collect();

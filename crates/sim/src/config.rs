@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base::{Defect, GroupId, NodeId};
 use kernel::Protocol;
+use node::LeaderPolicy;
 use placement::{PartitionCount, PartitionMap};
 use txn::CommitProtocol;
 
@@ -164,9 +165,9 @@ pub struct Config {
     pub mostly_transactions: bool,
     /// Whether most serializable reads use a consistency level: session or bounded staleness.
     pub read_levels: bool,
-    /// Whether partitions follow the members and the leader of group 0, as in the server. Otherwise the operator
-    /// reconfigures each partition, and any node may lead it.
-    pub follows: bool,
+    /// How the members and the leaders of partitions are chosen. With [`LeaderPolicy::Manual`] the operator
+    /// reconfigures each partition.
+    pub leaders: LeaderPolicy,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
     /// The consensus protocol.
@@ -202,7 +203,7 @@ impl Config {
             distributes_keys: stream(seed, 10).below(2) == 0,
             mostly_transactions: false,
             read_levels: false,
-            follows: stream(seed, 14).below(4) > 0,
+            leaders: if stream(seed, 14).below(4) > 0 { LeaderPolicy::Colocated } else { LeaderPolicy::Manual },
             commit: None,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,

@@ -411,7 +411,7 @@ impl Machine {
             partitions: config.is_partitioned().then_some(PartitionConfig {
                 start: State::FRESH.revision,
                 window: shape.window,
-                is_colocated: config.follows,
+                leaders: config.leaders,
             }),
         };
         let now = self.clock.read(now);

@@ -81,8 +81,8 @@ impl Hunt {
             _ if over_partitions.contains(&defect) => (4, true),
             _ => (1, false),
         };
-        let config =
-            Config { duration, protocol, nodes, defect: Some(defect), follows: false, distributes_keys, ..usual };
+        let leaders = node::LeaderPolicy::Manual;
+        let config = Config { duration, protocol, nodes, defect: Some(defect), leaders, distributes_keys, ..usual };
         let config = Config { read_levels: defect.id().starts_with('L'), ..config.with_partitions(partitions) };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::{Defect, NodeId};
+use node::LeaderPolicy;
 use sim::{Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Scenario, Shape, Verdict};
 use txn::CommitProtocol;
 
@@ -19,6 +20,16 @@ fn a_faulty_follower_delays_the_others_by_less_than_an_election_timeout() {
         for outage in Outage::ALL {
             assert_eq!(scenario.check_faulty_follower(*outage), Ok(()), "{outage:?} with {partitions} partitions");
         }
+    }
+}
+
+#[test]
+fn with_spread_leaders_the_others_take_over_from_a_faulty_member() {
+    let scenario = scenario(Config { leaders: LeaderPolicy::Spread, ..Config::new(1).with_partitions(4) });
+    for outage in [Outage::CutToLeader, Outage::CutFromFollowers, Outage::PowerLoss, Outage::StalledDisk] {
+        let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
+        assert!(recovery < 3 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
+        assert!(outage != Outage::CutToLeader || !recovery.is_zero(), "the faulty member led no partition");
     }
 }
 
@@ -50,7 +61,7 @@ fn entries_decided(commit: CommitProtocol, apply_us: u64) -> u64 {
     let config = Config {
         commit: Some(commit),
         distributes_keys: true,
-        follows: true,
+        leaders: LeaderPolicy::Colocated,
         duration: Duration::from_secs(15),
         ..calm
     };

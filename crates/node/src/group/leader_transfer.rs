@@ -1,11 +1,25 @@
 //! Chooses the target of a leadership transfer.
 
-use base::{NodeId, ReplicaId};
+use base::{Index, NodeId, ReplicaId};
 use kernel::Status;
 
 use super::Group;
 
+/// A successor may lack this many entries. It receives them before it takes over, and writes pause meanwhile.
+const LAG_MAX: u64 = 1000;
+
 impl Group {
+    /// A voter on an eligible node that is alive, nearly up to date, and has the log at least up to `required`.
+    pub(crate) fn successor(&self, required: Index, is_eligible: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
+        let Status { membership, peers, commit, .. } = self.replica.status();
+        let successor = peers.into_iter().find(|(replica, matched, is_alive)| {
+            let has_log = *matched >= required && matched.0 + LAG_MAX >= commit.0;
+            let is_eligible = membership.nodes.get(replica).is_some_and(|node| is_eligible(*node));
+            is_eligible && *is_alive && has_log && membership.voters.contains(replica)
+        });
+        successor.map(|(replica, ..)| replica)
+    }
+
     /// The replica on the node `to`, or else the live and connected voter with the longest log.
     pub(crate) fn transfer_target(
         &self,

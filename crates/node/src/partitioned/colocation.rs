@@ -1,5 +1,6 @@
 //! All partitions have the members of group 0 and move their leadership to its leader, where a write needs no round
-//! trip for its revision.
+//! trip for its revision. With [`LeaderPolicy::Spread`] they move there only to change their members, and `balance`
+//! chooses the leaders of the others.
 //!
 //! Invariant: only a node that leads both a partition and group 0 changes the partition's members. So the partition
 //! goes through the memberships of group 0 in order, and a removed node never returns. A node that leads a partition
@@ -7,32 +8,42 @@
 
 use std::collections::BTreeSet;
 
-use base::{GroupId, Instant, NodeId, ReplicaId};
+use base::{GroupId, Index, Instant, NodeId, ReplicaId};
 use kernel::{Membership, Status};
 
+use super::balance::{Balance, preference};
+use super::pings::has_pings;
+use crate::config::LeaderPolicy;
 use crate::group::{Group, Groups};
 use crate::protocol::Reconfiguration;
 use crate::turn::Turn;
 
-/// A successor may lack this many entries. It receives them before it takes over, and writes pause meanwhile.
-const LAG_MAX: u64 = 1000;
-
 #[derive(Debug)]
 pub(crate) struct Colocation {
-    /// If false, the host manages the members and leaders of partitions, and differences are only reported.
-    is_enabled: bool,
-    /// The partitions whose members differ from those of group 0.
+    policy: LeaderPolicy,
+    /// The partitions whose members differ from those of group 0, in ascending order.
     diverged: Vec<GroupId>,
+    pub(crate) balance: Balance,
 }
 
 impl Colocation {
-    pub(super) const fn new(is_enabled: bool) -> Self {
-        Self { is_enabled, diverged: Vec::new() }
+    pub(super) fn new(policy: LeaderPolicy) -> Self {
+        Self { policy, diverged: Vec::new(), balance: Balance::default() }
     }
 
-    /// Takes the next step towards group 0 in each partition that this node leads.
-    pub(crate) fn reconcile(&self, turn: &mut Turn) {
-        let Some(meta) = turn.groups.get(GroupId::META).filter(|_| self.is_enabled) else { return };
+    /// Whether this node spreads leaders. That needs pings, so they are colocated until all members support those.
+    pub(super) fn spreads(&self, turn: &Turn) -> bool {
+        self.policy == LeaderPolicy::Spread && has_pings(turn)
+    }
+
+    /// The reach that this node reports in its pongs; see `balance`.
+    pub(crate) fn reach(&self, turn: &Turn) -> u64 {
+        if self.spreads(turn) { self.balance.reach(turn) } else { 0 }
+    }
+
+    /// Takes the next step towards the intended members and leader in each partition that this node leads.
+    pub(crate) fn reconcile(&mut self, turn: &mut Turn) {
+        let Some(meta) = turn.groups.get(GroupId::META).filter(|_| self.policy != LeaderPolicy::Manual) else { return };
         let (now, me, leader) = (turn.now, turn.config.id, meta.replica.leader());
         let members = meta.replica.membership().clone();
         let may_change_members = meta.leading().is_some() && !members.is_joint() && members.index <= meta.applied;
@@ -40,7 +51,8 @@ impl Colocation {
         // After a restart only the membership shows the removal, because no leader contacts a removed replica.
         let is_removed = meta.replica.is_removed() || leader.is_none() && !is_member(me);
         let led = |group: &Group| group.leading().map(|_| group.id);
-        let led: Vec<GroupId> = match leader == Some(me) && !is_removed {
+        let spreads = self.spreads(turn);
+        let led: Vec<GroupId> = match (spreads || leader == Some(me)) && !is_removed {
             true => self.diverged.iter().filter_map(|id| led(turn.groups.get(*id)?)).collect(),
             false => turn.groups.partitions().filter_map(led).collect(),
         };
@@ -67,29 +79,59 @@ impl Colocation {
                 turn.groups.mark_dirty(id);
             }
         }
+        if spreads {
+            self.rebalance(turn);
+        }
     }
 
-    /// Group 0 has elected `leader`. Partitions that have lost their leader too elect one now: with their own random
-    /// timers, the slowest of many would take nearly two election timeouts. `leader` campaigns first, and the other
-    /// nodes a heartbeat later, in case its log is behind.
-    pub(super) fn elect_partition_leaders(&self, turn: &mut Turn, leader: NodeId) {
-        if !self.is_enabled {
+    /// Balances the partitions that this node leads, except those that are changing their members. A diverged one is
+    /// on its way to the leader of group 0, unless this node cannot reach that leader.
+    fn rebalance(&mut self, turn: &mut Turn) {
+        let may_lead = self.balance.reach(turn) > 0;
+        let is_balanced = |group: &&Group| {
+            let members = group.replica.membership();
+            let is_changing = members.is_joint() || members.index > group.applied;
+            let is_leaving = may_lead && self.diverged.binary_search(&group.id).is_ok();
+            group.leading().is_some() && !is_changing && !is_leaving
+        };
+        let led: Vec<GroupId> = turn.groups.partitions().filter(is_balanced).map(|group| group.id).collect();
+        self.balance.rebalance(turn, &led);
+    }
+
+    /// The matching partitions may have lost their leader. Those that have elect one now: with their own random timers,
+    /// the slowest of many would take nearly two election timeouts. The intended leader campaigns first, and the other
+    /// nodes later, in case its log is behind. Colocated partitions wait until group 0 has a leader that is `alive`.
+    pub(super) fn elect_partition_leaders(
+        &self,
+        turn: &mut Turn,
+        alive: &BTreeSet<NodeId>,
+        matches: impl Fn(&Group) -> bool,
+    ) {
+        let (me, spreads) = (turn.config.id, self.spreads(turn));
+        let is_alive = |node: &NodeId| *node == me || alive.contains(node);
+        let meta_leader = turn.groups.leader(GroupId::META).filter(is_alive);
+        if self.policy == LeaderPolicy::Manual || !spreads && meta_leader.is_none() {
             return;
         }
-        let delay_heartbeats = u32::from(leader != turn.config.id);
         turn.groups.update_all(|group| {
-            let is_partition = group.id != GroupId::META;
-            if is_partition {
-                group.replica.campaign_early(turn.now, delay_heartbeats);
+            if group.id == GroupId::META || group.replica.is_quiesced() || !matches(group) {
+                return false;
             }
-            is_partition
+            let delay_heartbeats = if spreads {
+                let order = preference(group.id, group.replica.membership());
+                order.into_iter().filter(is_alive).take_while(|node| *node != me).count() as u32
+            } else {
+                u32::from(meta_leader != Some(me))
+            };
+            group.replica.campaign_early(turn.now, delay_heartbeats);
+            true
         });
     }
 
     /// Whether a node may become a voter, and so the leader, of group 0. It must first be in all partitions, as a voter
     /// or a learner, or they could not follow it.
     pub(crate) fn may_promote(&self, groups: &Groups, node: NodeId) -> bool {
-        !self.is_enabled
+        self.policy == LeaderPolicy::Manual
             || groups.partitions().all(|group| {
                 let members = group.replica.membership();
                 members.index <= group.applied && members.nodes.values().any(|at| *at == node)
@@ -139,18 +181,11 @@ fn is_learner(group: &Group, node: NodeId) -> bool {
 
 /// Transfers a partition to an eligible voter that is alive and nearly up to date. Returns whether there is one.
 fn transfer(group: &mut Group, now: Instant, me: NodeId, is_eligible: impl Fn(NodeId) -> bool) -> bool {
-    let status = group.replica.status();
-    let is_eligible = |replica| status.membership.nodes.get(replica).is_some_and(|at| *at != me && is_eligible(*at));
-    let successor = status.peers.iter().find(|(replica, matched, is_alive)| {
-        // A new leader considers every peer alive, and may still believe that a dead node leads group 0. A transfer to
-        // that node would block the partition for an election timeout.
-        let has_responded = matched.0 > 0;
-        let has_log = has_responded && matched.0 + LAG_MAX >= status.commit.0;
-        is_eligible(replica) && *is_alive && has_log && status.membership.voters.contains(replica)
-    });
-    let Some((successor, ..)) = successor else { return false };
+    // A new leader considers every peer alive, and may still believe that a dead node leads group 0. A transfer to that
+    // node would block the partition for an election timeout, so the successor must have responded.
+    let Some(successor) = group.successor(Index(1), |node| node != me && is_eligible(node)) else { return false };
     // It is refused while another transfer is in progress, and retried at the next poll.
-    let _ = group.replica.transfer_leadership(now, *successor);
+    let _ = group.replica.transfer_leadership(now, successor);
     true
 }
 

@@ -4,7 +4,9 @@
 //! - `transactions`: locks and cross-partition transactions.
 //! - `lease_copies`: leases with keys in several partitions.
 //! - `quiescence`: idle partitions stop their heartbeats.
+//! - `pings`: failure detection between nodes whose partitions are idle.
 //! - `colocation`: partitions follow the membership and the leader of group 0.
+//! - `balance`: spreads the leaders of partitions over the voters instead.
 //!
 //! A write to a partition takes its locks in `transactions`, then its revision in `oracle_driver`, and is then
 //! appended.
@@ -13,9 +15,11 @@
 //! transactions, and only then are new revisions requested. So no outcome is appended while its partition waits for
 //! revisions.
 
+mod balance;
 mod colocation;
 mod lease_copies;
 mod oracle_driver;
+mod pings;
 mod quiescence;
 mod transactions;
 
@@ -28,6 +32,7 @@ use colocation::Colocation;
 use lease_copies::LeaseCopies;
 use oracle_driver::OracleDriver;
 pub(crate) use oracle_driver::Write;
+use pings::Pings;
 use quiescence::Quiescence;
 use transactions::Transactions;
 pub use transactions::TxnCounts;
@@ -39,6 +44,7 @@ pub(crate) struct Partitioned {
     pub(crate) transactions: Transactions,
     pub(crate) lease_copies: LeaseCopies,
     pub(crate) quiescence: Quiescence,
+    pings: Pings,
     pub(crate) colocation: Colocation,
 }
 
@@ -55,8 +61,15 @@ impl Partitioned {
             transactions: Transactions::new(turn.config.id, partitions(), first_number, Instant::default()),
             lease_copies: LeaseCopies::new(partitions()),
             quiescence: Quiescence::default(),
-            colocation: Colocation::new(config.is_colocated),
+            pings: Pings::default(),
+            colocation: Colocation::new(config.leaders),
         }
+    }
+
+    /// Ticks the groups that are due, and keeps up the contact with other nodes.
+    pub(crate) fn tick(&mut self, turn: &mut Turn) {
+        self.quiescence.tick_groups(turn, &self.colocation);
+        self.pings.tick(turn, &self.transactions, &self.colocation);
     }
 
     /// Advances revisions and transactions. Returns the client writes that this node cannot append.
@@ -85,6 +98,7 @@ impl Partitioned {
         if id == GroupId::META {
             self.quiescence.check_contact(turn, &self.colocation);
         }
+        self.pings.on_status_changed();
         self.resend();
     }
 
@@ -106,6 +120,7 @@ impl Partitioned {
     }
 
     pub(crate) fn next_deadline(&self, turn: &Turn) -> Option<Instant> {
-        self.oracle.next_deadline().into_iter().chain(self.quiescence.next_deadline(&turn.peers)).min()
+        let contact = self.quiescence.next_deadline(&turn.peers);
+        [self.oracle.next_deadline(), contact, self.pings.next_deadline()].into_iter().flatten().min()
     }
 }

@@ -1,11 +1,12 @@
-//! Idle partitions send no heartbeats and run no timers. The heartbeats of group 0 detect failures for all of them.
+//! Idle partitions send no heartbeats and run no timers. Their nodes monitor each other instead, once per pair.
 //!
-//! A partition quiesces only under the node that leads group 0, so that its leader and each follower stay in contact.
-//! The steps of one replica are in `kernel::quiescence`.
+//! A leader's node keeps up the contact with its followers' nodes: by the heartbeats of group 0 if it leads that group,
+//! and otherwise by `pings`. Below the cluster version that has pings, a partition therefore quiesces only under the
+//! leader of group 0. The steps of one replica are in `kernel::quiescence`.
 //!
-//! Invariant: when the [`Contact`] of a node changes, all its replicas wake, with the timers that heartbeats would have
-//! left. A follower that wakes without its leader notifies the leader, which would otherwise stay silent and be
-//! replaced.
+//! Invariant: when a peer falls silent, returns or reconnects, the replicas that rely on it wake, with the timers that
+//! heartbeats would have left. A follower that wakes without its leader notifies the leader, which would otherwise stay
+//! silent and be replaced. A leader that steps down notifies its followers, which still receive its node's messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,88 +14,102 @@ use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Instant, NodeId};
 
 use super::colocation::Colocation;
+use super::pings::has_pings;
 use crate::group::Group;
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Idle, PeerMessage};
 use crate::turn::Turn;
 
-/// What the quiesced replicas of a node rely on.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Contact {
-    /// The ballot of group 0, while its leader is known.
-    ballot: Option<Ballot>,
-    /// The nodes that sent a message within an election timeout: any on that leader, and elsewhere only the leader.
-    alive: BTreeSet<NodeId>,
-}
-
-impl Contact {
-    fn leader(&self) -> Option<NodeId> {
-        self.ballot.map(|ballot| ballot.node)
-    }
-
-    /// The leader of group 0, if it is another node and alive.
-    fn remote_leader(&self) -> Option<NodeId> {
-        self.leader().filter(|leader| self.alive.contains(leader))
-    }
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Quiescence {
-    contact: Contact,
-    /// Awake followers that the leader of group 0 may consider quiesced. They are reported at the end of the turn.
-    unreported: Vec<GroupId>,
+    /// The peers that had sent a message within an election timeout at the last check.
+    alive: BTreeSet<NodeId>,
+    /// The ballot of group 0 at the last check, if its leader was known.
+    meta_ballot: Option<Ballot>,
+    /// Awake replicas that others may consider quiesced. They are reported at the end of the turn.
+    unreported: BTreeSet<GroupId>,
 }
 
 impl Quiescence {
     /// Ticks the groups that are due, and offers quiescence to the followers of idle partitions.
     pub(crate) fn tick_groups(&mut self, turn: &mut Turn, colocation: &Colocation) {
         self.check_contact(turn, colocation);
-        let leads_meta = self.contact.leader() == Some(turn.config.id);
+        let may_offer = self.keeps_contact(turn, turn.config.id);
         let mut offers: BTreeMap<NodeId, Vec<Idle>> = BTreeMap::new();
         turn.groups.tick(turn.now, |Group { id, replica, .. }| {
-            if *id != GroupId::META && leads_meta {
+            if *id != GroupId::META && replica.leader().is_none() {
+                // A learner, or a leader that stepped down for its disk, requests no votes that would wake the others.
+                self.unreported.insert(*id);
+            } else if *id != GroupId::META && may_offer {
                 let idle = Idle { group: *id, round: replica.ballot().round, commit: replica.commit_index() };
                 for node in replica.take_idle_followers().into_iter().filter_map(|follower| replica.node_of(follower)) {
                     offers.entry(node).or_default().push(idle);
                 }
                 // A leader without followers gets no response that would trigger this.
-                replica.maybe_quiesce_leader(|node| !self.contact.alive.contains(&node));
-            } else if *id != GroupId::META && replica.leader().is_none() {
-                // A learner requests no votes, which would wake its leader.
-                self.unreported.push(*id);
+                replica.maybe_quiesce_leader(|node| !self.alive.contains(&node));
             }
         });
         turn.effects.extend(offers.into_iter().map(|(node, idle)| Effect::Send(node, PeerMessage::Quiesce(idle))));
     }
 
-    /// Wakes all replicas if group 0 has a new leader, or a node has fallen silent or returned.
-    pub(super) fn check_contact(&mut self, turn: &mut Turn, colocation: &Colocation) {
-        let Some(meta) = turn.groups.get(GroupId::META).map(|meta| &meta.replica) else { return };
-        let alive = turn.peers.alive(turn.now).filter(|node| meta.is_leader() || meta.leader() == Some(*node));
-        let ballot = meta.leader().filter(|_| !meta.is_removed()).map(|_| meta.ballot());
-        let contact = Contact { ballot, alive: alive.collect() };
-        if contact != self.contact {
-            wake_all(turn);
-            if contact.ballot != self.contact.ballot
-                && let Some(leader) = contact.leader()
-            {
-                colocation.elect_partition_leaders(turn, leader);
-            }
-            self.contact = contact;
-            self.unreported = turn.groups.partitions().map(|group| group.id).collect();
-        }
+    /// Whether the node `leader` keeps up the contact with its followers while its partitions are quiesced.
+    fn keeps_contact(&self, turn: &Turn, leader: NodeId) -> bool {
+        has_pings(turn) || self.meta_leader() == Some(leader)
     }
 
-    /// When a node that quiesced replicas rely on will have been silent for too long.
-    pub(super) fn next_deadline(&self, peers: &Peers) -> Option<Instant> {
-        self.contact.alive.iter().filter_map(|node| peers.alive_until(*node)).min()
+    fn meta_leader(&self) -> Option<NodeId> {
+        self.meta_ballot.map(|ballot| ballot.node)
+    }
+
+    /// Handles the peers that have fallen silent or returned, and a new ballot in group 0.
+    pub(crate) fn check_contact(&mut self, turn: &mut Turn, colocation: &Colocation) {
+        let Some(meta) = turn.groups.get(GroupId::META).map(|meta| &meta.replica) else { return };
+        let ballot = meta.leader().filter(|_| !meta.is_removed()).map(|_| meta.ballot());
+        if !turn.peers.alive(turn.now).eq(self.alive.iter().copied()) {
+            let before = std::mem::replace(&mut self.alive, turn.peers.alive(turn.now).collect());
+            for peer in before.symmetric_difference(&self.alive).copied().collect::<Vec<_>>() {
+                self.on_contact_changed(turn, colocation, peer);
+            }
+        }
+        if std::mem::replace(&mut self.meta_ballot, ballot) != ballot {
+            if !has_pings(turn) {
+                self.wake_partitions(turn, |_| true);
+            }
+            if ballot.is_some() {
+                colocation.elect_partition_leaders(turn, &self.alive, |_| true);
+            }
+        }
     }
 
     /// The connection to a node is about to be closed or replaced: the node may have restarted.
-    pub(crate) fn lose_contact(&mut self, turn: &mut Turn, node: NodeId) {
-        if self.contact.alive.remove(&node) {
-            wake_all(turn);
+    pub(crate) fn lose_contact(&mut self, turn: &mut Turn, colocation: &Colocation, peer: NodeId) {
+        if self.alive.remove(&peer) {
+            self.on_contact_changed(turn, colocation, peer);
         }
+    }
+
+    fn on_contact_changed(&mut self, turn: &mut Turn, colocation: &Colocation, peer: NodeId) {
+        self.wake_partitions(turn, |group| relies_on(group, peer));
+        if !self.alive.contains(&peer) {
+            colocation.elect_partition_leaders(turn, &self.alive, |group| group.replica.ballot().node == peer);
+        }
+    }
+
+    /// Wakes the matching partitions. Those that were awake are reported too: their leader may have quiesced without
+    /// them.
+    fn wake_partitions(&mut self, turn: &mut Turn, matches: impl Fn(&Group) -> bool) {
+        turn.groups.update_all(|group| {
+            if group.id == GroupId::META || !matches(group) {
+                return false;
+            }
+            self.unreported.insert(group.id);
+            !planted(Defect::QuiescedForEver) && wake(group, turn.now, &turn.peers)
+        });
+    }
+
+    /// When the next peer will have been silent for too long.
+    pub(super) fn next_deadline(&self, peers: &Peers) -> Option<Instant> {
+        self.alive.iter().filter_map(|node| peers.alive_until(*node)).min()
     }
 
     /// Wakes the replica that a message is for.
@@ -102,26 +117,38 @@ impl Quiescence {
         let Some(group) = turn.groups.get_mut(id) else { return };
         if wake(group, turn.now, &turn.peers) {
             if group.replica.leader().is_some_and(|leader| leader != from) && !planted(Defect::AwakeUnreported) {
-                self.unreported.push(id);
+                self.unreported.insert(id);
             }
             turn.groups.mark_dirty(id);
         }
     }
 
-    /// Tells the leader which followers need its heartbeats, at the end of a turn.
+    /// Reports the awake replicas at the end of a turn: each to its leader, or to all members if it has none.
     pub(crate) fn report_awake(&mut self, turn: &mut Turn) {
-        let awake = std::mem::take(&mut self.unreported);
-        if !awake.is_empty()
-            && let Some(leader) = self.contact.remote_leader()
-        {
-            turn.send(leader, PeerMessage::Quiesced { accepted: Vec::new(), awake });
+        if self.unreported.is_empty() {
+            return;
+        }
+        let mut reports: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        for group in std::mem::take(&mut self.unreported).into_iter().filter_map(|id| turn.groups.get(id)) {
+            let receivers: Vec<NodeId> = match group.replica.leader() {
+                _ if group.replica.is_leader() || group.replica.is_quiesced() => continue,
+                _ if !has_pings(turn) => self.meta_leader().into_iter().collect(),
+                Some(leader) => vec![leader],
+                None => group.replica.membership().nodes.values().copied().collect(),
+            };
+            for node in receivers.into_iter().filter(|node| turn.peers.is_connected(*node)) {
+                reports.entry(node).or_default().push(group.id);
+            }
+        }
+        for (node, awake) in reports {
+            turn.send(node, PeerMessage::Quiesced { accepted: Vec::new(), awake });
         }
     }
 
     /// Accepts or refuses the offers of a leader.
     pub(crate) fn on_quiesce(&mut self, turn: &mut Turn, colocation: &Colocation, from: NodeId, offers: Vec<Idle>) {
         self.check_contact(turn, colocation);
-        let is_monitored = self.contact.remote_leader() == Some(from);
+        let is_monitored = self.alive.contains(&from) && self.keeps_contact(turn, from);
         let (accepted, refused): (Vec<_>, Vec<_>) = offers.into_iter().partition(|idle| {
             let group = turn.groups.get_mut(idle.group).filter(|_| is_monitored && idle.group != GroupId::META);
             group.is_some_and(|group| group.replica.quiesce(turn.now, Ballot::new(idle.round, from), idle.commit))
@@ -130,7 +157,8 @@ impl Quiescence {
         turn.send(from, PeerMessage::Quiesced { accepted, awake });
     }
 
-    /// Handles a follower's report of the partitions that it has quiesced, and of those that need heartbeats.
+    /// Handles a peer's report of the partitions that it has quiesced, and of those in which it needs a leader's
+    /// heartbeats.
     pub(crate) fn on_quiesced(
         &mut self,
         turn: &mut Turn,
@@ -140,23 +168,29 @@ impl Quiescence {
         awake: &[GroupId],
     ) {
         self.check_contact(turn, colocation);
-        let (me, contact) = (turn.config.id, &self.contact);
-        for idle in accepted.iter().filter(|idle| idle.group != GroupId::META && contact.leader() == Some(me)) {
+        let me = turn.config.id;
+        let may_quiesce = self.keeps_contact(turn, me);
+        for idle in accepted.iter().filter(|idle| idle.group != GroupId::META && may_quiesce) {
             let Some(group) = turn.groups.get_mut(idle.group) else { continue };
             group.replica.follower_quiesced(turn.now, from, Ballot::new(idle.round, me), idle.commit);
-            group.replica.maybe_quiesce_leader(|node| !contact.alive.contains(&node));
+            group.replica.maybe_quiesce_leader(|node| !self.alive.contains(&node));
         }
         for id in awake {
-            if let Some(group) = turn.groups.touch(*id) {
-                group.replica.follower_awake(turn.now, from);
+            let Some(group) = turn.groups.touch(*id) else { continue };
+            group.replica.follower_awake(turn.now, from);
+            // The leader has stepped down. The report may be older than its leadership, so it is notified in turn.
+            if group.replica.leader() == Some(from) && wake(group, turn.now, &turn.peers) {
+                self.unreported.insert(*id);
             }
         }
     }
 }
 
-fn wake_all(turn: &mut Turn) {
-    if !planted(Defect::QuiescedForEver) {
-        turn.groups.update_all(|group| wake(group, turn.now, &turn.peers));
+/// Whether a replica needs to know the state of `peer`: as its leader, as its follower, or to find a leader.
+fn relies_on(group: &Group, peer: NodeId) -> bool {
+    match group.replica.leader() {
+        Some(leader) if !group.replica.is_leader() => leader == peer,
+        Some(_) | None => group.replica.membership().nodes.values().any(|node| *node == peer),
     }
 }
 

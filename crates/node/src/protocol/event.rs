@@ -109,6 +109,18 @@ pub enum LeaseAsk {
     WaitUntilEnded,
 }
 
+/// What the host knows about its ability to lead partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Condition {
+    /// It can lead.
+    #[default]
+    Healthy,
+    /// It has no disk space for the log.
+    DiskFull,
+    /// It is shutting down. No later condition replaces this one.
+    Stopping,
+}
+
 /// An input of a node.
 #[derive(Debug)]
 pub enum Event {
@@ -120,6 +132,9 @@ pub enum Event {
     PeerLost(NodeId),
     /// A message from a peer, whose identity the connection has authenticated.
     Peer(NodeId, PeerMessage),
+    /// The host's condition has changed. With [`crate::LeaderPolicy::Spread`], a node that is not healthy transfers its
+    /// partitions and is given none.
+    ConditionChanged(Condition),
     /// A request of a client.
     Request(Ticket, Request),
     /// Every [`crate::Effect::Persist`] up to this number is on stable storage.

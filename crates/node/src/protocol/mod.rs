@@ -14,7 +14,7 @@ mod wire;
 
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
-pub use event::{Event, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket};
+pub use event::{Condition, Event, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket};
 pub use oracle_message::{End, Message as OracleMessage};
 pub use transaction::{
     Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,

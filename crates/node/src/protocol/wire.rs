@@ -97,15 +97,22 @@ pub enum PeerMessage {
     },
     /// About a transaction over several partitions. A cluster with one partition sends none.
     Transaction(txn::Message),
-    /// The sender leads these groups and group 0, and the receiver has their whole logs: it may stop their election
-    /// timers. A cluster with one partition sends none.
+    /// The sender leads these groups, and the receiver has their whole logs: it may stop their election timers. A
+    /// cluster with one partition sends none.
     Quiesce(Vec<Idle>),
-    /// The response to [`PeerMessage::Quiesce`]; also sent unsolicited, for followers that woke without their leader.
+    /// The response to [`PeerMessage::Quiesce`]; also sent unsolicited, for replicas that woke or lack a leader.
     Quiesced {
         /// The offers that the sender accepts.
         accepted: Vec<Idle>,
         /// The groups in which it needs heartbeats.
         awake: Vec<GroupId>,
+    },
+    /// Requests a [`PeerMessage::Pong`]. It is sent from cluster version 3 on, and only with several partitions.
+    Ping,
+    /// The response to [`PeerMessage::Ping`].
+    Pong {
+        /// The number of voters that respond to the sender, itself included; 0 if it must not be given partitions.
+        reach: u64,
     },
 }
 
@@ -168,6 +175,8 @@ const ORACLE: u8 = 9;
 const TRANSACTION: u8 = 10;
 const QUIESCE: u8 = 11;
 const QUIESCED: u8 = 12;
+const PING: u8 = 16;
+const PONG: u8 = 17;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -239,6 +248,11 @@ impl PeerMessage {
                 put_varint(out, awake.len() as u64);
                 awake.iter().for_each(|group| put_varint(out, group.0));
             }
+            Self::Ping => out.push(PING),
+            Self::Pong { reach } => {
+                out.push(PONG);
+                put_varint(out, *reach);
+            }
             Self::LeaseAsk { id, group, lease, ask } => {
                 out.push(LEASE_ASK);
                 put_varint(out, *id);
@@ -301,6 +315,8 @@ impl PeerMessage {
                 auth_index: Index(reader.varint("auth index")?),
                 message: OracleMessage::decode(&mut reader)?,
             },
+            PING => Self::Ping,
+            PONG => Self::Pong { reach: reader.varint("reach")? },
             QUIESCE => Self::Quiesce(decode_idle(&mut reader)?),
             QUIESCED => Self::Quiesced { accepted: decode_idle(&mut reader)?, awake: decode_groups(&mut reader)? },
             _ => return Err(DecodeError { what: "peer message kind", at: 0 }),
@@ -499,6 +515,8 @@ mod tests {
         check(PeerMessage::Understands(ClusterVersion(2)), &version);
         let value = [SNAPSHOT_REFUSED, 0xac, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0xc0, 1];
         check(PeerMessage::Host(300), &value);
+        check(PeerMessage::Ping, &[PING]);
+        check(PeerMessage::Pong { reach: 3 }, &[PONG, 3]);
         for (ask, code) in [(LeaseAsk::KeepAlive, 1), (LeaseAsk::TimeToLive, 2)] {
             let message = PeerMessage::LeaseAsk { id: 300, group: GroupId(0), lease: LeaseId(-2), ask };
             check(message, &[LEASE_ASK, 0xac, 0x02, 0, 3, code]);

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use kernel::{Entry, Mark, Member, Membership, Protocol, Record};
 use mvcc::{Batch, Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space};
 use node::revision_oracle::WINDOW;
-use node::{Effect, Event, GroupStart, Node, NodeConfig, PartitionConfig, PeerMessage, Response, SnapshotId, Ticket};
+use node::{
+    Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig, PeerMessage, Response, SnapshotId,
+    Ticket,
+};
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,13 +30,21 @@ pub(crate) struct Setup {
     pub(crate) partitions: u64,
     pub(crate) level: ClusterVersion,
     pub(crate) log_retained_bytes: u64,
-    pub(crate) is_colocated: bool,
+    pub(crate) leader_priority: u8,
+    pub(crate) leaders: LeaderPolicy,
 }
 
 impl Setup {
     /// A node that keeps its whole log.
     pub(crate) const fn new(protocol: Protocol, partitions: u64) -> Self {
-        Self { protocol, partitions, level: ClusterVersion::FIRST, log_retained_bytes: u64::MAX, is_colocated: false }
+        Self {
+            protocol,
+            partitions,
+            level: ClusterVersion::FIRST,
+            log_retained_bytes: u64::MAX,
+            leader_priority: 0,
+            leaders: LeaderPolicy::Manual,
+        }
     }
 }
 
@@ -103,7 +114,7 @@ fn empty_group(setup: Setup, id: u64, group: GroupId, members: Membership) -> Gr
         heartbeat_interval: Duration::from_millis(100),
         election_timeout: Duration::from_millis(1000),
         seed: id * 1000 + group.0,
-        leader_priority: 0,
+        leader_priority: setup.leader_priority,
         weigh: kernel::Weigh::LENGTH,
     };
     let mark = Mark { membership: members.into(), ..Default::default() };
@@ -125,7 +136,7 @@ impl Host {
             partitions: (setup.partitions > 0).then_some(PartitionConfig {
                 start: Revision(1),
                 window: WINDOW,
-                is_colocated: setup.is_colocated,
+                leaders: setup.leaders,
             }),
         };
         let node = Node::new(config, groups().map(start).collect(), Lsn(1), now).unwrap();
@@ -163,7 +174,7 @@ impl Host {
         let groups = || (1..=setup.partitions).map(GroupId);
         self.stores.extend(groups().map(|group| (group, Store::open(&self.engine, group))));
         let added = groups().map(|group| empty_group(setup, id.0, group, members.clone())).collect();
-        let config = PartitionConfig { start, window: WINDOW, is_colocated: setup.is_colocated };
+        let config = PartitionConfig { start, window: WINDOW, leaders: setup.leaders };
         self.node.become_partitioned(now, config, added).unwrap();
     }
 

@@ -9,6 +9,7 @@ mod harness;
 mod quiescence;
 mod removal;
 mod snapshots;
+mod spread_leaders;
 mod watches;
 mod world;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::NodeId;
 use kernel::{Protocol, Role};
-use node::Request;
+use node::{LeaderPolicy, Request};
 
 use crate::harness::{Host, START, Setup, membership};
 use crate::world::{CLOCK, Cluster, partition};
@@ -15,7 +15,7 @@ fn a_removed_member_that_restarts_hands_its_partitions_over() {
     let (removed, group) = (NodeId(1), partition(1));
     let restart = |id| {
         let members = |group| if group == CLOCK { membership(2..=3) } else { membership(1..=3) };
-        let setup = Setup { is_colocated: true, ..Setup::new(Protocol::Raft, 1) };
+        let setup = Setup { leaders: LeaderPolicy::Colocated, ..Setup::new(Protocol::Raft, 1) };
         (NodeId(id), Host::start(setup, id, members, START))
     };
     let mut cluster = Cluster::of((1..=3).map(restart).collect());

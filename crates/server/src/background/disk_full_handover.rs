@@ -1,17 +1,20 @@
 //! Transfers leadership while this member has no disk space for its log.
 //!
 //! Such a member still follows the others' decisions, but applies nothing new, since an entry must be in its own log
-//! first. As the leader it could not respond to any write, even one that a majority has persisted.
+//! first. As the leader it could not respond to any write, even one that a majority has persisted. Colocated
+//! partitions follow group 0; spread ones are transferred by the node, which is told its condition.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::NodeId;
+use node::{Condition, Event};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::request::{NodeClient, RequestPath};
 use crate::shared::disk_space::DiskSpace;
+use crate::shared::mailbox::Mailbox;
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 
@@ -23,15 +26,17 @@ const TRANSFER_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct LeaderTransfer {
     me: NodeId,
     node: Arc<NodeClient>,
+    mailbox: Arc<Mailbox>,
     disk: Arc<DiskSpace>,
     node_status: Arc<NodeStatus>,
 }
 
 impl LeaderTransfer {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(super) fn new(state: &MemberState, path: &RequestPath, mailbox: &Arc<Mailbox>) -> Self {
         Self {
             me: state.member_list.me().id,
             node: Arc::clone(&path.node),
+            mailbox: Arc::clone(mailbox),
             disk: Arc::clone(&state.disk),
             node_status: Arc::clone(&state.node_status),
         }
@@ -47,6 +52,10 @@ impl LeaderTransfer {
                 _ = stop.changed() => return,
             }
             let is_full = !self.disk.log_has_space();
+            if is_full != was_full {
+                let condition = if is_full { Condition::DiskFull } else { Condition::Healthy };
+                self.mailbox.notify(Event::ConditionChanged(condition));
+            }
             let is_leader =
                 self.node_status.look(|status| status.leader == Some(me) && status.membership.nodes.len() > 1);
             if is_full && was_full && is_leader {

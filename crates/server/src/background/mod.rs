@@ -31,7 +31,7 @@ pub(crate) fn spawn_all(
     tokio::spawn(revision_gaps::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
     tokio::spawn(quota_alarm::QuotaAlarm::new(state, path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
-    tokio::spawn(disk_full_handover::LeaderTransfer::new(state, path).run(stop.clone()));
+    tokio::spawn(disk_full_handover::LeaderTransfer::new(state, path, mailbox).run(stop.clone()));
     tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));
     if let Some(keys) = state.access.token_keys() {
         tokio::spawn(keys.keep_current(stop.clone()));

@@ -75,12 +75,17 @@ impl Mailbox {
     /// Queues a request for the node; [`Self::hand_over`] sends it.
     pub(crate) fn ask(self: &Arc<Self>, request: Request) -> OpenTicket {
         let open = self.open();
+        self.notify(Event::Request(open.ticket, request));
+        open
+    }
+
+    /// Queues an event for the node.
+    pub(crate) fn notify(&self, event: Event) {
         let mut queued = self.queued.lock();
-        queued.push(Event::Request(open.ticket, request));
+        queued.push(event);
         if queued.len() == 1 {
             self.any_queued.notify_one();
         }
-        open
     }
 
     /// Sends [`Request::ReadPartitions`] for the member itself: without admission control, and on a learner too.

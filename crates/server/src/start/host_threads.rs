@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base::{ClusterVersion, Fault, limits};
 use node::revision_oracle::WINDOW;
-use node::{Event, Node, NodeConfig, PartitionConfig};
+use node::{Event, LeaderPolicy, Node, NodeConfig, PartitionConfig};
 use storage::{DirWatch, KnownPeers, Starts};
 use tokio::sync::mpsc;
 
@@ -138,6 +138,7 @@ impl HostThreads<'_> {
         let disks = (Arc::clone(self.metrics), DiskPaths::of(&config.data_dir));
         threads.push(self.spawn("maintenance", move || maintenance::run(&maintenance, &stores, &node_sender, &disks))?);
 
+        let leaders = if config.spread_partitions { LeaderPolicy::Spread } else { LeaderPolicy::Colocated };
         let node_config = NodeConfig {
             id: member_list.me().id,
             seed: random(),
@@ -145,7 +146,7 @@ impl HostThreads<'_> {
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
             version_max: ClusterVersion::LATEST,
-            partitions: oracle_start.map(|start| PartitionConfig { start, window: WINDOW, is_colocated: true }),
+            partitions: oracle_start.map(|start| PartitionConfig { start, window: WINDOW, leaders }),
         };
         let mut node = Node::new(node_config, groups, first_lsn, clock::now())?;
         known.into_iter().for_each(|event| node.handle(clock::now(), event));

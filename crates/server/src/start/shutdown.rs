@@ -5,7 +5,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use base::{GroupId, NodeId};
-use node::{Event, Request};
+use node::{Condition, Event, Request};
 use tracing::{info, warn};
 
 use super::{Control, Server};
@@ -37,11 +37,15 @@ impl Server {
     /// Transfers leadership, so that clients need not wait for an election when this node stops.
     fn hand_over(&self) {
         let until = Instant::now() + HANDOVER_TIMEOUT;
+        // Otherwise spread partitions would return while open requests finish. A failed node receives nothing.
+        if self.control.node.send(vec![Event::ConditionChanged(Condition::Stopping)]).is_err() {
+            return;
+        }
         self.transfer([GroupId::META], None, until);
         let MemberState { stores, member_list, node_status, .. } = &*self.control.state;
         if let Layout::Partitioned(_) = stores.layout() {
-            // Partition leaders belong on the leader of the meta group, which runs the revision oracle. They would move
-            // there in time, but this node is stopping.
+            // The leader of the meta group runs the revision oracle, so it can lead every partition at once. If leaders
+            // are spread, it passes them on later.
             let (me, leaders) = (member_list.me().id, node_status.leaders());
             let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
             let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));

@@ -42,6 +42,8 @@ impl World<'_> {
             | PeerMessage::LeaseAsk { .. }
             | PeerMessage::LeaseReply { .. }
             | PeerMessage::Oracle { .. }
+            | PeerMessage::Ping
+            | PeerMessage::Pong { .. }
             | PeerMessage::Quiesce(_)
             | PeerMessage::Quiesced { .. }
             | PeerMessage::Transaction(_) => true,

@@ -1,6 +1,6 @@
 //! The operator: adds, removes and replaces members with the same requests as the command-line tools, in the server's
 //! order. A member is recorded before it joins the groups, is a learner before it votes, and is marked as removed after
-//! it has left them. The operator changes group 0, and the partitions follow unless `Config::follows` is false.
+//! it has left them. The operator changes group 0, and the partitions follow unless their policy is manual.
 //!
 //! Invariant: a healthy member is not removed if permanent damage could then hit a majority.
 
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use base::{GroupId, NodeId};
 use kernel::Membership;
 use mvcc::{Command, MemberChange, MemberStep};
-use node::{Event, Reconfiguration, Request, Ticket};
+use node::{Event, LeaderPolicy, Reconfiguration, Request, Ticket};
 
 use super::clients::{Call, Caller};
 use super::{SimEvent, World};
@@ -141,7 +141,7 @@ impl World<'_> {
         let directory = &self.machines[first].directory;
         let is_written = |id| directory.members.contains(id);
         let next_in = |group| match self.next_in(group, change) {
-            Action::Send(..) if group != GroupId::META && self.config.follows => Action::Wait,
+            Action::Send(..) if group != GroupId::META && self.config.leaders != LeaderPolicy::Manual => Action::Wait,
             action => action,
         };
         match change {
@@ -159,7 +159,7 @@ impl World<'_> {
             }
             Change::Remove(id) => {
                 let mut groups: Vec<GroupId> = self.config.groups().collect();
-                if !self.config.follows {
+                if self.config.leaders == LeaderPolicy::Manual {
                     // A node that has left group 0 gets no revisions.
                     groups.reverse();
                 }

@@ -95,6 +95,11 @@ impl Transactions {
         self.active.iter().filter_map(|group| self.sites.get(group)).filter(|site| site.leads())
     }
 
+    /// The nodes that coordinate the open transactions of the partitions that this node leads.
+    pub(super) fn open_coordinators(&self) -> impl Iterator<Item = NodeId> {
+        self.led_sites().flat_map(|site| site.open.keys()).map(|id| id.node)
+    }
+
     pub(super) fn resend(&mut self) {
         self.must_resend = true;
     }

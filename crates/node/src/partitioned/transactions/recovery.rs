@@ -42,10 +42,11 @@ impl Transactions {
         // election timeout is left for the recovery.
         let response_timeout = turn.peers.silence_max / 2;
         let is_unresponsive = |partition: GroupId, id: TxnId| {
-            // Under the leader of group 0 a partition may be quiesced, and then gets no responses of its own.
+            // A quiesced partition gets no responses of its own, so those in other groups and pongs count too.
             let last = [GroupId::META, partition]
                 .into_iter()
-                .find_map(|group| turn.groups.get(group)?.replica.last_response(id.node));
+                .find_map(|group| turn.groups.get(group)?.replica.last_response(id.node))
+                .map(|last| last.max(turn.peers.last_response(id.node).unwrap_or(last)));
             last.is_some_and(|last| now >= last + response_timeout) && !planted(Defect::DeafCoordinatorTrusted)
         };
         let abandoned_after = ABANDON_TIMEOUT.min(response_timeout);

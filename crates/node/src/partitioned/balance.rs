@@ -1,0 +1,195 @@
+//! Spreads the leaders of the partitions over the voters, without a coordinator.
+//!
+//! Each partition ranks its voters in a fixed order. Each node has a *reach*: the number of voters that respond to it,
+//! or 0 if it must not lead. Pongs carry the reach. A leader transfers its partition to the voter with the highest
+//! reach, and among those to the first in the order, once that voter has kept up for a while.
+//!
+//! Invariant: a partition moves only to a voter that is strictly better by a measure that all nodes share. So it never
+//! moves in a circle, even if the nodes disagree about who is alive. A node that does not spread leaders reports a
+//! reach of 0, and is given none.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{Ballot, GroupId, Index, Instant, NodeId};
+use kernel::Membership;
+
+use crate::group::Group;
+use crate::peer_liveness::Peers;
+use crate::protocol::Condition;
+use crate::turn::Turn;
+
+/// Heartbeat intervals for which a pong shows the present reach of its sender.
+const REPORT_HEARTBEATS: u32 = 3;
+/// Election timeouts between two attempts to transfer a partition. A failed attempt blocks its writes for one.
+const RETRY_TIMEOUTS: u32 = 5;
+
+/// What a node knows about the possible successors in the partitions that it leads.
+#[derive(Debug, Default)]
+pub(crate) struct Balance {
+    condition: Condition,
+    own: Report,
+    reports: BTreeMap<NodeId, Report>,
+    tenures: BTreeMap<GroupId, Tenure>,
+    /// The peers that may be better leaders of a partition.
+    candidates: BTreeSet<NodeId>,
+}
+
+/// The reach of a node, and the period over which it was observed.
+#[derive(Clone, Copy, Debug, Default)]
+struct Report {
+    reach: u64,
+    since: Instant,
+    last: Instant,
+}
+
+/// This node's leadership of a partition.
+#[derive(Clone, Copy, Debug)]
+struct Tenure {
+    ballot: Ballot,
+    /// The earliest time for a transfer.
+    transfer_at: Instant,
+    /// A successor must have the log up to here. It is the sample before the last, so a stalled voter falls behind it
+    /// within two election timeouts, however few writes there are.
+    required: Index,
+    /// The last sample of the end of the log, and when the next one is due.
+    sample: (Index, Instant),
+}
+
+impl Balance {
+    /// A node that is stopping remains so, whatever else the host reports.
+    pub(crate) fn on_condition(&mut self, condition: Condition) {
+        if self.condition != Condition::Stopping {
+            self.condition = condition;
+        }
+    }
+
+    pub(crate) fn on_pong(&mut self, turn: &Turn, from: NodeId, reach: u64) {
+        let report = self.reports.entry(from).or_default();
+        let is_continuous =
+            turn.now.since(report.last) < turn.peers.silence_max && turn.peers.is_connected_since(from, report.since);
+        let since = if is_continuous && report.reach == reach { report.since } else { turn.now };
+        *report = Report { reach, since, last: turn.now };
+    }
+
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId) {
+        self.reports.remove(&node);
+    }
+
+    /// The peers whose reach is needed, even while other messages show that they are alive.
+    pub(super) fn candidates(&self) -> impl Iterator<Item = NodeId> {
+        self.candidates.iter().copied()
+    }
+
+    /// The reach of this node. It is 0 without the leader of group 0, because no write would get a revision.
+    pub(super) fn reach(&self, turn: &Turn) -> u64 {
+        let Some(meta) = turn.groups.get(GroupId::META).map(|meta| &meta.replica) else { return 0 };
+        let responds = |node: NodeId| node == turn.config.id || turn.peers.is_responsive(turn.now, node);
+        let may_lead =
+            self.condition == Condition::Healthy && !meta.is_removed() && meta.leader().is_some_and(responds);
+        if may_lead { voters(meta.membership()).filter(|node| responds(*node)).count() as u64 } else { 0 }
+    }
+
+    /// Transfers those of the partitions `led` that have a better leader.
+    pub(super) fn rebalance(&mut self, turn: &mut Turn, led: &[GroupId]) {
+        let (now, me, reach) = (turn.now, turn.config.id, self.reach(turn));
+        let since = if reach == self.own.reach { self.own.since } else { now };
+        self.own = Report { reach, since, last: now };
+        self.candidates.clear();
+        let tenures = std::mem::take(&mut self.tenures);
+        for id in led {
+            let Some(group) = turn.groups.get_mut(*id) else { continue };
+            let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers);
+            let order = preference(*id, group.replica.membership());
+            let own_rank = order.iter().position(|node| *node == me).unwrap_or(order.len());
+            // No voter has a higher reach than one that reaches all.
+            let rivals = if reach < order.len() as u64 { &order[..] } else { &order[..own_rank] };
+            self.candidates.extend(rivals.iter().filter(|node| **node != me));
+            let mut better: Vec<_> = (rivals.iter().enumerate())
+                .filter_map(|(rank, node)| Some((self.settled_reach(*node, &turn.peers)?, Reverse(rank), *node)))
+                .filter(|(other, rank, _)| (*other, *rank) > (reach, Reverse(own_rank)) && now >= tenure.transfer_at)
+                .collect();
+            better.sort_unstable();
+            if better.iter().rev().any(|(.., node)| tenure.try_transfer(group, now, *node)) {
+                tenure.transfer_at = now + RETRY_TIMEOUTS * turn.peers.silence_max;
+                turn.groups.mark_dirty(*id);
+            }
+            self.tenures.insert(*id, tenure);
+        }
+    }
+
+    /// The reach of a peer that may lead, if neither it nor this node's has changed recently. Nodes notice a failure at
+    /// different times, so their reaches differ for a moment. The worse this node is as a leader, the less it waits.
+    fn settled_reach(&self, node: NodeId, peers: &Peers) -> Option<u64> {
+        let (now, report) = (self.own.last, self.reports.get(&node)?);
+        let validity = REPORT_HEARTBEATS * peers.heartbeat_interval;
+        let delay = match self.own.reach {
+            0 => validity,
+            own if own < report.reach => peers.silence_max,
+            _ => 2 * peers.silence_max,
+        };
+        let is_current = now.since(report.last) < validity && peers.is_connected_since(node, report.since);
+        (report.reach > 0 && is_current && now >= report.since.max(self.own.since) + delay).then_some(report.reach)
+    }
+}
+
+impl Tenure {
+    /// Continues the tenure `known`, or starts one if the ballot is new. A new leader keeps the partition for an
+    /// election timeout, in which it learns why its predecessor gave it up.
+    fn renew(known: Option<&Self>, group: &Group, now: Instant, peers: &Peers) -> Self {
+        let (ballot, last) = (group.replica.ballot(), group.replica.last_index());
+        let sample = (last, now + peers.silence_max);
+        match known.filter(|known| known.ballot == ballot) {
+            Some(known) if now < known.sample.1 => *known,
+            Some(known) => Self { required: known.sample.0, sample, ..*known },
+            None => Self { ballot, transfer_at: sample.1, required: last, sample },
+        }
+    }
+
+    /// Starts a transfer if the voter on `node` keeps up. Returns whether it did.
+    fn try_transfer(&self, group: &mut Group, now: Instant, node: NodeId) -> bool {
+        let successor = group.successor(self.required, |other| other == node);
+        successor.is_some_and(|successor| group.replica.transfer_leadership(now, successor).is_ok())
+    }
+}
+
+/// The voters of a partition, from the best leader to the worst. Consecutive partitions start with consecutive voters.
+/// Those that share their first voter continue with different ones, so that its failure burdens all others equally.
+pub(super) fn preference(group: GroupId, members: &Membership) -> Vec<NodeId> {
+    let mut order: Vec<NodeId> = voters(members).collect();
+    let count = order.len() as u64;
+    if count > 1 {
+        order.rotate_left((group.0 % count) as usize);
+        order[1..].rotate_left((group.0 / count % (count - 1)) as usize);
+    }
+    order
+}
+
+fn voters(members: &Membership) -> impl Iterator<Item = NodeId> {
+    members.voters.iter().filter_map(|voter| members.nodes.get(voter).copied())
+}
+
+#[cfg(test)]
+mod tests {
+    use base::ReplicaId;
+    use kernel::Member;
+
+    use super::*;
+
+    #[test]
+    fn the_first_live_voters_of_all_partitions_are_spread_evenly() {
+        for (size, partitions) in [(1, 4), (2, 4), (3, 4), (3, 16), (4, 64), (5, 16), (7, 256)] {
+            let members: Vec<_> = (1..=size).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) }).collect();
+            let members = Membership::initial(&members);
+            // Node 0 does not exist, so all are alive.
+            for dead in (0..=size).filter(|dead| size > 1 || *dead == 0).map(NodeId) {
+                let leader = |group| preference(GroupId(group), &members).into_iter().find(|node| *node != dead);
+                let led = |node| (1..=partitions).filter(|group| leader(*group) == Some(node)).count();
+                let mut counts: Vec<_> = voters(&members).filter(|node| *node != dead).map(led).collect();
+                counts.sort_unstable();
+                let difference_max = if dead == NodeId(0) { 1 } else { 2 };
+                assert!(counts[counts.len() - 1] - counts[0] <= difference_max, "{counts:?} without {dead}");
+            }
+        }
+    }
+}
