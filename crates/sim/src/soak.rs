@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::threshold::Coverage;
 use kernel::Protocol;
+use node::LeaderPolicy;
 
 use crate::config::{Config, Profile};
 use crate::counters::Counters;
@@ -56,6 +57,8 @@ impl Config {
             read_levels: stream(seed, 15).below(2) == 0,
             ..Self::new(seed)
         };
+        let spreads = usual.leaders == LeaderPolicy::Colocated && stream(seed, 41).below(2) == 0;
+        let usual = if spreads { Self { leaders: LeaderPolicy::Spread, ..usual } } else { usual };
         let config = usual.with_profile(profile).with_partitions(partitions);
         if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config }
     }
