@@ -67,6 +67,7 @@ mod sim;
 mod slow_commit;
 mod snapshot;
 mod snapshot_counts;
+mod spread_leaders;
 mod stored_data;
 mod tls;
 mod tls_operations;
