@@ -19,10 +19,10 @@
 //! | `group` | one replica and the requests that wait for it; the set of all groups and their shared limits |
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //!
-//! Five modules are independent of [`Node`], and the hosts call them directly: [`procedure`] runs requests that take
-//! several steps, [`routing`] finds the partitions of a request, [`consistency`] decides whether a read may use the
-//! local state, [`recipe`] is the queue behind locks and elections, and [`backup`] carries the partition layout and the
-//! revisions over to a restored cluster.
+//! Six modules are independent of [`Node`], and the hosts call them directly: [`procedure`] runs requests that take
+//! several steps, [`routing`] finds the partitions of a request, [`remote`] calls the members that hold them,
+//! [`consistency`] decides whether a read may use the local state, [`recipe`] is the queue behind locks and elections,
+//! and [`backup`] carries the partition layout and the revisions over to a restored cluster.
 
 pub mod backup;
 mod cluster_version;
@@ -36,6 +36,7 @@ mod peer_liveness;
 pub mod procedure;
 pub mod protocol;
 pub mod recipe;
+pub mod remote;
 mod requests;
 pub mod revision_oracle;
 pub mod routing;

@@ -1,0 +1,86 @@
+//! One attempt at a remote call, and the interface to the member that makes it.
+//!
+//! Invariant: [`CallFailure::NotSent`] is reported only for a call that no other member can ever receive.
+
+use std::time::Duration;
+
+use base::{Instant, NodeId};
+use bytes::Bytes;
+
+use super::envelope::{Call, HolderError, Reply, Service};
+use super::locator::Locator;
+
+/// Why a call has no reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CallFailure {
+    /// It was never handed to a connection.
+    NotSent,
+    /// It was handed to a connection, so it may have been executed, or may still be.
+    Lost,
+}
+
+/// Why an attempt at a call failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CallError {
+    /// There is no reply.
+    Failed(CallFailure),
+    /// The holder replied with an error.
+    Holder(HolderError),
+}
+
+impl CallError {
+    /// Whether the call may have been executed.
+    #[must_use]
+    pub const fn is_unknown(&self) -> bool {
+        matches!(self, Self::Failed(CallFailure::Lost) | Self::Holder(HolderError::Unknown(_)))
+    }
+
+    /// Whether another attempt is both safe and useful.
+    #[must_use]
+    pub const fn allows_retry(&self, service: Service) -> bool {
+        match self {
+            Self::Failed(CallFailure::NotSent) | Self::Holder(HolderError::NotHere | HolderError::Unavailable(_)) => {
+                true
+            }
+            Self::Failed(CallFailure::Lost) | Self::Holder(HolderError::Unknown(_)) => service.is_repeatable(),
+            Self::Holder(
+                HolderError::Overloaded
+                | HolderError::Rejected(_)
+                | HolderError::Invalid(_)
+                | HolderError::Exhausted(_)
+                | HolderError::Fault(_)
+                | HolderError::Internal(_),
+            ) => false,
+        }
+    }
+}
+
+/// The member that makes remote calls.
+pub trait Caller {
+    /// Runs `with` on the member's locator.
+    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T;
+
+    /// The time on the member's monotonic clock.
+    fn now(&self) -> Instant;
+
+    /// How long after the first attempt at a call another one may start.
+    fn retry_timeout(&self) -> Duration;
+
+    /// Sends a call to another member, at most once. Ends within a bounded time, even if that member is frozen.
+    fn send(&self, to: NodeId, call: &Call) -> impl Future<Output = Result<Reply, CallFailure>>;
+
+    /// Waits for the given time.
+    fn pause(&self, duration: Duration) -> impl Future<Output = ()>;
+}
+
+/// Makes one attempt at another member, and records the hints of its reply.
+///
+/// # Errors
+/// If there is no reply, or the reply is an error.
+pub async fn call(caller: &impl Caller, to: NodeId, call: &Call) -> Result<Bytes, CallError> {
+    let Reply { leaders, result } = caller.send(to, call).await.map_err(CallError::Failed)?;
+    // Hints about other partitions are ignored, so that a peer cannot make the locator grow.
+    let hints = leaders.into_iter().filter(|(partition, _)| call.partitions.contains(partition));
+    caller.locator(|locator| hints.for_each(|(partition, leader)| locator.learn(partition, leader)));
+    result.map_err(CallError::Holder)
+}

@@ -1,0 +1,234 @@
+//! Where the partitions are, as one member knows it: their holders, and hints about their leaders.
+//!
+//! Invariant: a hint only orders the holders. Any holder can serve any call, so a wrong hint costs time and nothing
+//! else.
+
+use std::collections::BTreeMap;
+
+use base::{Ballot, ClusterVersion, GroupId, NodeId};
+
+/// The members that have a replica of each partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Holders {
+    /// Each of these members holds every partition.
+    All(Vec<NodeId>),
+    /// The holders of each partition. A member may hold none.
+    Table(BTreeMap<GroupId, Vec<NodeId>>),
+}
+
+impl Holders {
+    /// The holders of a partition.
+    #[must_use]
+    pub fn of(&self, partition: GroupId) -> &[NodeId] {
+        match self {
+            Self::All(members) => members,
+            Self::Table(table) => table.get(&partition).map_or(&[], Vec::as_slice),
+        }
+    }
+}
+
+/// A member that leads or has led a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Leader {
+    /// The member.
+    pub node: NodeId,
+    /// The ballot in which it leads.
+    pub ballot: Ballot,
+}
+
+/// The leader with the highest ballot that this member knows of.
+#[derive(Clone, Copy, Debug)]
+struct Hint {
+    leader: Leader,
+    /// The local replica has since lost contact with its leader.
+    is_lost: bool,
+}
+
+/// What one member knows about the location of the partitions.
+#[derive(Debug)]
+pub struct Locator {
+    me: NodeId,
+    /// Whether a partition that another member leads is remote even if this member holds it.
+    is_spread: bool,
+    version: ClusterVersion,
+    holders: Holders,
+    hints: BTreeMap<GroupId, Hint>,
+    /// The leader that each local replica follows or is.
+    observed: BTreeMap<GroupId, NodeId>,
+}
+
+impl Locator {
+    /// A member that holds everything and knows no other, until [`Self::update`] is called.
+    #[must_use]
+    pub fn new(me: NodeId, is_spread: bool) -> Self {
+        let (hints, observed) = Default::default();
+        Self { me, is_spread, version: ClusterVersion::FIRST, holders: Holders::All(vec![me]), hints, observed }
+    }
+
+    pub(super) const fn me(&self) -> NodeId {
+        self.me
+    }
+
+    /// Sets the cluster version and the holders.
+    pub fn update(&mut self, version: ClusterVersion, holders: Holders) {
+        (self.version, self.holders) = (version, holders);
+    }
+
+    /// Records the leader that the local replica of a partition knows, and the replica's ballot.
+    pub fn observe(&mut self, partition: GroupId, leader: Option<NodeId>, ballot: Ballot) {
+        let Some(node) = leader else {
+            // The hint may be newer than the leader that was lost.
+            let lost = self.observed.remove(&partition);
+            if let Some(hint) = self.hints.get_mut(&partition).filter(|hint| Some(hint.leader.node) == lost) {
+                hint.is_lost = true;
+            }
+            return;
+        };
+        self.observed.insert(partition, node);
+        if self.hints.get(&partition).is_none_or(|hint| hint.leader.ballot <= ballot) {
+            self.hints.insert(partition, Hint { leader: Leader { node, ballot }, is_lost: false });
+        }
+    }
+
+    /// Records a leader that another member has reported. The highest ballot wins.
+    pub fn learn(&mut self, partition: GroupId, leader: Leader) {
+        if self.hints.get(&partition).is_none_or(|hint| hint.leader.ballot < leader.ballot) {
+            self.hints.insert(partition, Hint { leader, is_lost: false });
+        }
+    }
+
+    /// Whether this member has a replica of a partition.
+    #[must_use]
+    pub fn holds(&self, partition: GroupId) -> bool {
+        match &self.holders {
+            // This includes a member that has just been removed from the list.
+            Holders::All(_) => true,
+            Holders::Table(_) => self.holders.of(partition).contains(&self.me),
+        }
+    }
+
+    /// Whether requests for a partition go to another member. Group 0 is never remote, so neither is the data of a
+    /// cluster with one partition.
+    #[must_use]
+    pub fn is_remote(&self, partition: GroupId) -> bool {
+        if partition == GroupId::META || self.version < ClusterVersion::REMOTE_CALLS {
+            return false;
+        }
+        !self.holds(partition) || (self.is_spread && self.observed.get(&partition) != Some(&self.me))
+    }
+
+    /// The members that can serve a partition, best first. This member is the only one if the partition is not remote.
+    /// Otherwise the last known leader is first, and the local replica follows the other holders. A leader that has
+    /// been lost is last: it may accept a write and never reply, which makes the outcome unknown.
+    #[must_use]
+    pub fn candidates(&self, partition: GroupId) -> Vec<NodeId> {
+        if !self.is_remote(partition) {
+            return vec![self.me];
+        }
+        let mut candidates = self.holders.of(partition).to_vec();
+        if self.holds(partition) && !candidates.contains(&self.me) {
+            candidates.push(self.me);
+        }
+        let hint = self.hints.get(&partition);
+        candidates.sort_by_key(|node| {
+            let rank = match hint.filter(|hint| hint.leader.node == *node) {
+                _ if *node == self.me => 2,
+                Some(Hint { is_lost: false, .. }) => 0,
+                Some(Hint { is_lost: true, .. }) => 3,
+                None => 1,
+            };
+            // Each member starts behind itself, so that not all choose the same follower.
+            (rank, node.0.wrapping_sub(self.me.0))
+        });
+        candidates
+    }
+
+    /// The hints that a reply about these partitions carries.
+    #[must_use]
+    pub fn leaders(&self, partitions: &[GroupId]) -> Vec<(GroupId, Leader)> {
+        let known = |partition: &GroupId| {
+            self.hints.get(partition).filter(|hint| !hint.is_lost).map(|hint| (*partition, hint.leader))
+        };
+        partitions.iter().filter_map(known).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PARTITION: GroupId = GroupId(1);
+
+    fn member_two(is_spread: bool, version: ClusterVersion, holders: Holders) -> Locator {
+        let mut locator = Locator::new(NodeId(2), is_spread);
+        locator.update(version, holders);
+        locator
+    }
+
+    fn all() -> Holders {
+        Holders::All((1..=4).map(NodeId).collect())
+    }
+
+    fn leader(node: u64, round: u64) -> Leader {
+        Leader { node: NodeId(node), ballot: Ballot::new(round, NodeId(node)) }
+    }
+
+    fn observe(locator: &mut Locator, leader: Leader) {
+        locator.observe(PARTITION, Some(leader.node), leader.ballot);
+    }
+
+    #[track_caller]
+    fn check(locator: &Locator, expected: &[u64]) {
+        let candidates: Vec<u64> = locator.candidates(PARTITION).iter().map(|node| node.0).collect();
+        assert_eq!(candidates, expected);
+    }
+
+    #[test]
+    fn a_held_partition_is_remote_only_if_spread_and_led_elsewhere() {
+        for (is_spread, version, led_by, expected) in [
+            (true, ClusterVersion::REMOTE_CALLS, Some(1), true),
+            (true, ClusterVersion::REMOTE_CALLS, None, true),
+            (true, ClusterVersion::REMOTE_CALLS, Some(2), false),
+            (true, ClusterVersion::SECOND, Some(1), false),
+            (false, ClusterVersion::REMOTE_CALLS, Some(1), false),
+        ] {
+            let mut locator = member_two(is_spread, version, all());
+            locator.observe(PARTITION, led_by.map(NodeId), Ballot::ZERO);
+            assert_eq!(locator.is_remote(PARTITION), expected, "{is_spread}, {version}, {led_by:?}");
+            assert!(!locator.is_remote(GroupId::META));
+        }
+    }
+
+    #[test]
+    fn a_member_without_a_replica_is_never_a_candidate() {
+        let table = BTreeMap::from([(PARTITION, vec![NodeId(1), NodeId(3)]), (GroupId(2), vec![NodeId(2)])]);
+        let mut locator = member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        assert!(locator.is_remote(PARTITION) && !locator.is_remote(GroupId(2)));
+        check(&locator, &[3, 1]);
+        locator.learn(PARTITION, leader(1, 1));
+        check(&locator, &[1, 3]);
+        locator.learn(PARTITION, leader(2, 2));
+        check(&locator, &[3, 1]);
+        assert_eq!(locator.candidates(GroupId(3)), []);
+    }
+
+    #[test]
+    fn the_highest_ballot_is_first_and_a_lost_leader_is_last() {
+        let locator = &mut member_two(true, ClusterVersion::REMOTE_CALLS, all());
+        check(locator, &[3, 4, 1, 2]);
+        observe(locator, leader(1, 2));
+        locator.learn(PARTITION, leader(4, 1));
+        check(locator, &[1, 3, 4, 2]);
+        locator.observe(PARTITION, None, Ballot::ZERO);
+        locator.learn(PARTITION, leader(1, 2));
+        check(locator, &[3, 4, 2, 1]);
+        assert_eq!(locator.leaders(&[PARTITION]), []);
+        locator.learn(PARTITION, leader(4, 3));
+        observe(locator, leader(1, 2));
+        locator.observe(PARTITION, None, Ballot::ZERO);
+        check(locator, &[4, 3, 1, 2]);
+        assert_eq!(locator.leaders(&[PARTITION]), [(PARTITION, leader(4, 3))]);
+        observe(locator, leader(2, 4));
+        check(locator, &[2]);
+    }
+}

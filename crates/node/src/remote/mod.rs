@@ -1,0 +1,29 @@
+//! Remote calls: how a member serves a request for a partition through a *holder*, a member with a replica of it.
+//!
+//! As in [`crate::procedure`], the logic is in `async fn`s that reach the outside world only through a trait,
+//! [`Caller`], so that the server and the simulator run the same code.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `locator` | which partitions are remote, who holds them, and which holder to try first |
+//! | `envelope` | calls and replies, and their encoding |
+//! | `caller` | one attempt at a call, and the ways in which it fails |
+//! | `retry` | attempts at several holders, with a backoff and a deadline |
+//!
+//! Invariant: a write goes to another holder only after an error that proves it was not applied. A holder serves a
+//! call from its own replica and never calls onward, so calls cannot form a cycle.
+
+mod caller;
+mod envelope;
+mod locator;
+mod retry;
+
+#[cfg(test)]
+pub(crate) mod scripted;
+#[cfg(test)]
+mod tests;
+
+pub use caller::{CallError, CallFailure, Caller, call};
+pub use envelope::{CALL_BYTES_MAX, Call, HolderError, REPLY_BYTES_MAX, Reply, Service};
+pub use locator::{Holders, Leader, Locator};
+pub use retry::{Retry, Served, Target, call_holder};
