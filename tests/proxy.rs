@@ -1,7 +1,8 @@
 //! An unreliable network: a proxy in front of each node's peer address, through which the other nodes connect.
 //!
 //! The proxy parses frames (docs/formats/peer.md), so it can drop, delay, duplicate or corrupt individual messages. It
-//! also parses greetings to identify the sender, so it can cut a link in one direction.
+//! also parses greetings to identify the sender, so it can cut a link in one direction. A connection for remote
+//! calls carries HTTP/2 instead of frames: it is subject only to cuts, which hold its bytes back as TCP would.
 //!
 //! Invariant: while no fault is configured and no link is cut, bytes are forwarded unchanged.
 
@@ -23,6 +24,8 @@ use crate::cluster::Cluster;
 const HEADER_BYTES: usize = 8;
 /// Where a hello holds the varints of cluster and speaker.
 const MAGIC_BYTES: usize = 6;
+/// Precedes the hello of a connection for remote calls.
+const CALLS_MAGIC: &[u8] = b"SINEWR\x01";
 
 /// What happens to messages, each per thousand.
 #[derive(Clone, Copy, Default)]
@@ -158,7 +161,8 @@ async fn serve(network: &Network, mut dialler: TcpStream, to: usize, port: u16) 
             None => {}
         }
     };
-    let from = speaker(&hello[HEADER_BYTES..]).ok_or(io::ErrorKind::InvalidData)?;
+    let of_calls = hello[HEADER_BYTES..].strip_prefix(CALLS_MAGIC);
+    let from = speaker(of_calls.unwrap_or(&hello[HEADER_BYTES..])).ok_or(io::ErrorKind::InvalidData)?;
     if network.is_cut(from, to) || network.is_cut(to, from) {
         return Ok(());
     }
@@ -168,11 +172,35 @@ async fn serve(network: &Network, mut dialler: TcpStream, to: usize, port: u16) 
     target.write_all(&hello).await?;
     let (reader, mut answers) = dialler.into_split();
     let (mut welcome, writer) = target.into_split();
+    if of_calls.is_some() {
+        return tokio::select! {
+            ended = relay(network, (from, to), reader, writer) => ended,
+            ended = relay(network, (to, from), welcome, answers) => ended,
+        };
+    }
     let there = carry(network, (from, to), input, reader, writer);
     tokio::select! {
         ended = there => ended,
         ended = tokio::io::copy(&mut welcome, &mut answers) => ended.map(|_| ()),
     }
+}
+
+/// Carries bytes in one direction, and holds them back while the link is cut.
+async fn relay(
+    network: &Network,
+    (from, to): (usize, usize),
+    mut reader: OwnedReadHalf,
+    mut writer: OwnedWriteHalf,
+) -> io::Result<()> {
+    let mut bytes = Vec::with_capacity(64 * 1024);
+    while reader.read_buf(&mut bytes).await? > 0 {
+        while network.is_cut(from, to) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        writer.write_all(&bytes).await?;
+        bytes.clear();
+    }
+    Ok(())
 }
 
 /// Takes one whole frame off the front, with its header.

@@ -12,7 +12,8 @@ macro_rules! defects {
     ($($(#[$doc:meta])* $name:ident = $id:literal),+ $(,)?) => {
         /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
         /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
-        /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers.
+        /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers, V remote
+        /// calls.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -172,6 +173,8 @@ defects! {
     RemovedTooSoon = "K9",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
+    /// A remote write whose outcome is unknown is reported as not applied.
+    LostWriteNotApplied = "N1",
     /// A read with bounded staleness uses the local state, however old.
     AgeIgnored = "L1",
     /// A read of a session uses the local state, whatever revision the client has seen.

@@ -110,6 +110,13 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
 }
 
+impl Config {
+    /// How long a request waits for a leader or for its decision, as in etcd.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5) + 2 * self.election_timeout
+    }
+}
+
 /// An address to bind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Listen {

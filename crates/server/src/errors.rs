@@ -15,6 +15,7 @@ use base::{Fault, Revision};
 use kernel::Refusal;
 use mvcc::{Class, ReadError, Reject};
 use node::procedure::{Failure, HostError};
+use node::remote::{CallError, CallFailure, HolderError};
 use node::{Response, Uncertainty};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -240,6 +241,44 @@ impl From<Failure> for Error {
             Failure::Contention => overloaded(),
             Failure::Rejected(reject) => reject.into(),
             Failure::Fault(fault) => fault.into(),
+        }
+    }
+}
+
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Failed(CallFailure::NotSent) | CallError::Holder(HolderError::NotHere) => {
+                Self::unavailable("sinew: no member that holds the partition is available")
+            }
+            CallError::Failed(CallFailure::Lost) => Uncertainty::ConnectionLost.into(),
+            CallError::Holder(HolderError::Unavailable(message)) => Self::unavailable(message),
+            CallError::Holder(HolderError::Overloaded) => overloaded(),
+            CallError::Holder(HolderError::Rejected(reject)) => reject.into(),
+            CallError::Holder(HolderError::Invalid(message)) => Self::invalid(message),
+            CallError::Holder(HolderError::Exhausted(message)) => Self::exhausted(message),
+            CallError::Holder(HolderError::Fault(message)) => Self::damaged(message),
+            CallError::Holder(HolderError::Internal(message)) => Self::internal(message),
+            CallError::Holder(HolderError::Unknown(message)) => Self::unknown(message),
+        }
+    }
+}
+
+/// The error with which a holder replies to a remote call.
+impl From<Error> for HolderError {
+    fn from(error: Error) -> Self {
+        let message = error.to_string();
+        match error {
+            Error::Rejected(reject) => Self::Rejected(reject),
+            Error::Denied(Denial::Learner) => Self::NotHere,
+            Error::Denied(Denial::Invalid(_)) => Self::Invalid(message),
+            Error::Denied(Denial::Exhausted(_)) => Self::Exhausted(message),
+            Error::NotDone(NotDone::Overloaded) => Self::Overloaded,
+            Error::NotDone(NotDone::Unavailable(_) | NotDone::Conflict(_)) => Self::Unavailable(message),
+            Error::Unknown(_) | Error::ResponseDropped(_) | Error::Foreign(_) => Self::Unknown(message),
+            Error::Fault(_) => Self::Fault(message),
+            // The other denials come from checks that the calling member makes, not the holder.
+            Error::Denied(_) | Error::Internal(_) => Self::Internal(message),
         }
     }
 }
@@ -505,6 +544,18 @@ mod tests {
             let received = Error::from_other_member(Error::Rejected(reject).into());
             assert!(matches!(received, Error::Rejected(decoded) if decoded == reject), "{received:?}");
         }
+    }
+
+    #[test]
+    fn a_client_gets_the_same_status_from_a_holder_as_from_its_own_member() {
+        let unknown = stopped_while_deciding();
+        for error in [Reject::NoSpace.into(), too_large(), response_too_large(), overloaded(), no_leader(), unknown] {
+            let remote = Error::from(CallError::Holder(error.clone().into()));
+            assert_eq!((remote.code(), remote.to_string()), (error.code(), error.to_string()));
+            assert_eq!(remote.is_unknown(), error.is_unknown());
+        }
+        assert!(Error::from(CallError::Failed(CallFailure::Lost)).is_unknown());
+        assert_eq!(Error::from(CallError::Failed(CallFailure::NotSent)).code(), Code::Unavailable);
     }
 
     #[test]

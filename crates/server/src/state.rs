@@ -14,6 +14,7 @@ use crate::shared::clients::Clients;
 use crate::shared::disk_space::DiskSpace;
 use crate::shared::hot_prefixes::HotPrefixes;
 use crate::shared::key_waits::KeyWaits;
+use crate::shared::locator::SharedLocator;
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
@@ -26,6 +27,7 @@ pub(crate) struct MemberState {
     pub(crate) stores: Arc<Stores>,
     pub(crate) member_list: Arc<MemberList>,
     pub(crate) node_status: Arc<NodeStatus>,
+    pub(crate) locator: Arc<SharedLocator>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) quota: Arc<StorageQuota>,
     pub(crate) disk: Arc<DiskSpace>,

@@ -168,6 +168,8 @@ pub struct Config {
     /// How the members and the leaders of partitions are chosen. With [`LeaderPolicy::Manual`] the operator
     /// reconfigures each partition.
     pub leaders: LeaderPolicy,
+    /// Whether a node serves the partitions that it does not lead through remote calls.
+    pub remote_calls: bool,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
     /// The consensus protocol.
@@ -204,6 +206,7 @@ impl Config {
             mostly_transactions: false,
             read_levels: false,
             leaders: if stream(seed, 14).below(4) > 0 { LeaderPolicy::Colocated } else { LeaderPolicy::Manual },
+            remote_calls: false,
             commit: None,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,

@@ -155,6 +155,14 @@ counters! {
     RulesRefused = "partition rules refused",
     /// Writes that a partition rejected because they were routed by outdated rules.
     WritesRerouted = "writes routed again",
+    /// Remote calls whose response reached the caller.
+    CallsServed = "remote calls served",
+    /// Remote calls to which the holder replied with an error.
+    CallsFailed = "remote calls failed",
+    /// Remote calls for which there was no connection.
+    CallsNotSent = "remote calls not sent",
+    /// Remote calls that were sent and got no reply.
+    CallsLost = "remote calls lost",
     /// Keys that were deleted with their leases in a partitioned cluster.
     KeysEnded = "keys gone with leases over partitions",
     /// Locks granted.

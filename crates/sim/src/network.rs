@@ -90,7 +90,8 @@ impl Network {
         nodes().flat_map(|from| nodes().map(move |to| (from, to))).filter(|(from, to)| from != to).collect()
     }
 
-    fn weather(&self, link: Link) -> Weather {
+    /// The delays and losses of a link.
+    pub(crate) fn weather(&self, link: Link) -> Weather {
         self.link(link).weathers.last().map_or(self.fair, |(_, weather)| *weather)
     }
 

@@ -1,5 +1,5 @@
-//! The encoding of outcomes. The format is reserved: outcomes are neither stored nor sent between nodes, and only tests
-//! call `Outcome::encode` and `Outcome::decode`. Cross-partition evaluations do use the encoding of key-value pairs.
+//! The encoding of outcomes. Outcomes are not stored; a holder sends one in reply to a remote write. Cross-partition
+//! evaluations use the same encoding of key-value pairs.
 //!
 //! Invariant: `decode(encode(o)) == o`; other input returns an error and never panics. Byte strings are slices of the
 //! input.
@@ -38,7 +38,7 @@ const RESERVE_REVISIONS: u8 = 17;
 const LEASE_SEAL: u8 = 18;
 
 impl Outcome {
-    /// Encodes the outcome in the reserved format.
+    /// Encodes the outcome.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(64);

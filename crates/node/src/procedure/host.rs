@@ -8,6 +8,7 @@ use base::{Fault, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Outcome, RangeRequest, Reject, View};
 
+use crate::remote::{CallError, Caller};
 use crate::routing::Routing;
 use crate::{LeaseAsk, TxnPart};
 
@@ -25,7 +26,7 @@ pub enum Failure {
 }
 
 /// The error type of a [`Host`].
-pub trait HostError: From<Failure> {
+pub trait HostError: From<Failure> + From<CallError> {
     /// Whether the request that failed may have been applied.
     fn is_unknown(&self) -> bool;
 }
@@ -44,6 +45,8 @@ pub struct Decision {
 pub trait Host {
     /// Why a request failed. A rejection by the state machine is not an error but an [`Outcome`].
     type Error: HostError;
+    /// What makes this member's remote calls.
+    type Caller: Caller;
 
     /// The partition rules as the local replica of group 0 has them.
     fn routing(&self) -> Arc<Routing>;
@@ -59,6 +62,15 @@ pub trait Host {
 
     /// Checks the size limit and the quota before each attempt at a client's write.
     fn admit(&self, command: &Command, payload: &Bytes) -> Result<(), Self::Error>;
+
+    /// The means to call holders, or `None` if no partition can be remote on this member.
+    fn caller(&self) -> Option<&Self::Caller>;
+
+    /// Checks that this member may send a client's write to a holder. The holder checks its own quota.
+    fn admit_remote(&self, payload: &Bytes) -> Result<(), Self::Error>;
+
+    /// Records that a holder has applied a write of this member's client, so that later reads here include it.
+    fn acknowledge(&self, partition: GroupId, revision: Revision);
 
     /// Proposes an encoded command in one group, and waits until it is applied here.
     fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, Self::Error>>;

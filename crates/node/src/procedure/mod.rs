@@ -7,6 +7,7 @@
 //! | file | procedure |
 //! |---|---|
 //! | `write` | routes a write, proposes it, and retries it if it was routed by outdated rules |
+//! | `partition_write` | writes to one partition, through the local replica or a holder |
 //! | `leases` | copies leases to the partitions of a write; waits for the keys of a revoked lease to be deleted |
 //! | `compaction` | compacts every partition |
 //! | `rules` | adds a partition rule |
@@ -17,6 +18,7 @@
 mod compaction;
 mod host;
 mod leases;
+mod partition_write;
 mod rules;
 mod write;
 
@@ -24,5 +26,6 @@ mod write;
 mod tests;
 
 pub use host::{Decision, Failure, Host, HostError};
+pub use partition_write::serve_write;
 pub use rules::{RuleRefusal, add_rule};
 pub use write::write;

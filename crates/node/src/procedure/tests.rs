@@ -1,11 +1,11 @@
 //! The retry and error rules of the procedures, against a host with scripted responses.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Fault, GroupId, Index, LeaseId, Revision};
+use base::{Fault, GroupId, Index, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use mvcc::{
@@ -14,7 +14,10 @@ use mvcc::{
 };
 use placement::{PartitionCount, PartitionMap};
 
-use super::{Decision, Failure, Host, HostError, write};
+use super::{Decision, Failure, Host, HostError, serve_write, write};
+use crate::remote::scripted::{ScriptedCaller, ending_with};
+use crate::remote::{CallError, CallFailure, HolderError, Holders};
+use crate::revision_oracle::authorized_at;
 use crate::routing::Routing;
 use crate::{LeaseAsk, TxnPart};
 
@@ -31,6 +34,12 @@ impl From<Failure> for Error {
     }
 }
 
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        if error.is_unknown() { Self::Unknown } else { Self::NotApplied }
+    }
+}
+
 impl HostError for Error {
     fn is_unknown(&self) -> bool {
         *self == Self::Unknown
@@ -38,14 +47,21 @@ impl HostError for Error {
 }
 
 /// Two empty partitions at revision 9. Proposals get the scripted results, in order.
+#[derive(Default)]
 struct Scripted {
     results: RefCell<VecDeque<Result<OutcomeResult, Error>>>,
     /// The response to lease requests; `None` makes them fail.
     lease_exists: Option<bool>,
+    /// With a caller, all partitions are remote.
+    caller: Option<ScriptedCaller>,
+    /// How many writes were checked against the quota.
+    admitted: Cell<usize>,
+    acknowledged: Cell<Option<Revision>>,
 }
 
 impl Host for Scripted {
     type Error = Error;
+    type Caller = ScriptedCaller;
 
     fn routing(&self) -> Arc<Routing> {
         let map = PartitionMap::new(PartitionCount::new(2).unwrap(), Vec::new()).unwrap();
@@ -65,7 +81,20 @@ impl Host for Scripted {
     }
 
     fn admit(&self, _: &Command, _: &Bytes) -> Result<(), Error> {
+        self.admitted.set(self.admitted.get() + 1);
         Ok(())
+    }
+
+    fn caller(&self) -> Option<&ScriptedCaller> {
+        self.caller.as_ref()
+    }
+
+    fn admit_remote(&self, _: &Bytes) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn acknowledge(&self, _: GroupId, revision: Revision) {
+        self.acknowledged.set(Some(revision));
     }
 
     async fn propose(&self, _: GroupId, _: Bytes) -> Result<Outcome, Error> {
@@ -102,7 +131,7 @@ fn run(
     lease_exists: Option<bool>,
     results: impl IntoIterator<Item = Result<OutcomeResult, Error>>,
 ) -> Result<OutcomeResult, Error> {
-    let host = Scripted { results: RefCell::new(results.into_iter().collect()), lease_exists };
+    let host = Scripted { results: RefCell::new(results.into_iter().collect()), lease_exists, ..Scripted::default() };
     let outcome = write(&host, command, None, Index(0)).now_or_never().expect("the host never blocks");
     assert!(host.results.borrow().is_empty(), "fewer proposals than the script expects");
     outcome.map(|outcome| outcome.result)
@@ -154,4 +183,58 @@ fn a_revocation_is_complete_only_when_the_keys_are_deleted() {
     assert_eq!(run(&revoke, Some(false), [Ok(OutcomeResult::LeaseRevoke)]), Ok(OutcomeResult::LeaseRevoke));
     assert_eq!(run(&revoke, None, [Ok(OutcomeResult::LeaseRevoke)]), Err(Failure::Incomplete.into()));
     assert_eq!(run(&revoke, None, [rejected(Reject::LeaseNotFound)]), Err(Failure::Incomplete.into()));
+}
+
+/// Member 1 of three that hold everything. Its own replica applies one write.
+fn member(calls: Vec<Result<Bytes, CallError>>) -> Scripted {
+    let caller = ScriptedCaller::new(Holders::All([1, 2, 3].map(NodeId).into()), calls.into_iter().map(ending_with));
+    Scripted { results: RefCell::new([applied()].into()), caller: Some(caller), ..Scripted::default() }
+}
+
+#[test]
+fn a_remote_write_has_three_outcomes_wherever_its_call_breaks() {
+    let outcome = |result: Result<_, _>| Ok(Outcome { revision: Revision(5), result: result.unwrap() }.encode());
+    let (not_sent, lost) = (|| Err(CallError::Failed(CallFailure::NotSent)), Err(CallError::Failed(CallFailure::Lost)));
+    let holder = |error| Err(CallError::Holder(error));
+    // The results of the calls, that of the write, the acknowledged revision, and the number of local proposals.
+    for (calls, expected, acknowledged, proposals) in [
+        (vec![outcome(applied())], applied(), Some(5), 0),
+        (vec![not_sent(), outcome(applied())], applied(), Some(5), 0),
+        (vec![holder(HolderError::NotHere), not_sent()], applied(), None, 1),
+        (vec![outcome(rejected(Reject::Moved)), outcome(applied())], applied(), Some(5), 0),
+        (vec![outcome(rejected(Reject::LeaseNotFound))], rejected(Reject::LeaseNotFound), None, 0),
+        (vec![holder(HolderError::Overloaded)], Err(Error::NotApplied), None, 0),
+        (vec![lost.clone()], Err(Error::Unknown), None, 0),
+        (vec![not_sent(), lost], Err(Error::Unknown), None, 0),
+        (vec![holder(HolderError::Unknown(String::new()))], Err(Error::Unknown), None, 0),
+        (vec![Ok(Bytes::from_static(b"no outcome"))], Err(Error::Unknown), None, 0),
+    ] {
+        let host = member(calls.clone());
+        let result = write(&host, &put(0), None, Index(0)).now_or_never().expect("the host never blocks");
+        assert_eq!(result.map(|outcome| outcome.result), expected, "{calls:?}");
+        assert_eq!(host.caller.as_ref().unwrap().called().len(), calls.len(), "{calls:?}");
+        assert_eq!(host.acknowledged.get(), acknowledged.map(Revision), "{calls:?}");
+        assert_eq!((host.admitted.get(), 1 - host.results.borrow().len()), (proposals, proposals), "{calls:?}");
+    }
+}
+
+#[test]
+fn a_holder_proposes_only_well_formed_writes_and_never_calls_onward() {
+    let serve = |partitions: &[GroupId], body| {
+        let holder = member(Vec::new());
+        let response = serve_write(&holder, partitions, body).now_or_never().expect("the host never blocks");
+        assert_eq!(holder.caller.as_ref().unwrap().called(), []);
+        assert_eq!(holder.admitted.get(), usize::from(response.is_ok()));
+        response.map(|response| Outcome::decode(response).unwrap().result)
+    };
+    let sender = member(vec![Err(CallError::Failed(CallFailure::Lost))]);
+    assert_eq!(write(&sender, &put(0), None, Index(7)).now_or_never(), Some(Err(Error::Unknown)));
+    let (_, call) = sender.caller.unwrap().sent.take().remove(0);
+    assert_eq!(call.body, b"\0\x07".iter().copied().chain(put(0).encode()).collect::<Bytes>());
+    assert_eq!(serve(&call.partitions, call.body.clone()), applied());
+    assert_eq!(serve(&[GroupId(1), GroupId(2)], call.body), Err(Error::NotApplied));
+    let compact = Command::Compact(Compact::default()).encode();
+    for body in [put(0).encode(), authorized_at(Index(7), b"no command"), authorized_at(Index(7), &compact)] {
+        assert_eq!(serve(&call.partitions, body), Err(Error::NotApplied));
+    }
 }

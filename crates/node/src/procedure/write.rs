@@ -11,6 +11,7 @@ use mvcc::{Command, Identity, LeaseInstance, LeaseRevoke, LeaseStep, Outcome, Ou
 use super::compaction::compact;
 use super::host::{Failure, Host};
 use super::leases::{LeaseCopies, revoke};
+use super::partition_write::write_partition;
 use super::rules::RuleWait;
 use crate::TxnPart;
 use crate::revision_oracle::authorized_at;
@@ -36,15 +37,14 @@ pub async fn write<H: Host>(
             Some(identity) => command.encode_by(Some(identity)),
             None => command.encode_routed(routing.known()),
         };
-        host.admit(command, &payload)?;
+        // A write to one partition is admitted by the member that proposes it.
+        if !matches!(route, Route::Group(group) if group != GroupId::META) {
+            host.admit(command, &payload)?;
+        }
         // The rarer routes are boxed to keep the future of a put small.
         let outcome = match route {
             Route::Group(GroupId::META) => Box::pin(write_metadata(host, command, payload, &routing)).await?,
-            Route::Group(partition) => {
-                let payload = authorized_at(authorized, &payload);
-                let copies = LeaseCopies::of([(partition, command.needs())]);
-                copies.write(host, || host.propose(partition, payload.clone())).await?
-            }
+            Route::Group(partition) => write_partition(host, partition, command, &payload, authorized).await?,
             Route::CrossPartition => Box::pin(transact(host, command, &routing, authorized)).await?,
             Route::EveryPartition { floor } => Box::pin(compact(host, floor, payload)).await?,
         };

@@ -21,6 +21,7 @@ use crate::metrics::Metrics;
 use crate::peer::inbox::Inbox;
 use crate::peer::link_meter::LinkMeter;
 use crate::peer::transport::Transport;
+use crate::shared::locator::SharedLocator;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::node_status::NodeStatus;
 
@@ -49,6 +50,7 @@ pub(crate) struct NodeThread {
     pub(crate) io: Sender<IoJob>,
     pub(crate) outbox: Outbox,
     pub(crate) node_status: Arc<NodeStatus>,
+    pub(crate) locator: Arc<SharedLocator>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) link_meter: LinkMeter,
     pub(crate) stop: watch::Receiver<bool>,
@@ -189,6 +191,7 @@ impl NodeThread {
         if let Some(transactions) = self.node.transaction_counts() {
             let changes = Some(self.node.leader_changes());
             if std::mem::replace(&mut self.leader_changes, changes) != changes {
+                self.locator.observe(&self.node);
                 self.node_status.publish_leaders(self.node.leaders());
                 self.replicas_due = self.replicas_due.min(now + REPLICAS_AFTER_ELECTION);
             }

@@ -8,6 +8,7 @@ pub(crate) mod peers;
 mod process;
 pub(crate) mod refusals;
 mod snapshots;
+mod remote_calls;
 mod transactions;
 
 use std::fmt::Write as _;
@@ -24,6 +25,7 @@ use crate::metrics::line_limit::LineLimit;
 use crate::metrics::peers::Traffic;
 use crate::metrics::refusals::Refusals;
 use crate::metrics::snapshots::Snapshots;
+use crate::metrics::remote_calls::RemoteCalls;
 
 /// A monotonic counter.
 #[derive(Debug, Default)]
@@ -107,6 +109,7 @@ pub(crate) struct Metrics {
     pub(crate) leader_changes: Counter,
     pub(crate) traffic: Traffic,
     pub(crate) snapshots: Snapshots,
+    pub(crate) remote_calls: RemoteCalls,
     pub(crate) peer_dropped: Counter,
     /// Heartbeats that left later than twice their interval.
     pub(crate) late_heartbeats: Counter,
@@ -200,6 +203,7 @@ impl Metrics {
             gauge(o, "sinew_partitions_without_replica", help, gauges.under_replicated);
             let help = "The revision at which all partitions can be read on this member without a leader.";
             gauge(o, "sinew_partitions_complete_revision", help, gauges.complete_revision);
+            self.remote_calls.write(o);
         }
         if let Some(counts) = &gauges.transactions {
             transactions::render(o, counts);

@@ -15,6 +15,7 @@ use crate::peer::call::Asked;
 use crate::peer::hello::Hello;
 use crate::peer::inbox::Inbox;
 use crate::peer::outgoing::Outgoing;
+use crate::peer::remote::handover::{Distributor, NodeSide};
 use crate::shared::certificates::Certificates;
 use crate::shared::failure::Failure;
 use crate::shared::member_list::{Member, MemberList};
@@ -40,6 +41,7 @@ pub(crate) struct Dependencies {
     pub(crate) certificates: Arc<Certificates>,
     /// Passes other members' requests to the client thread that serves them.
     pub(crate) questions: mpsc::Sender<Asked>,
+    pub(crate) remote_calls: NodeSide,
 }
 
 /// What the data directory records about other members and about this member's earlier starts.
@@ -68,6 +70,7 @@ pub(crate) struct Shared {
     pub(crate) certificates: Arc<Certificates>,
     /// Passes other members' requests to the client thread that serves them.
     pub(crate) questions: mpsc::Sender<Asked>,
+    pub(crate) call_connections: Distributor,
     pub(crate) accepted: Cell<usize>,
     /// Set while the other members are being queried about an unknown node.
     pub(crate) asking: Cell<bool>,

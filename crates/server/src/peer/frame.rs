@@ -51,6 +51,15 @@ pub(crate) fn take(input: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
     Ok(Some(body))
 }
 
+/// How many more bytes the incomplete frame in `input` needs, or its header if that is incomplete.
+pub(crate) fn missing_bytes(input: &[u8]) -> usize {
+    let length = match input.first_chunk::<HEADER_BYTES>() {
+        Some(&[a, b, c, d, ..]) => u32::from_le_bytes([a, b, c, d]) as usize,
+        None => 0,
+    };
+    (HEADER_BYTES + length).saturating_sub(input.len())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -16,7 +16,7 @@ use crate::shared::peer_url::PeerUrl;
 use crate::shared::port::PortProtocol;
 
 /// A connection is closed if the other end acknowledges nothing for this long.
-const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A frame that has begun must be complete within this time. Otherwise, if its length was damaged, this node would wait
 /// for the end of the frame and miss what the peer sends meanwhile. Enough for the longest frame at 1 MB/s.
@@ -92,6 +92,17 @@ pub(crate) async fn read_frame(
     }
 }
 
+/// Reads one frame and nothing behind it, which may belong to another protocol.
+pub(crate) async fn read_one_frame(stream: &mut (impl AsyncRead + Unpin)) -> Result<bytes::Bytes, String> {
+    let mut input = BytesMut::new();
+    loop {
+        if let Some(body) = frame::take(&mut input).map_err(|error| error.to_string())? {
+            return Ok(body);
+        }
+        read_more(&mut (&mut *stream).take(frame::missing_bytes(&input) as u64), &mut input).await?;
+    }
+}
+
 /// Reads more input, and fails if a partial frame is not completed within [`FRAME_TIMEOUT`].
 pub(crate) async fn read_rest(
     stream: &mut (impl AsyncRead + Unpin),
@@ -139,6 +150,16 @@ mod tests {
         ] {
             assert_eq!(is_tls(first), expected, "{first:x?}");
         }
+    }
+
+    #[tokio::test]
+    async fn reading_one_frame_leaves_the_bytes_behind_it() {
+        let mut out = Vec::new();
+        frame::put(&mut out, |out| out.extend_from_slice(b"first"));
+        out.extend_from_slice(b"rest");
+        let mut stream = &out[..];
+        assert_eq!(read_one_frame(&mut stream).await, Ok("first".into()));
+        assert_eq!(stream, b"rest");
     }
 
     #[test]

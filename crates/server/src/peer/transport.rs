@@ -2,6 +2,8 @@
 //!
 //! Each node dials every other node and sends on that outbound connection; it receives on the inbound connections. If a
 //! peer has moved to an unknown address, the node sends on the inbound connection from that peer.
+//!
+//! Connections for remote calls pass the same handshake here, and then move to client threads; see [`super::remote`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,7 +20,7 @@ use storage::starts::Start;
 use tls::Socket;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tracing::{debug, info, warn};
 
 use crate::peer::call::{self, Question};
@@ -29,8 +31,9 @@ use crate::peer::inbox::Inbox;
 use crate::peer::introduction::{self, Decoder, HostMessage};
 use crate::peer::join::JoinRequest;
 use crate::peer::outgoing::Outgoing;
+use crate::peer::remote::handover::{self, Detached, Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
-use crate::peer::socket::{self, PEERS, read_frame, read_rest, set_keepalive};
+use crate::peer::socket::{self, PEERS, read_frame, read_one_frame, read_rest, set_keepalive};
 use crate::peer::vetting::{self, Refusal};
 use crate::shared::member_list::Member;
 use crate::shared::port::Port;
@@ -41,6 +44,13 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// The maximum number of inbound connections, including those still in the handshake.
 const ACCEPTED_MAX: usize = 256;
+
+/// What a connection carries after its handshake.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Messages,
+    RemoteCalls,
+}
 
 /// The connections of this node.
 pub(crate) struct Transport {
@@ -59,7 +69,9 @@ impl Transport {
         listeners: Vec<(TcpListener, Arc<Port>)>,
         inbox: Rc<Inbox>,
     ) -> Self {
-        let Dependencies { member_list, failure, node_status, metrics, certificates, questions } = dependencies;
+        let Dependencies { member_list, failure, node_status, metrics, certificates, questions, remote_calls } =
+            dependencies;
+        let NodeSide { dials, distributor } = remote_calls;
         let shared = Rc::new(Shared {
             me: member_list.me(),
             member_list,
@@ -75,10 +87,12 @@ impl Transport {
             metrics,
             certificates,
             questions,
+            call_connections: distributor,
             accepted: Cell::new(0),
             asking: Cell::new(false),
         });
         tokio::task::spawn_local(keep_renewing(Rc::clone(&shared)));
+        tokio::task::spawn_local(dial_for_calls(Rc::clone(&shared), dials));
         for (listener, port) in listeners {
             tokio::task::spawn_local(accept(Rc::clone(&shared), listener, port));
         }
@@ -135,7 +149,7 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
     let mut last_error = String::new();
     let link = shared.metrics.traffic.with(id);
     while let Some(member) = shared.member_list.member(id).filter(|_| !outgoing.is_gone()) {
-        match dial(&shared, &member).await {
+        match dial(&shared, &member, Purpose::Messages).await {
             Ok(stream) => {
                 info!(peer = %member.name, id = %format_args!("{:x}", member.id.0), "connected to peer");
                 pause = REDIAL_BACKOFF.0;
@@ -158,10 +172,25 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
     }
 }
 
-async fn dial(shared: &Shared, member: &Member) -> Result<Socket, String> {
+/// Opens the call connections that client threads request.
+async fn dial_for_calls(shared: Rc<Shared>, mut dials: mpsc::Receiver<Dial>) {
+    while let Some(Dial { to, result }) = dials.recv().await {
+        let shared = Rc::clone(&shared);
+        tokio::task::spawn_local(async move {
+            let socket = match shared.member_list.member(to) {
+                Some(member) => dial(&shared, &member, Purpose::RemoteCalls).await,
+                None => Err(String::from("not a member")),
+            };
+            // The receiver is gone only while this member stops.
+            drop(result.send(socket.map(Detached::new)));
+        });
+    }
+}
+
+async fn dial(shared: &Shared, member: &Member, purpose: Purpose) -> Result<Socket, String> {
     let mut error = String::from("the member has no peer URL");
     for url in &member.peer_urls {
-        match tokio::time::timeout(HELLO_TIMEOUT, dial_url(shared, member, url)).await {
+        match tokio::time::timeout(HELLO_TIMEOUT, dial_url(shared, member, url, purpose)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(reason)) => error = reason,
             Err(_) => error = format!("{url}: no response within {HELLO_TIMEOUT:?}"),
@@ -170,14 +199,18 @@ async fn dial(shared: &Shared, member: &Member) -> Result<Socket, String> {
     Err(error)
 }
 
-async fn dial_url(shared: &Shared, member: &Member, url: &str) -> Result<Socket, String> {
+async fn dial_url(shared: &Shared, member: &Member, url: &str, purpose: Purpose) -> Result<Socket, String> {
     let mut stream = socket::dial(&shared.certificates, url).await.map_err(|error| format!("{url}: {error}"))?;
     let mut out = Vec::new();
     let hello = context::hello(shared, member.id);
-    frame::put(&mut out, |out| hello.encode(out));
+    frame::put(&mut out, |out| {
+        if purpose == Purpose::RemoteCalls {
+            out.extend_from_slice(handover::MAGIC);
+        }
+        hello.encode(out);
+    });
     socket::send(&mut stream, &out).await.map_err(|error| format!("{url}: {error}"))?;
-    let mut input = BytesMut::new();
-    let body = read_frame(&mut stream, &mut input).await.map_err(|error| format!("{url}: {error}"))?;
+    let body = read_one_frame(&mut stream).await.map_err(|error| format!("{url}: {error}"))?;
     match Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))? {
         Welcome::Refused(reason) => Err(format!("{url} refused the connection: {reason}")),
         Welcome::MustStop(reason) => {
@@ -301,7 +334,7 @@ async fn serve_inbound(shared: &Shared, stream: TcpStream, address: SocketAddr, 
         return String::from("closed before the handshake");
     };
     let mut input = BytesMut::new();
-    let hello = match tokio::time::timeout(HELLO_TIMEOUT, read_frame(&mut stream, &mut input)).await {
+    let (purpose, hello) = match tokio::time::timeout(HELLO_TIMEOUT, read_frame(&mut stream, &mut input)).await {
         Err(_) => return format!("no hello within {HELLO_TIMEOUT:?}"),
         Ok(Err(error)) => {
             warn!(%address, %error, "a connection to the peer port does not speak the peer protocol");
@@ -309,13 +342,17 @@ async fn serve_inbound(shared: &Shared, stream: TcpStream, address: SocketAddr, 
         }
         Ok(Ok(body)) if JoinRequest::is(&body) => return vetting::answer_join(shared, stream, address, body).await,
         Ok(Ok(body)) if Question::is(&body) => return call::serve(shared, stream, input, body).await,
-        Ok(Ok(body)) => match Hello::decode(body) {
-            Ok(hello) => hello,
-            Err(error) => {
-                warn!(%address, %error, "a connection to the peer port does not speak the peer protocol");
-                return error.to_string();
-            }
-        },
+        Ok(Ok(body)) if body.starts_with(handover::MAGIC) => {
+            (Purpose::RemoteCalls, body.slice(handover::MAGIC.len()..))
+        }
+        Ok(Ok(body)) => (Purpose::Messages, body),
+    };
+    let hello = match Hello::decode(hello) {
+        Ok(hello) => hello,
+        Err(error) => {
+            warn!(%address, %error, "a connection to the peer port does not speak the peer protocol");
+            return error.to_string();
+        }
     };
     let refusal = vetting::vet(shared, &hello).await.err();
     let welcome = match &refusal {
@@ -335,6 +372,13 @@ async fn serve_inbound(shared: &Shared, stream: TcpStream, address: SocketAddr, 
         return reason;
     }
     shared.member_list.heard_from(hello.node, hello.name.clone(), hello.client_urls);
+    match purpose {
+        Purpose::RemoteCalls if input.is_empty() => {
+            return shared.call_connections.hand_over(hello.node, stream).into();
+        }
+        Purpose::RemoteCalls => return String::from("the peer sent data before the end of the handshake"),
+        Purpose::Messages => {}
+    }
     let (mut reader, mut writer) = tokio::io::split(stream);
     let can_send = Notify::new();
     let ended = tokio::select! {

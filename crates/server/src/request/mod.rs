@@ -5,6 +5,7 @@
 //!
 //! | type | responsibility |
 //! |---|---|
+//! | [`Holder`] | the remote calls of other members, served from the local replicas |
 //! | [`Kv`] | transactions, which may read or write, and fenced operations |
 //! | [`Leases`], [`Members`], [`Authenticator`], [`Inspector`] | leases, membership, tokens and users, load reports |
 //! | [`Writer`] | a write, from validation to acknowledgement |
@@ -14,6 +15,7 @@
 //! | [`Authorizer`] | permission checks and the audit log |
 //! | [`Views`] | a view of the state that is as recent as a read requires |
 //! | [`BlockingReads`] | large reads and large responses, a few at a time |
+//! | [`Remote`] | calls to the holders of remote partitions |
 //! | [`NodeClient`], [`Peers`] | typed calls to the local node; calls to other members |
 
 mod accesses;
@@ -23,6 +25,7 @@ mod authenticator;
 mod authorizer;
 mod context;
 mod fence;
+mod holder;
 mod insight;
 mod kv;
 mod lease_ids;
@@ -33,6 +36,7 @@ mod other_member;
 mod partitioned;
 mod read;
 mod read_limits;
+mod remote;
 mod views;
 mod write;
 mod write_authorizer;
@@ -44,6 +48,7 @@ pub(crate) use authenticator::Authenticator;
 pub(crate) use authorizer::Authorizer;
 pub(crate) use context::Context;
 pub(crate) use fence::Fences;
+pub(crate) use holder::Holder;
 pub(crate) use insight::{Insight, Inspector};
 pub(crate) use kv::Kv;
 pub(crate) use leases::Leases;
@@ -53,6 +58,7 @@ pub(crate) use other_member::{FORWARDED, OtherMember, Peers};
 pub(crate) use partitioned::Partitioned;
 pub(crate) use read::{Cursor, Reader};
 pub(crate) use read_limits::{BlockingReads, ResponsePermit};
+pub(crate) use remote::Remote;
 pub(crate) use views::Views;
 pub(crate) use write::Writer;
 
@@ -64,6 +70,7 @@ use base::ClusterVersion;
 use crate::clock::random;
 use crate::config::Config;
 use crate::errors::{self, Error};
+use crate::peer::remote::Connections;
 use crate::shared::call_timing;
 use crate::shared::mailbox::Mailbox;
 use crate::shared::member_list::MemberList;
@@ -84,16 +91,18 @@ pub(crate) struct Shared {
     lease_ids: Arc<LeaseIds>,
     last_stored: Arc<LastStored>,
     ack_links: Arc<AckLinks>,
+    connections: Arc<Connections>,
 }
 
 impl Shared {
-    pub(crate) fn new(state: &MemberState) -> Self {
+    pub(crate) fn new(state: &MemberState, connections: &Arc<Connections>) -> Self {
         Self {
             admission: Arc::default(),
             blocking: Arc::new(BlockingReads::new(state)),
             lease_ids: Arc::new(LeaseIds::new(random())),
             last_stored: Arc::default(),
             ack_links: Arc::default(),
+            connections: Arc::clone(connections),
         }
     }
 }
@@ -114,6 +123,7 @@ pub(crate) struct RequestPath {
     pub(crate) peers: Arc<Peers>,
     pub(crate) inspector: Arc<Inspector>,
     pub(crate) partitioned: Arc<Partitioned>,
+    pub(crate) holder: Arc<Holder>,
 }
 
 impl RequestPath {
@@ -121,11 +131,12 @@ impl RequestPath {
         let heat = state.hot_prefixes.for_thread();
         let blocking = Arc::clone(&shared.blocking);
         let node = Arc::new(NodeClient::new(state, shared, mailbox));
+        let remote = Arc::new(Remote::new(config, state, shared));
         let peers = Arc::new(Peers::new(state));
         let views = Arc::new(Views::new(state, &node));
         let authorizer = Arc::new(Authorizer::new(state, &node));
         let acks = Arc::new(Acks::new(state, shared, &views, &peers));
-        let partitioned = Arc::new(Partitioned::new(config, state, shared, &node));
+        let partitioned = Arc::new(Partitioned::new(config, state, shared, &node, &remote));
         let reader = Arc::new(Reader::new(config, state, shared, &views, &authorizer, &heat));
         let writer = Arc::new(Writer::new(config, state, &node, &authorizer, &acks, &partitioned, &heat));
         let kv = Arc::new(Kv::new(config, &reader, &writer));
@@ -133,6 +144,7 @@ impl RequestPath {
         let members = Arc::new(Members::new(config, state, &node, &writer));
         let authenticator = Arc::new(Authenticator::new(state, &node, &authorizer, &writer));
         let inspector = Arc::new(Inspector::new(state, shared, &views));
+        let holder = Arc::new(Holder::new(state, &partitioned));
         Self {
             node,
             authorizer,
@@ -148,6 +160,7 @@ impl RequestPath {
             peers,
             inspector,
             partitioned,
+            holder,
         }
     }
 }

@@ -17,7 +17,7 @@ use txn::CommitProtocol;
 
 use super::write_authorizer::Authorized;
 use super::write_limits::WriteLimits;
-use super::{BlockingReads, Context, NodeClient, OnLearner, Shared};
+use super::{BlockingReads, Context, NodeClient, OnLearner, Remote, Shared};
 use crate::config::Config;
 use crate::errors::Error;
 use crate::shared::quota::Reserve;
@@ -29,16 +29,24 @@ pub(crate) struct Partitioned {
     write_limits: WriteLimits,
     commit_protocol: CommitProtocol,
     node: Arc<NodeClient>,
+    remote: Arc<Remote>,
     blocking: Arc<BlockingReads>,
     stores: Arc<Stores>,
 }
 
 impl Partitioned {
-    pub(super) fn new(config: &Config, state: &MemberState, shared: &Shared, node: &Arc<NodeClient>) -> Self {
+    pub(super) fn new(
+        config: &Config,
+        state: &MemberState,
+        shared: &Shared,
+        node: &Arc<NodeClient>,
+        remote: &Arc<Remote>,
+    ) -> Self {
         Self {
             write_limits: WriteLimits::new(config, state, Reserve::Member),
             commit_protocol: config.commit_protocol,
             node: Arc::clone(node),
+            remote: Arc::clone(remote),
             blocking: Arc::clone(&shared.blocking),
             stores: Arc::clone(&state.stores),
         }
@@ -54,6 +62,12 @@ impl Partitioned {
         let commit_protocol = context.commit_protocol.unwrap_or(self.commit_protocol);
         let host = ServerHost { member: self, commit_protocol, ack: context.ack };
         procedure::write(&host, command, authorized.identity.as_ref(), authorized.at).await
+    }
+
+    /// Executes a write that another member has validated, authorized and routed. Returns the encoded outcome.
+    pub(super) async fn serve_write(&self, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error> {
+        let host = ServerHost { member: self, commit_protocol: self.commit_protocol, ack: Ack::Majority };
+        procedure::serve_write(&host, partitions, body).await
     }
 
     /// Adds a rule for a prefix that holds no key.
@@ -76,6 +90,7 @@ struct ServerHost<'a> {
 
 impl Host for ServerHost<'_> {
     type Error = Error;
+    type Caller = Remote;
 
     fn routing(&self) -> Arc<Routing> {
         self.member.stores.routing()
@@ -95,6 +110,18 @@ impl Host for ServerHost<'_> {
 
     fn admit(&self, command: &Command, payload: &Bytes) -> Result<(), Error> {
         self.member.write_limits.check(command, payload.len())
+    }
+
+    fn caller(&self) -> Option<&Remote> {
+        self.member.remote.is_enabled().then_some(&*self.member.remote)
+    }
+
+    fn admit_remote(&self, payload: &Bytes) -> Result<(), Error> {
+        self.member.write_limits.check_remote(payload.len())
+    }
+
+    fn acknowledge(&self, partition: GroupId, revision: Revision) {
+        self.member.stores.acknowledged(&[partition], revision);
     }
 
     fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, Error>> {

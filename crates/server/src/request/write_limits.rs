@@ -7,16 +7,18 @@ use base::limits::ENTRY_BYTES_FIRST;
 use mvcc::Command;
 
 use crate::config::Config;
-use crate::errors::{self, Error};
+use crate::errors::{self, Denial, Error};
 use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::member_list::MemberList;
+use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::{Reserve, StorageQuota};
 use crate::state::MemberState;
 
 /// The limits on one proposal.
 pub(super) struct WriteLimits {
     member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
     quota: Arc<StorageQuota>,
     reserve: Reserve,
     metrics: Arc<Metrics>,
@@ -27,6 +29,7 @@ impl WriteLimits {
     pub(super) fn new(config: &Config, state: &MemberState, reserve: Reserve) -> Self {
         Self {
             member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
             quota: Arc::clone(&state.quota),
             reserve,
             metrics: Arc::clone(&state.metrics),
@@ -36,11 +39,26 @@ impl WriteLimits {
 
     /// Checks a command whose log entry has `payload_bytes`, and counts a refusal.
     pub(super) fn check(&self, command: &Command, payload_bytes: usize) -> Result<(), Error> {
+        self.check_size(payload_bytes)?;
+        self.quota.admit(command, self.reserve).map_err(|reject| self.metrics.refusals.rejected(reject))
+    }
+
+    /// Checks a write that a holder is to propose, and counts a refusal. The quota that applies is the holder's.
+    pub(super) fn check_remote(&self, payload_bytes: usize) -> Result<(), Error> {
+        self.check_size(payload_bytes)?;
+        // As in etcd, a learner accepts no writes.
+        if self.node_status.is_learner() {
+            return Err(self.metrics.refusals.counted(Reason::Learner, Denial::Learner.into()));
+        }
+        Ok(())
+    }
+
+    fn check_size(&self, payload_bytes: usize) -> Result<(), Error> {
         let is_supported =
             payload_bytes <= ENTRY_BYTES_FIRST || self.member_list.level() >= ClusterVersion::LARGE_ENTRIES;
         if payload_bytes > self.max_request_bytes || !is_supported {
             return Err(self.metrics.refusals.counted(Reason::TooLarge, errors::too_large()));
         }
-        self.quota.admit(command, self.reserve).map_err(|reject| self.metrics.refusals.rejected(reject))
+        Ok(())
     }
 }

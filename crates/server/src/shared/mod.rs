@@ -9,6 +9,7 @@ pub(crate) mod failure;
 pub(crate) mod hot_prefixes;
 pub(crate) mod key_waits;
 pub(crate) mod leadership;
+pub(crate) mod locator;
 pub(crate) mod mailbox;
 pub(crate) mod member_list;
 pub(crate) mod node_status;

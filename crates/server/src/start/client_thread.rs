@@ -18,6 +18,8 @@ use crate::grpc::member_calls::MemberCalls;
 use crate::http::Endpoints;
 use crate::jobs::reaper;
 use crate::peer::call::Asked;
+use crate::peer::remote::handover::Accepted;
+use crate::peer::remote::{Connections, Listener};
 use crate::request::RequestPath;
 use crate::shared::mailbox::{AnswerBatch, Mailbox};
 use crate::state::MemberState;
@@ -37,8 +39,16 @@ pub(super) struct ClientThread {
     pub(super) http_listeners: Vec<Bound>,
     /// Calls from other members; only one thread serves them.
     pub(super) questions: Option<mpsc::Receiver<Asked>>,
+    pub(super) remote_calls: RemoteCalls,
     pub(super) connections: Arc<Semaphore>,
     pub(super) stop: watch::Receiver<bool>,
+}
+
+/// One client thread's part in remote calls.
+pub(super) struct RemoteCalls {
+    pub(super) outbound: Arc<Connections>,
+    pub(super) inbound: Listener,
+    pub(super) accepted: mpsc::UnboundedReceiver<Accepted>,
 }
 
 /// Starts client thread `number`. The first one also does the background work of the member.
@@ -88,7 +98,10 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                         stop.clone(),
                     ));
                 }
+                let RemoteCalls { outbound, inbound, accepted } = thread.remote_calls;
+                serving.spawn(inbound.serve(accepted, Arc::clone(&path.holder), stop.clone()));
                 serving.join_all().await;
+                outbound.drain().await;
             });
         })
         .map_err(|error| StartError::Thread("client", error))

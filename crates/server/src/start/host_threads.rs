@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use base::{ClusterVersion, Fault, limits};
 use node::revision_oracle::WINDOW;
@@ -33,6 +32,7 @@ use crate::peer::context::{Dependencies, OwnData, PeerRecords};
 use crate::peer::inbox::Inbox;
 use crate::peer::introduction;
 use crate::peer::link_meter::LinkMeter;
+use crate::peer::remote::handover::NodeSide;
 use crate::peer::transport::Transport;
 use crate::shared::failure::Failure;
 use crate::shared::mailbox::{AnswerBatch, Outbox};
@@ -74,6 +74,7 @@ impl HostThreads<'_> {
         mailboxes: &[mpsc::UnboundedSender<AnswerBatch>],
         peer_listeners: Vec<Bound>,
         questions: mpsc::Sender<Asked>,
+        remote_calls: NodeSide,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
         let Opened { stores, wal, groups, data } = opened;
         let own = OwnData {
@@ -142,7 +143,7 @@ impl HostThreads<'_> {
         let node_config = NodeConfig {
             id: member_list.me().id,
             seed: random(),
-            request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
+            request_timeout: config.request_timeout(),
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
             version_max: ClusterVersion::LATEST,
@@ -153,6 +154,7 @@ impl HostThreads<'_> {
         let failure = Arc::clone(self.failure);
         let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(self.metrics), self.failure.watch());
         let node_status = Arc::clone(&self.state.node_status);
+        let locator = Arc::clone(&self.state.locator);
         let certificates = Arc::clone(&self.state.certificates);
         let link_meter = LinkMeter::new(Arc::clone(self.metrics), config.heartbeat_interval);
         let outbox = Outbox::new(mailboxes);
@@ -174,6 +176,7 @@ impl HostThreads<'_> {
                     metrics: Arc::clone(&metrics),
                     certificates,
                     questions,
+                    remote_calls,
                 };
                 let transport = Transport::start(dependencies, peer_records, own, listeners, Rc::clone(&inbox));
                 NodeThread {
@@ -188,6 +191,7 @@ impl HostThreads<'_> {
                     io: io_jobs,
                     outbox,
                     node_status,
+                    locator,
                     metrics,
                     link_meter,
                     stop,

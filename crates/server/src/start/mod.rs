@@ -30,17 +30,20 @@ use crate::config::Config;
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::peer::call::QUESTIONS_MAX;
+use crate::peer::remote::{Connections, Listener, handover};
+use crate::peer::socket::DEAD_PEER_TIMEOUT;
 use crate::request::{RequestPath, Shared};
 use crate::shared::certificates::Certificates;
 use crate::shared::disk_space::DiskSpace;
 use crate::shared::failure::Failure;
+use crate::shared::locator::SharedLocator;
 use crate::shared::mailbox::{AnswerBatch, Mailbox};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::{StorageQuota, quota_bytes};
 use crate::shared::readiness::Readiness;
 use crate::state::MemberState;
 use crate::watch::{CountLimit, HeldPartitions, LocalHub, Publisher};
-use client_thread::ClientThread;
+use client_thread::{ClientThread, RemoteCalls};
 use host_threads::HostThreads;
 use identity::identify;
 use sockets::{clone_all, listen, local_addresses};
@@ -122,6 +125,7 @@ impl Server {
             stores: Arc::clone(&opened.stores),
             member_list: Arc::clone(&member_list),
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
+            locator: Arc::new(SharedLocator::new(&member_list, config.spread_partitions)),
             metrics: Arc::clone(&metrics),
             quota: Arc::new(StorageQuota::new(
                 Arc::clone(&maintenance.sizes),
@@ -140,6 +144,7 @@ impl Server {
         });
         let (questions, calls) = mpsc::channel(QUESTIONS_MAX);
         let mut calls = Some(calls);
+        let (node_side, dials, mut accepted) = handover::channels(mailboxes.len());
         let host = HostThreads { failure: &failure, metrics: &metrics, maintenance: &maintenance, state: &state };
         let host_threads = host.start(
             &config,
@@ -150,10 +155,14 @@ impl Server {
             &senders,
             peer_listeners,
             questions,
+            node_side,
         )?;
         let (clients_stop, stop) = watch::channel(false);
         let connections = Arc::new(connection_limit::of_clients(config.descriptors_max));
-        let shared = Shared::new(&state);
+        // A holder may need several requests to its node, such as a lease copy before a proposal.
+        let outbound = Arc::new(Connections::new(dials, DEAD_PEER_TIMEOUT, 4 * config.request_timeout()));
+        let inbound = Listener::new(DEAD_PEER_TIMEOUT);
+        let shared = Shared::new(&state, &outbound);
         let mut client_threads = Vec::new();
         for (number, (((mailbox, _), batches), hub)) in mailboxes.iter().zip(deliveries).zip(hubs).enumerate() {
             let listeners = clone_all(&client_listeners)?;
@@ -172,6 +181,11 @@ impl Server {
                     listeners,
                     http_listeners,
                     questions: calls.take(),
+                    remote_calls: RemoteCalls {
+                        outbound: Arc::clone(&outbound),
+                        inbound: inbound.clone(),
+                        accepted: accepted.remove(0),
+                    },
                     connections: Arc::clone(&connections),
                     stop: stop.clone(),
                 },

@@ -4,6 +4,7 @@
 //! ordered collections, and never reads a real clock.
 
 mod backups;
+mod calls;
 pub(crate) mod clients;
 mod describe;
 mod expiry;
@@ -51,6 +52,7 @@ use crate::timeline::Timeline;
 use crate::trace::Trace;
 use crate::transactions::Transactions;
 use crate::watches::WatchClients;
+use calls::{CallEvent, Calls};
 use clients::Clients;
 use locks::LockStep;
 use monitor::Monitor;
@@ -84,6 +86,7 @@ pub(crate) enum SimEvent {
     Restart { machine: usize, life: u64 },
     StopRemoved { machine: usize, life: u64 },
     Timer { machine: usize, life: u64, ticket: u64 },
+    Call(CallEvent),
     Client(u64),
     Arrive { ticket: u64, node: NodeId, client: u64, request: Box<ClientRequest> },
     Reply { client: u64, ticket: u64, reply: Box<ClientReply> },
@@ -114,6 +117,7 @@ pub(crate) struct World<'a> {
     /// The pending requests of watch hubs and their groups, by ticket.
     pub(crate) hub_requests: BTreeMap<u64, (HubRequest, Vec<GroupId>)>,
     procedures: Procedures,
+    calls: Calls,
     /// How many partition rules the run has tried to add.
     rules_started: u32,
     /// When the read barriers of bounded-staleness reads were requested, on their node's clock.
@@ -175,6 +179,7 @@ impl<'a> World<'a> {
             watches: WatchClients::new(config),
             hub_requests: BTreeMap::new(),
             procedures: Procedures::default(),
+            calls: Calls::new(config),
             rules_started: 0,
             confirming: BTreeMap::new(),
             jobs: config.job.map(|plan| Work::new(config.seed, plan)),
@@ -300,6 +305,7 @@ impl<'a> World<'a> {
                     self.complete_step(machine, ticket, Completion::Elapsed);
                 }
             }
+            SimEvent::Call(event) => self.on_call_event(event),
             SimEvent::Client(client) => self.client(client),
             SimEvent::Arrive { ticket, node, client, request } => self.arrive(ticket, node, client, *request),
             SimEvent::Reply { client, ticket, reply } => self.deliver_reply(client, ticket, *reply),

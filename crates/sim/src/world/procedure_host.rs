@@ -1,5 +1,5 @@
-//! The simulator's implementation of `node::procedure::Host`. It reads the machine's stores directly, and queues
-//! everything else as a step for the world to execute.
+//! The simulator's implementation of `node::procedure::Host` and `node::remote::Caller`. It reads the machine's stores
+//! directly, and queues everything else as a step for the world to execute.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,20 +8,25 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use base::{Fault, GroupId, LeaseId, Revision};
+use base::{Fault, GroupId, Instant, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{AddedRules, Command, Engine, Joined, MemEngine, Outcome, RangeRequest, ReadError, Reject, Space, View};
 use node::procedure::{Decision, Failure, Host, HostError};
+use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
 use node::routing::Routing;
 use node::{LeaseAsk, Request, Response, TxnPart};
 use placement::{PartitionMap, Reach};
 
 use crate::machine::{Machine, store};
 
+/// How long after the first attempt at a remote call another one may start.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// What a procedure waits for.
 pub(super) enum Step {
     Request(Request),
     Transact(Command, BTreeMap<GroupId, TxnPart>),
+    Call(NodeId, Call),
     Sleep(Duration),
 }
 
@@ -30,6 +35,7 @@ pub(super) enum Step {
 pub(super) enum Completion {
     Applied(Outcome),
     Response(Response),
+    Reply(Result<Reply, CallFailure>),
     Elapsed,
 }
 
@@ -84,6 +90,19 @@ impl From<Completion> for Error {
     }
 }
 
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        match error {
+            _ if error.is_unknown() => Self::Unknown,
+            CallError::Holder(HolderError::Rejected(reject)) => Failure::Rejected(reject).into(),
+            CallError::Holder(HolderError::Invalid(_) | HolderError::Fault(_) | HolderError::Internal(_)) => {
+                Self::Unexpected(format!("a remote call ends with {error:?}"))
+            }
+            CallError::Failed(_) | CallError::Holder(_) => Self::NotApplied,
+        }
+    }
+}
+
 impl HostError for Error {
     fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown | Self::Procedure(Failure::Incomplete))
@@ -94,15 +113,27 @@ impl HostError for Error {
 pub(super) struct SimHost {
     engine: Arc<MemEngine>,
     founded: PartitionMap,
-    /// Updated before each poll.
+    locator: Rc<RefCell<Locator>>,
+    /// Updated before each poll, like `now`.
     pub(super) complete_to: Cell<Revision>,
+    pub(super) now: Cell<Instant>,
+    /// The remote writes acknowledged during the last poll.
+    pub(super) acknowledged: RefCell<Vec<(GroupId, Revision)>>,
     /// The steps queued during the last poll.
     pub(super) steps: RefCell<Vec<(Step, Promise)>>,
 }
 
 impl SimHost {
-    pub(super) fn new(machine: &Machine, founded: PartitionMap) -> Self {
-        Self { engine: Arc::clone(&machine.engine), founded, complete_to: Cell::default(), steps: RefCell::default() }
+    pub(super) fn new(machine: &Machine, founded: PartitionMap, locator: Rc<RefCell<Locator>>) -> Self {
+        Self {
+            engine: Arc::clone(&machine.engine),
+            founded,
+            locator,
+            complete_to: Cell::default(),
+            now: Cell::default(),
+            acknowledged: RefCell::default(),
+            steps: RefCell::default(),
+        }
     }
 
     async fn step(&self, step: Step) -> Completion {
@@ -112,8 +143,34 @@ impl SimHost {
     }
 }
 
+impl Caller for SimHost {
+    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
+        with(&mut self.locator.borrow_mut())
+    }
+
+    fn now(&self) -> Instant {
+        self.now.get()
+    }
+
+    fn retry_timeout(&self) -> Duration {
+        RETRY_TIMEOUT
+    }
+
+    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
+        match self.step(Step::Call(to, call.clone())).await {
+            Completion::Reply(result) => result,
+            other => unreachable!("a remote call ends with {other:?}"),
+        }
+    }
+
+    async fn pause(&self, duration: Duration) {
+        self.step(Step::Sleep(duration)).await;
+    }
+}
+
 impl Host for SimHost {
     type Error = Error;
+    type Caller = Self;
 
     fn routing(&self) -> Arc<Routing> {
         let added = AddedRules::load(&*store(&self.engine, GroupId::META).view());
@@ -136,6 +193,18 @@ impl Host for SimHost {
     /// Simulated members have no quota and no size limit.
     fn admit(&self, _: &Command, _: &Bytes) -> Result<(), Error> {
         Ok(())
+    }
+
+    fn caller(&self) -> Option<&Self> {
+        Some(self)
+    }
+
+    fn admit_remote(&self, _: &Bytes) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn acknowledge(&self, partition: GroupId, revision: Revision) {
+        self.acknowledged.borrow_mut().push((partition, revision));
     }
 
     async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 use base::{GroupId, Index};
 use mvcc::{Command, Outcome, OutcomeResult, Reject};
 use node::procedure::{self, Failure, HostError};
+use node::remote::Reply;
 use node::revision_oracle::split_authorized;
 use node::{Event, LeaseAsk, Request, Response, Ticket, Transact};
 use txn::CommitProtocol;
@@ -29,6 +30,7 @@ const ALWAYS_AUTHORIZED: Index = Index(u64::MAX);
 pub(super) enum Finished {
     Write(Outcome),
     AddRule(Result<(), procedure::RuleRefusal>),
+    Call(Reply),
 }
 
 struct Running {
@@ -41,7 +43,7 @@ struct Running {
 struct Pending {
     /// The ticket of its procedure.
     procedure: u64,
-    /// `None` for a timer.
+    /// `None` for a timer or a remote call.
     request: Option<Request>,
     promise: Promise,
 }
@@ -81,7 +83,8 @@ impl World<'_> {
         procedure: impl AsyncFnOnce(Rc<SimHost>) -> Result<Finished, Error> + 'static,
     ) {
         let machine = call.machine;
-        let host = Rc::new(SimHost::new(&self.machines[machine], self.config.map()));
+        let locator = self.locator(machine);
+        let host = Rc::new(SimHost::new(&self.machines[machine], self.config.map(), locator));
         let handle = Rc::clone(&host);
         let future = Box::pin(async move { procedure(handle).await });
         self.clients.calls.insert(ticket, call);
@@ -90,12 +93,20 @@ impl World<'_> {
     }
 
     fn poll_procedure(&mut self, ticket: u64) {
+        let Some(machine) = self.procedures.running.get(&ticket).map(|running| running.machine) else { return };
+        // The host shares the locator, which this brings up to date.
+        self.locator(machine);
         let Some(running) = self.procedures.running.get_mut(&ticket) else { return };
-        let machine = running.machine;
         let Some(process) = &self.machines[machine].process else { return };
         running.host.complete_to.set(process.freshness.frontier().complete_to());
-        let Poll::Ready(result) = running.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
-            for (step, promise) in running.host.steps.take() {
+        running.host.now.set(self.machines[machine].clock.read(self.schedule.now()));
+        let poll = running.future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let (steps, acknowledged) = (running.host.steps.take(), running.host.acknowledged.take());
+        for (partition, revision) in acknowledged {
+            self.record_reported(machine, &[partition], revision);
+        }
+        let Poll::Ready(result) = poll else {
+            for (step, promise) in steps {
                 self.start_step(machine, ticket, step, promise);
             }
             return;
@@ -108,6 +119,7 @@ impl World<'_> {
                 self.clients.calls.remove(&ticket);
                 return;
             }
+            Ok(Finished::Call(reply)) => return self.send_reply_to_call(ticket, &reply),
             Err(Error::Procedure(Failure::Fault(fault))) => {
                 return self.fail(FailureKind::Stopped, format!("request {ticket} fails: {fault}"));
             }
@@ -125,6 +137,10 @@ impl World<'_> {
             Step::Sleep(duration) => {
                 self.procedures.pending.insert(ticket, Pending { procedure, request: None, promise });
                 return self.schedule.after(duration.as_micros() as u64, SimEvent::Timer { machine, life, ticket });
+            }
+            Step::Call(to, call) => {
+                self.procedures.pending.insert(ticket, Pending { procedure, request: None, promise });
+                return self.send_call(machine, ticket, to, &call);
             }
             Step::Request(request) => request,
             Step::Transact(command, parts) => {
@@ -176,6 +192,7 @@ impl World<'_> {
             (Some(Request::Lease { ask: LeaseAsk::EnsureCopy { .. }, .. }), Completion::Response(Response::Done)) => {
                 self.counters.count(Counter::LeasesCopied);
             }
+            (None, Completion::Reply(result)) => self.count_call(result),
             _ => {}
         }
         promise.fulfill(completion);

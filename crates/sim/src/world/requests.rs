@@ -272,6 +272,7 @@ impl World<'_> {
     pub(super) fn break_calls(&mut self, machine: usize) {
         self.break_watches(machine);
         self.procedures.abort(machine);
+        self.break_remote_calls(machine);
         let gone: Vec<_> = self.clients.calls.extract_if(.., |_, call| call.machine == machine).collect();
         for (ticket, call) in gone {
             match call.caller {

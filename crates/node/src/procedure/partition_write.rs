@@ -1,0 +1,76 @@
+//! A write to one partition, through the local replica or through a holder.
+//!
+//! The member that has the client authorizes and routes the write. The member whose replica it uses checks its own
+//! quota, makes the lease copies and proposes it.
+//!
+//! Invariant: a write whose call may have been executed is reported as unknown, and is never sent again.
+
+use base::planted::planted;
+use base::{Defect, GroupId, Index};
+use bytes::Bytes;
+use mvcc::{Command, Outcome, OutcomeResult};
+
+use super::host::Host;
+use super::leases::LeaseCopies;
+use crate::remote::{CallError, CallFailure, Caller, HolderError, Served, Service, call_holder};
+use crate::revision_oracle::{authorized_at, split_authorized};
+
+/// Serves a call of [`Service::Write`] from the local replica. The body of the call is the payload to propose, and that
+/// of the reply is the encoded outcome.
+///
+/// # Errors
+/// The first error of the host, or [`HolderError::Invalid`] for a malformed call.
+pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
+    let (authorized, payload) = split_authorized(&body);
+    // In the log, a malformed command would stop every replica.
+    let (&[partition], Some(_), Ok(command @ (Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_)))) =
+        (partitions, authorized, Command::decode(payload.clone()))
+    else {
+        return Err(CallError::Holder(HolderError::Invalid("sinew: malformed remote write".to_owned())).into());
+    };
+    host.admit(&command, &payload)?;
+    Ok(propose(host, partition, &command, body).await?.encode())
+}
+
+/// Writes to a partition. `payload` is the encoded command, authorized at index `authorized` of group 0.
+pub(super) async fn write_partition<H: Host>(
+    host: &H,
+    partition: GroupId,
+    command: &Command,
+    payload: &Bytes,
+    authorized: Index,
+) -> Result<Outcome, H::Error> {
+    let marked = authorized_at(authorized, payload);
+    if let Some(caller) = host.caller()
+        && caller.locator(|locator| locator.is_remote(partition))
+    {
+        host.admit_remote(payload)?;
+        // Boxed to keep the future of a local put small.
+        if let Some(outcome) = Box::pin(write_remote(caller, partition, marked.clone())).await? {
+            if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
+                host.acknowledge(partition, outcome.revision);
+            }
+            return Ok(outcome);
+        }
+    }
+    host.admit(command, payload)?;
+    propose(host, partition, command, marked).await
+}
+
+/// Returns `None` if no holder has applied the write, and the local replica is to be used.
+async fn write_remote(caller: &impl Caller, partition: GroupId, body: Bytes) -> Result<Option<Outcome>, CallError> {
+    match call_holder(caller, Service::Write, partition, body).await {
+        Ok(Served::Local) => Ok(None),
+        // A response that cannot be decoded is as good as lost.
+        Ok(Served::Remote(body)) => Outcome::decode(body).map(Some).map_err(|_| CallError::Failed(CallFailure::Lost)),
+        Err(error) if error.is_unknown() && planted(Defect::LostWriteNotApplied) => {
+            Err(CallError::Failed(CallFailure::NotSent))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+async fn propose<H: Host>(host: &H, partition: GroupId, command: &Command, marked: Bytes) -> Result<Outcome, H::Error> {
+    let copies = LeaseCopies::of([(partition, command.needs())]);
+    copies.write(host, || host.propose(partition, marked.clone())).await
+}

@@ -1,0 +1,69 @@
+//! Serves the remote calls of other members from this member's replicas, whether or not it leads them.
+//!
+//! The calling member has authenticated and authorized the client. Invariant: a holder never calls another member on
+//! behalf of a call.
+
+use std::sync::Arc;
+
+use base::{GroupId, NodeId};
+use bytes::Bytes;
+use node::remote::{Call, HolderError, Reply, Service};
+
+use super::Partitioned;
+use crate::errors;
+use crate::metrics::Metrics;
+use crate::peer::remote::Handler;
+use crate::shared::locator::SharedLocator;
+use crate::shared::member_list::MemberList;
+use crate::state::MemberState;
+use crate::store::Stores;
+
+/// Serves remote calls.
+pub(crate) struct Holder {
+    partitioned: Arc<Partitioned>,
+    locator: Arc<SharedLocator>,
+    member_list: Arc<MemberList>,
+    stores: Arc<Stores>,
+    metrics: Arc<Metrics>,
+}
+
+impl Holder {
+    pub(super) fn new(state: &MemberState, partitioned: &Arc<Partitioned>) -> Self {
+        Self {
+            partitioned: Arc::clone(partitioned),
+            locator: Arc::clone(&state.locator),
+            member_list: Arc::clone(&state.member_list),
+            stores: Arc::clone(&state.stores),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    async fn serve(&self, from: NodeId, call: &Call) -> Result<Bytes, HolderError> {
+        // A connection may outlast the membership of the member that opened it.
+        if self.member_list.was_removed(from) {
+            return Err(HolderError::Unavailable(
+                "etcdserver: the member has been removed from the cluster".to_owned(),
+            ));
+        }
+        if !call.partitions.iter().all(|partition| self.holds(*partition)) {
+            return Err(HolderError::NotHere);
+        }
+        let result = match call.service {
+            Service::Write => self.partitioned.serve_write(&call.partitions, call.body.clone()).await,
+            Service::Read => Err(errors::unknown_method(call.service.name())),
+        };
+        result.map_err(HolderError::from)
+    }
+
+    fn holds(&self, partition: GroupId) -> bool {
+        partition != GroupId::META && self.stores.of(partition).is_ok()
+    }
+}
+
+impl Handler for Holder {
+    async fn handle(&self, from: NodeId, call: Call) -> Reply {
+        self.metrics.remote_calls.count_served(call.service);
+        let result = self.serve(from, &call).await;
+        Reply { leaders: self.locator.with(|locator| locator.leaders(&call.partitions)), result }
+    }
+}

@@ -1,0 +1,220 @@
+//! Carries remote calls (`node::remote`) between machines, and runs each as a procedure on its holder.
+//!
+//! As in the server, calls have a connection of their own. It suffers the faults of the links between the two machines,
+//! and it also breaks by itself, before or after a call is delivered. A call is never duplicated.
+//!
+//! Invariant: a call ends as not sent only if it is never delivered.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use base::{Ballot, GroupId, NodeId, Prng};
+use bytes::Bytes;
+use kernel::Replica;
+use node::procedure::{self, Failure};
+use node::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator, Reply, Service};
+
+use super::clients::{self, Caller};
+use super::procedure_host::{Completion, Error, SimHost};
+use super::procedures::Finished;
+use super::{SimEvent, World};
+use crate::config::{Config, Profile};
+use crate::counters::Counter;
+use crate::fault::Link;
+use crate::random::{between, percent, stream};
+use crate::report::FailureKind;
+
+/// A call without a reply is lost after this time.
+const CALL_TIMEOUT_US: u64 = 4_000_000;
+/// How often a call that waits for a clogged link checks it again.
+const CLOG_POLL_US: u64 = 50_000;
+/// The chance that the connection breaks by itself under a call or a reply, while faults are injected.
+const BREAK_PERCENT: u64 = 1;
+
+/// The step of a procedure that waits for the reply to a call.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin {
+    machine: usize,
+    life: u64,
+    ticket: u64,
+}
+
+/// An event in the life of a call.
+pub(crate) enum CallEvent {
+    /// The call reaches this life of its holder.
+    Arrives { origin: Origin, holder: usize, life: u64, call: Bytes },
+    /// The reply reaches the caller.
+    Returns { origin: Origin, holder: usize, reply: Bytes },
+    /// The caller notices that there will be no reply.
+    Fails(Origin, CallFailure),
+}
+
+/// The state of remote calls on all machines.
+pub(super) struct Calls {
+    random: Prng,
+    /// By machine, for its current life.
+    locators: BTreeMap<usize, Rc<RefCell<Locator>>>,
+    /// The holder and the origin of each call that is being served, by the ticket of its procedure.
+    serving: BTreeMap<u64, (usize, Origin)>,
+}
+
+impl Calls {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { random: stream(config.seed, 52), locators: BTreeMap::new(), serving: BTreeMap::new() }
+    }
+}
+
+/// Executes a call on its holder.
+async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
+    match call.service {
+        Service::Write => procedure::serve_write(host, &call.partitions, call.body.clone()).await,
+        Service::Read => Err(Error::Unexpected("a holder receives a read".to_owned())),
+    }
+}
+
+/// Builds the reply to a call. An error that no fault explains is returned instead, and fails the run.
+async fn reply_to(host: &SimHost, call: &Call) -> Result<Reply, Error> {
+    let is_held = host.locator(|locator| call.partitions.iter().all(|partition| locator.holds(*partition)));
+    let served = if is_held { Some(serve(host, call).await) } else { None };
+    let result = match served {
+        None => Err(HolderError::NotHere),
+        Some(Ok(body)) => Ok(body),
+        Some(Err(Error::NotApplied)) => Err(HolderError::Unavailable(String::new())),
+        Some(Err(Error::Unknown | Error::Procedure(Failure::Incomplete))) => Err(HolderError::Unknown(String::new())),
+        Some(Err(Error::Procedure(Failure::Contention))) => Err(HolderError::Overloaded),
+        Some(Err(Error::Procedure(Failure::Rejected(reject)))) => Err(HolderError::Rejected(reject)),
+        Some(Err(error @ (Error::Unexpected(_) | Error::Procedure(Failure::Fault(_))))) => return Err(error),
+    };
+    Ok(Reply { leaders: host.locator(|locator| locator.leaders(&call.partitions)), result })
+}
+
+impl World<'_> {
+    /// The locator of a machine, brought up to date with its members and its node.
+    pub(super) fn locator(&mut self, machine: usize) -> Rc<RefCell<Locator>> {
+        let (state, is_spread) = (&self.machines[machine], self.config.remote_calls);
+        let new = || Rc::new(RefCell::new(Locator::new(state.id, is_spread)));
+        let shared = Rc::clone(self.calls.locators.entry(machine).or_insert_with(new));
+        if let Some(process) = state.process.as_ref().filter(|_| is_spread) {
+            let mut locator = shared.borrow_mut();
+            let members = state.directory.members.iter().copied().collect();
+            locator.update(process.groups[GroupId::META].state.level(), Holders::All(members));
+            for (group, leader) in process.node.leaders() {
+                locator.observe(group, leader, process.node.replica(group).map_or(Ballot::ZERO, Replica::ballot));
+            }
+        }
+        shared
+    }
+
+    /// Sends the call of step `ticket`.
+    pub(super) fn send_call(&mut self, machine: usize, ticket: u64, to: NodeId, call: &Call) {
+        let (from, now) = (self.machines[machine].id, self.now());
+        let origin = Origin { machine, life: self.machines[machine].life, ticket };
+        self.trace.note(now, 44, || format!("{from} calls {to} in step #{ticket}: {call:?}"));
+        if !self.network.link((from, to)).connected {
+            return self.fail_call(origin, CallFailure::NotSent);
+        }
+        let timeout = CallEvent::Fails(origin, CallFailure::Lost);
+        self.schedule.after(CALL_TIMEOUT_US, SimEvent::Call(timeout));
+        let (holder, mut encoded) = (self.index_of(to), Vec::new());
+        call.encode(&mut encoded);
+        let arrives = CallEvent::Arrives { origin, holder, life: self.machines[holder].life, call: encoded.into() };
+        self.transmit((from, to), origin, arrives);
+    }
+
+    /// Sends the reply of the procedure `ticket`, which has served a call.
+    pub(super) fn send_reply_to_call(&mut self, ticket: u64, reply: &Reply) {
+        self.clients.calls.remove(&ticket);
+        let (holder, origin) = self.calls.serving.remove(&ticket).expect("the procedure serves a call");
+        let mut encoded = Vec::new();
+        reply.encode(&mut encoded);
+        let link = (self.machines[holder].id, self.machines[origin.machine].id);
+        self.transmit(link, origin, CallEvent::Returns { origin, holder, reply: encoded.into() });
+    }
+
+    /// Fails the calls that a crashed machine was serving, and forgets its hints.
+    pub(super) fn break_remote_calls(&mut self, machine: usize) {
+        self.calls.locators.remove(&machine);
+        let broken: Vec<_> = self.calls.serving.extract_if(.., |_, (holder, _)| *holder == machine).collect();
+        for (_, (_, origin)) in broken {
+            self.fail_call(origin, CallFailure::Lost);
+        }
+    }
+
+    pub(super) fn on_call_event(&mut self, event: CallEvent) {
+        // The sender, if the event comes over a link, and the process that it is for.
+        let (from, machine, life) = match &event {
+            CallEvent::Arrives { origin, holder, life, .. } => (Some(origin.machine), *holder, *life),
+            CallEvent::Returns { origin, holder, .. } => (Some(*holder), origin.machine, origin.life),
+            CallEvent::Fails(origin, _) => (None, origin.machine, origin.life),
+        };
+        if let Some(from) = from {
+            let link = self.network.link((self.machines[from].id, self.machines[machine].id));
+            if link.cuts > 0 {
+                return;
+            }
+            if link.clogs > 0 {
+                return self.schedule.after(CLOG_POLL_US, SimEvent::Call(event));
+            }
+        }
+        let mut event = Some(event);
+        if !self.is_due(machine, life, 0, || SimEvent::Call(event.take().expect("deferred once"))) {
+            return;
+        }
+        match event.expect("an event that is due was not deferred") {
+            CallEvent::Arrives { origin, call, .. } => {
+                let call = Call::decode(call).map_err(|error| format!("a call cannot be decoded: {error}"));
+                if let Some(call) = self.check(FailureKind::Wire, call) {
+                    self.serve_call(machine, origin, call);
+                }
+            }
+            CallEvent::Returns { origin, reply, .. } => {
+                let reply = Reply::decode(reply).map_err(|error| format!("a reply cannot be decoded: {error}"));
+                if let Some(reply) = self.check(FailureKind::Wire, reply) {
+                    self.complete_step(machine, origin.ticket, Completion::Reply(Ok(reply)));
+                }
+            }
+            CallEvent::Fails(origin, failure) => {
+                self.complete_step(machine, origin.ticket, Completion::Reply(Err(failure)));
+            }
+        }
+    }
+
+    /// Counts how a call has ended.
+    pub(super) fn count_call(&mut self, result: &Result<Reply, CallFailure>) {
+        self.counters.count(match result {
+            Ok(Reply { result: Ok(_), .. }) => Counter::CallsServed,
+            Ok(Reply { result: Err(_), .. }) => Counter::CallsFailed,
+            Err(CallFailure::NotSent) => Counter::CallsNotSent,
+            Err(CallFailure::Lost) => Counter::CallsLost,
+        });
+    }
+
+    fn serve_call(&mut self, machine: usize, origin: Origin, call: Call) {
+        let (ticket, life) = (self.ticket(), self.machines[machine].life);
+        self.calls.serving.insert(ticket, (machine, origin));
+        let request = clients::Call { caller: Caller::Procedure, machine, life, group: GroupId::META, read: None };
+        self.start_procedure(ticket, request, async move |host| reply_to(&host, &call).await.map(Finished::Call));
+    }
+
+    /// Schedules the arrival of a call or a reply, unless its connection breaks.
+    fn transmit(&mut self, link: Link, origin: Origin, arrival: CallEvent) {
+        let (weather, random) = (self.network.weather(link), &mut self.calls.random);
+        let has_faults = !self.healed && self.config.profile != Profile::Calm;
+        let breaks = random.below(1000) < weather.drop || (has_faults && percent(random, BREAK_PERCENT));
+        let delay = weather.delay_us + random.below(weather.jitter_us + 1);
+        if breaks || self.network.link(link).severed {
+            self.fail_call(origin, CallFailure::Lost);
+            // What was sent before the break may still arrive, even after the caller has noticed it.
+            if self.network.link(link).severed || percent(&mut self.calls.random, 50) {
+                return;
+            }
+        }
+        self.schedule.after(delay, SimEvent::Call(arrival));
+    }
+
+    fn fail_call(&mut self, origin: Origin, failure: CallFailure) {
+        let delay = between(&mut self.calls.random, 10, 2_000);
+        self.schedule.after(delay, SimEvent::Call(CallEvent::Fails(origin, failure)));
+    }
+}
