@@ -73,6 +73,7 @@ impl Hunt {
             Defect::OneConfirmsAll,
             Defect::SavedAfterRevision,
             Defect::RuleNotAnnounced,
+            Defect::LostWriteNotApplied,
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
@@ -84,6 +85,7 @@ impl Hunt {
         let leaders = node::LeaderPolicy::Manual;
         let config = Config { duration, protocol, nodes, defect: Some(defect), leaders, distributes_keys, ..usual };
         let config = Config { read_levels: defect.id().starts_with('L'), ..config.with_partitions(partitions) };
+        let config = Config { remote_calls: defect.id().starts_with('N'), ..config };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
@@ -247,6 +249,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::CopyWithoutNote, By::Raft, On::Network, 40),
         hunt(D::EndForgotten, By::Raft, On::Network, 200),
         hunt(D::RuleNotAnnounced, By::Raft, On::Network, 40),
+        hunt(D::LostWriteNotApplied, By::Raft, On::Network, 40),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -55,6 +55,7 @@ impl Config {
             protocol,
             duration: duration / share,
             read_levels: stream(seed, 15).below(2) == 0,
+            remote_calls: partitions > 1 && stream(seed, 51).below(3) == 0,
             ..Self::new(seed)
         };
         let spreads = usual.leaders == LeaderPolicy::Colocated && stream(seed, 41).below(2) == 0;

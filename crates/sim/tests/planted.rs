@@ -104,6 +104,11 @@ fn reads_that_are_older_than_their_level_allows_are_found_by_the_histories() {
 }
 
 #[test]
+fn a_lost_remote_write_that_is_reported_as_not_applied_is_found_by_the_histories() {
+    hunted(Defect::LostWriteNotApplied, &[FailureKind::History]);
+}
+
+#[test]
 fn a_snapshot_with_later_writes_is_found_when_it_is_restored() {
     hunted(Defect::SavedAfterRevision, &[FailureKind::Backup]);
 }

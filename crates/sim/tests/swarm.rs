@@ -16,7 +16,9 @@ fn every_protocol_survives_every_profile() {
     }
     let faults = [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals];
     let installs = [Counter::AppliesInInstalls, Counter::CrashesInInstalls];
-    for counter in faults.into_iter().chain(installs).chain([Counter::SessionReads, Counter::BoundedReads]) {
+    let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost];
+    let levels = [Counter::SessionReads, Counter::BoundedReads];
+    for counter in faults.into_iter().chain(installs).chain(calls).chain(levels) {
         assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());
     }
     // Simulated clients stay within the limits that refuse a request. The property tests of `mvcc` exceed those.
