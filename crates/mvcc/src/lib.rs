@@ -35,7 +35,7 @@ pub mod store;
 
 pub use apply::cross_partition;
 pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, txn_records};
-pub use apply::txn::read_txn;
+pub use apply::txn::{check_range, read_txn};
 pub use metadata::alarm::alarms;
 pub use metadata::auth::{Auth, ROOT, User, is_secret};
 pub use metadata::lease::{Lease, LeaseChange, attached, lease, lease_hash, leases};
@@ -62,7 +62,8 @@ pub use model::validate::Limits;
 pub use read::hash::{StateHash, append as append_hash, hash};
 pub use read::history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
 pub use read::multi_partition::{Joined, newest as newest_state};
-pub use read::range::{RangeResponse, range, range_whole, range_within};
+pub use read::partial;
+pub use read::range::{RangeResponse, range, range_whole, range_within, stored_bytes};
 pub use read::sample::{Sampled, sample};
 pub use read::stream::{Chunk, ChunkEnd, RangeStream};
 pub use snapshot::merge_partitions::Saved;

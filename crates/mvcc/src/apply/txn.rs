@@ -86,7 +86,7 @@ impl<'a> Path<'a> {
 }
 
 /// In a transaction, unlike in a standalone read, a negative revision can be compacted rather than the latest.
-pub(crate) fn check_range(state: &State, range: &RangeRequest) -> Result<(), Reject> {
+pub fn check_range(state: &State, range: &RangeRequest) -> Result<(), Reject> {
     match range.revision {
         Revision(0) => Ok(()),
         revision if revision > state.revision => Err(Reject::FutureRevision),

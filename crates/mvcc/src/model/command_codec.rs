@@ -491,7 +491,7 @@ fn read_delete(reader: &mut Reader) -> Result<DeleteRange, DecodeError> {
     Ok(DeleteRange { key: reader.bytes("delete key")?, range_end: reader.bytes("delete end")?, prev_kv })
 }
 
-fn write_range(out: &mut Vec<u8>, range: &RangeRequest) {
+pub(crate) fn write_range(out: &mut Vec<u8>, range: &RangeRequest) {
     out.push(flags([range.serializable, range.keys_only, range.count_only]));
     put_bytes(out, &range.key);
     put_bytes(out, &range.range_end);
@@ -518,7 +518,7 @@ fn write_range(out: &mut Vec<u8>, range: &RangeRequest) {
     }
 }
 
-fn read_range(reader: &mut Reader) -> Result<RangeRequest, DecodeError> {
+pub(crate) fn read_range(reader: &mut Reader) -> Result<RangeRequest, DecodeError> {
     let [serializable, keys_only, count_only] = read_flags(reader, "range flags")?;
     Ok(RangeRequest {
         serializable,

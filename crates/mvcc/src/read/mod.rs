@@ -7,6 +7,8 @@ pub mod hash;
 pub mod history;
 pub(crate) mod key_counts;
 pub mod multi_partition;
+pub mod partial;
+mod partial_codec;
 mod plan;
 pub mod range;
 pub mod sample;

@@ -20,7 +20,7 @@ use crate::store::rows;
 use crate::store::state::{State, resolve, state};
 
 /// Revisions, version and lease of a pair, roughly as they are sent.
-const PAIR_OVERHEAD_BYTES: usize = 16;
+pub(crate) const PAIR_OVERHEAD_BYTES: usize = 16;
 
 /// The response to a read outside a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +86,9 @@ pub(crate) fn evaluate(
         scan::visit(view, &span, at, &mut |key, row| {
             if !collector.is_full() {
                 tally.count += 1;
-                collector.offer(key, &row)?;
+                if let Some(kv) = selected(request, key, &row)? {
+                    collector.offer(kv);
+                }
                 return Ok(ControlFlow::Continue(()));
             }
             let enough = known_count.is_some() || (whole && collector.stopped_at.is_some());
@@ -129,11 +131,11 @@ impl Tally {
 }
 
 /// Gathers the pairs of a response.
-struct Collector<'a> {
+pub(super) struct Collector<'a> {
     request: &'a RangeRequest,
-    limit: usize,
+    pub(super) limit: usize,
     /// The response is the first pairs that pass, in key order; otherwise the best ones of all have to be found.
-    first_wins: bool,
+    pub(super) first_wins: bool,
     sorted_by_key: bool,
     bytes_left: usize,
     /// The response is of use only if it is whole: bytes count also when it must be sorted.
@@ -145,7 +147,7 @@ struct Collector<'a> {
 }
 
 impl<'a> Collector<'a> {
-    fn new(request: &'a RangeRequest, bytes_max: usize, whole: bool) -> Self {
+    pub(super) fn new(request: &'a RangeRequest, bytes_max: usize, whole: bool) -> Self {
         let filtered = has_filters(request);
         let sorted_by_key = request.sort_target == SortTarget::Key && request.sort_order != SortOrder::Descend;
         // etcd takes the first `limit` + 1 keys also when it then sorts them by another field, unless an order is
@@ -167,26 +169,17 @@ impl<'a> Collector<'a> {
     }
 
     /// Whether no further pair can change the response. One more than the limit is kept, for `more`.
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.request.count_only || self.stopped_at.is_some() || (self.first_wins && self.kvs.len() > self.limit)
     }
 
-    fn offer(&mut self, key: Bytes, row: &Bytes) -> Result<(), Fault> {
-        let header = rows::read_header(row)?;
-        let mut kv = rows::key_value(key, &header, row);
-        if !passes(self.request, &kv) {
-            return Ok(());
-        }
-        if self.request.keys_only && self.request.sort_target != SortTarget::Value {
-            // etcd serves these from its index, which does not store leases.
-            kv.value = Bytes::new();
-            kv.lease = LeaseId(0);
-        }
+    /// Takes the next [`selected`] pair in key order.
+    pub(super) fn offer(&mut self, kv: KeyValue) {
         let size = stored_bytes(&kv);
         if self.sorted_by_key && self.kvs.len() < self.limit {
             if size > self.bytes_left && !self.kvs.is_empty() {
                 self.stopped_at = Some(kv.key);
-                return Ok(());
+                return;
             }
             self.bytes_left = self.bytes_left.saturating_sub(size);
         }
@@ -201,7 +194,6 @@ impl<'a> Collector<'a> {
         if !self.sorted_by_key && much && self.response_bytes() > self.bytes_left {
             self.abandon();
         }
-        Ok(())
     }
 
     /// Drops what cannot be part of the response any more.
@@ -220,7 +212,7 @@ impl<'a> Collector<'a> {
         self.stopped_at = self.kvs.pop().map(|kv| kv.key);
     }
 
-    fn finish(mut self) -> (Vec<KeyValue>, bool, Option<Bytes>) {
+    pub(super) fn finish(mut self) -> (Vec<KeyValue>, bool, Option<Bytes>) {
         if !self.sorted_by_key {
             sort(self.request, &mut self.kvs);
             if self.whole && self.stopped_at.is_none() && self.response_bytes() > self.bytes_left {
@@ -238,8 +230,25 @@ impl<'a> Collector<'a> {
     }
 }
 
+/// The pair in a row, without the fields that the request does not need; `None` if a filter excludes it.
+#[inline]
+pub(super) fn selected(request: &RangeRequest, key: Bytes, row: &Bytes) -> Result<Option<KeyValue>, Fault> {
+    let header = rows::read_header(row)?;
+    let mut kv = rows::key_value(key, &header, row);
+    if !passes(request, &kv) {
+        return Ok(None);
+    }
+    if request.keys_only && request.sort_target != SortTarget::Value {
+        // etcd serves these from its index, which does not store leases.
+        kv.value = Bytes::new();
+        kv.lease = LeaseId(0);
+    }
+    Ok(Some(kv))
+}
+
 /// The size of a pair in a response, including overhead.
-pub(crate) fn stored_bytes(kv: &KeyValue) -> usize {
+#[must_use]
+pub fn stored_bytes(kv: &KeyValue) -> usize {
     kv.key.len() + kv.value.len() + PAIR_OVERHEAD_BYTES
 }
 
@@ -259,7 +268,7 @@ fn passes(request: &RangeRequest, kv: &KeyValue) -> bool {
 }
 
 /// Sorts by the target; ties stay in ascending key order whatever the direction (etcd leaves ties undefined).
-fn sort(request: &RangeRequest, kvs: &mut [KeyValue]) {
+pub(super) fn sort(request: &RangeRequest, kvs: &mut [KeyValue]) {
     let by_target = |a: &KeyValue, b: &KeyValue| match request.sort_target {
         SortTarget::Key => a.key.cmp(&b.key),
         SortTarget::Version => a.version.cmp(&b.version),
