@@ -181,6 +181,8 @@ defects! {
     SessionIgnored = "L2",
     /// A recent read barrier of one partition counts for all.
     OneConfirmsAll = "L3",
+    /// A partition is missing from a merge: a remote read omits the partitions of a holder that fails.
+    PartitionMissing = "N2",
     /// The cluster version is raised although some members have not announced support for it.
     SilentMembersAgree = "U1",
     /// A new revision oracle issues revisions before its epoch start is applied.

@@ -52,13 +52,16 @@ pub struct Freshness {
     frontier: Frontier,
     /// The last transaction over several partitions that this node has acknowledged.
     told_across: Revision,
+    /// The counterpart of [`Partition::told`] for groups that are not tracked.
+    told_elsewhere: BTreeMap<GroupId, Revision>,
 }
 
 impl Freshness {
     /// For the groups that hold the clients' keys: group 0 alone, or those of several partitions.
     pub fn new(partitions: impl IntoIterator<Item = GroupId>) -> Self {
         let partitions = partitions.into_iter().map(|group| (group, Partition::default())).collect();
-        Self { partitions, frontier: Frontier::default(), told_across: Revision::default() }
+        let (told_across, told_elsewhere) = Default::default();
+        Self { partitions, frontier: Frontier::default(), told_across, told_elsewhere }
     }
 
     /// How far all of several partitions are complete together.
@@ -94,6 +97,29 @@ impl Freshness {
         if groups.len() > 1 {
             self.told_across = self.told_across.max(revision);
         }
+        for group in groups.iter().filter(|group| !self.partitions.contains_key(group)) {
+            let told = self.told_elsewhere.entry(*group).or_default();
+            *told = revision.max(*told);
+        }
+    }
+
+    /// The highest revision passed to [`Self::told`] for one partition, or for several together, tracked or not.
+    #[must_use]
+    pub fn acknowledged(&self, groups: &[GroupId]) -> Revision {
+        match groups {
+            [only] => {
+                let here = self.partitions.get(only).map(|known| &known.told);
+                here.max(self.told_elsewhere.get(only)).copied().unwrap_or_default()
+            }
+            _ => self.told_across,
+        }
+    }
+
+    /// The revision up to which the local replicas of these partitions are complete; 0 if one is not tracked.
+    #[must_use]
+    pub fn complete_to(&self, groups: &[GroupId]) -> Revision {
+        let of = |group| self.partitions.get(group).map(|known| known.complete_to.max(self.frontier.complete_to()));
+        groups.iter().map(of).min().flatten().unwrap_or_default()
     }
 
     /// How to serve a read of these partitions. `named` is the highest revision that the request asks for, or 0.

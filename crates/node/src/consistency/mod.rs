@@ -73,6 +73,28 @@ fn duration(text: &str) -> Option<Duration> {
     Some(Duration::from_millis(number.parse::<u64>().ok()?.checked_mul(unit_ms)?))
 }
 
+/// How recent the state of a read must be.
+#[derive(Debug, Clone, Copy)]
+pub struct Recency {
+    /// If present, it takes precedence over `serializable`.
+    pub level: Option<Consistency>,
+    /// etcd's flag of the request.
+    pub serializable: bool,
+    /// The highest revision that the request names, or 0.
+    pub revision: Revision,
+}
+
+impl Recency {
+    /// A serializable read of the latest state.
+    pub const SERIALIZABLE: Self = Self { level: None, serializable: true, revision: Revision(0) };
+
+    /// A read of the latest state at a level.
+    #[must_use]
+    pub const fn at(level: Consistency) -> Self {
+        Self { level: Some(level), serializable: false, revision: Revision(0) }
+    }
+}
+
 /// Who must have a write before it is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ack {

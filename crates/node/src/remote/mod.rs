@@ -9,6 +9,7 @@
 //! | `envelope` | calls and replies, and their encoding |
 //! | `caller` | one attempt at a call, and the ways in which it fails |
 //! | `retry` | attempts at several holders, with a backoff and a deadline |
+//! | [`read`] | ranges and read-only transactions over the partitions of several holders |
 //!
 //! Invariant: a write goes to another holder only after an error that proves it was not applied. A holder serves a
 //! call from its own replica and never calls onward, so calls cannot form a cycle.
@@ -16,6 +17,7 @@
 mod caller;
 mod envelope;
 mod locator;
+pub mod read;
 mod retry;
 
 #[cfg(test)]

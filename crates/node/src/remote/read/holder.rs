@@ -1,0 +1,68 @@
+//! Serves a read request from the local replicas of the partitions that it names.
+//!
+//! Invariant: a holder reads only at a revision up to which those replicas are complete. It never takes the caller's
+//! word that the revision oracle has reached a revision: unless the replicas are known to be complete there, it passes
+//! a read barrier of its own.
+
+use base::{GroupId, Revision};
+use bytes::Bytes;
+use mvcc::partial::Query;
+use mvcc::{Joined, ReadError, Reject, State};
+
+use super::host::{Error, Host};
+use super::message::{At, Body, Request, Response};
+
+/// Serves a call of another member, and returns the body of the reply.
+pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
+    let request = Request::decode(body).map_err(Error::Malformed)?;
+    Ok(respond(host, partitions, &request).await?.encode())
+}
+
+pub(super) async fn respond<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    request: &Request,
+) -> Result<Response, Error<H::Error>> {
+    let revision = match request.at {
+        At::AtLeast(least) => settle(host, partitions, least).await?,
+        At::Exactly(revision) if settle(host, partitions, revision).await? >= revision => revision,
+        At::Exactly(_) => return Err(Error::Rejected(Reject::FutureRevision)),
+    };
+    let rules = host.newest_rule();
+    let body = match &request.query {
+        None => Body::Settled,
+        Some(query) => read(host, partitions, revision, query).await?,
+    };
+    Ok(Response { partitions: partitions.to_vec(), revision, rules, body })
+}
+
+/// Returns a revision up to which the local replicas are complete. It is below `least` only if the oracle is.
+pub(super) async fn settle<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    least: Revision,
+) -> Result<Revision, Error<H::Error>> {
+    let mut revision = host.complete_to(partitions);
+    if revision < least {
+        revision = host.read_barrier(partitions.to_vec()).await.map_err(Error::Host)?;
+    }
+    Ok(revision.max(State::FRESH.revision))
+}
+
+async fn read<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    revision: Revision,
+    query: &Query,
+) -> Result<Body, Error<H::Error>> {
+    let view = match Joined::new(host.views(partitions).map_err(Error::Host)?, revision) {
+        Err(ReadError::Reject(Reject::Compacted)) => return Ok(Body::Compacted),
+        view => view?,
+    };
+    let floor = mvcc::state(&view).map_err(Error::Fault)?.compacted;
+    let found = match query.is_cheap() {
+        true => query.run(&view),
+        false => host.run(view, query.clone()).await.map_err(Error::Host)?,
+    };
+    Ok(Body::Found(floor, found?))
+}

@@ -1,0 +1,131 @@
+//! Merges the pages of one range from several holders.
+//!
+//! Invariant: pairs come in key order, all from one revision, and at most one page per holder is in memory. The next
+//! page of a holder is requested only when its first key is the next key of the merge.
+
+use std::collections::VecDeque;
+
+use base::GroupId;
+use bytes::Bytes;
+use mvcc::partial::{Assembler, Found, Query};
+use mvcc::{KeyValue, RangeRequest, RangeResult, stored_bytes};
+
+use super::host::{Error, Host};
+use super::message::{At, Body, Request};
+use super::scatter::{Header, scatter};
+
+/// A read that has received more than this needs [`Host::admit_large_response`].
+const SMALL_READ_BYTES: usize = 1024 * 1024;
+
+/// A range whose first pages have arrived.
+#[derive(Debug)]
+pub(super) struct Merge {
+    range: RangeRequest,
+    /// From the first pages.
+    pub(super) header: Header,
+    /// All keys in the range.
+    pub(super) count: u64,
+    sources: Vec<Source>,
+}
+
+/// The rest of the range in the partitions that one response covered.
+#[derive(Debug)]
+struct Source {
+    partitions: Vec<GroupId>,
+    kvs: VecDeque<KeyValue>,
+    /// Where the next page starts.
+    next: Option<Bytes>,
+}
+
+/// The size limit of one response, which may have several ranges.
+pub(super) struct Budget {
+    left: usize,
+    received: usize,
+}
+
+impl Budget {
+    pub(super) const fn new(bytes_max: usize) -> Self {
+        Self { left: bytes_max, received: 0 }
+    }
+}
+
+impl Merge {
+    /// Requests the first pages. Only a single partition may be read [`At::AtLeast`] a revision.
+    pub(super) async fn open<H: Host>(
+        host: &H,
+        partitions: Vec<GroupId>,
+        at: At,
+        range: &RangeRequest,
+        page_bytes: usize,
+    ) -> Result<Self, Error<H::Error>> {
+        assert!(matches!(at, At::Exactly(_)) || partitions.len() == 1, "{partitions:?} are read {at:?}");
+        let query = Query::Page { range: range.clone(), counts: true, bytes_max: page_bytes };
+        let covered = scatter(host, &partitions, &Request { at, query: Some(query) }).await?;
+        let mut merge = Self { range: range.clone(), header: Header::of(&covered), count: 0, sources: Vec::new() };
+        for response in covered.into_responses() {
+            let count = merge.add(&range.key, response.partitions, response.body)?;
+            merge.count = merge.count.saturating_add(count);
+        }
+        Ok(merge)
+    }
+
+    /// The next pair. `limit` is that of any page that must be requested for it.
+    pub(super) async fn next<H: Host>(&mut self, host: &H, limit: i64) -> Result<Option<KeyValue>, Error<H::Error>> {
+        while let Some(first) = self.first_source() {
+            if let Some(kv) = self.sources[first].kvs.pop_front() {
+                return Ok(Some(kv));
+            }
+            let Source { partitions, next, .. } = self.sources.swap_remove(first);
+            let key = next.expect("the first source has a pair or another page");
+            let range = RangeRequest { key: key.clone(), limit, ..self.range.clone() };
+            let query = Query::Page { range, counts: false, bytes_max: host.page_bytes() };
+            let request = Request { at: At::Exactly(self.header.revision), query: Some(query) };
+            // The partitions may have different holders by now, so one source may become several.
+            for response in scatter(host, &partitions, &request).await?.into_responses() {
+                self.add(&key, response.partitions, response.body)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads as much as the response needs, and deducts the response from the budget.
+    pub(super) async fn assemble<H: Host>(
+        mut self,
+        host: &H,
+        budget: &mut Budget,
+    ) -> Result<RangeResult, Error<H::Error>> {
+        let range = self.range.clone();
+        let mut assembler = Assembler::new(&range, budget.left);
+        let mut offered = 0;
+        while !assembler.is_full() {
+            let Some(kv) = self.next(host, assembler.limit_after(offered)).await? else { break };
+            let was_small = budget.received <= SMALL_READ_BYTES;
+            budget.received = budget.received.saturating_add(stored_bytes(&kv));
+            if was_small && budget.received > SMALL_READ_BYTES {
+                host.admit_large_response().await.map_err(Error::Host)?;
+            }
+            assembler.offer(kv);
+            offered += 1;
+        }
+        let result = assembler.finish(self.count).ok_or(Error::TooLarge)?;
+        budget.left = budget.left.checked_sub(result.kvs.iter().map(stored_bytes).sum()).ok_or(Error::TooLarge)?;
+        Ok(result)
+    }
+
+    /// The source with the lowest next key.
+    fn first_source(&self) -> Option<usize> {
+        let heads = self.sources.iter().map(|source| source.kvs.front().map(|kv| &kv.key).or(source.next.as_ref()));
+        heads.zip(0..).filter_map(|(head, index)| Some((head?, index))).min().map(|(_, index)| index)
+    }
+
+    /// Adds the page that was requested from key `from` on, and returns its count.
+    fn add<E>(&mut self, from: &Bytes, partitions: Vec<GroupId>, body: Body) -> Result<u64, Error<E>> {
+        let Body::Found(_, Found::Page(page)) = body else { return Err(Error::Mismatched("kind")) };
+        // A page that does not advance would be requested for ever.
+        if page.next.as_ref().is_some_and(|next| next <= from) {
+            return Err(Error::Mismatched("next key"));
+        }
+        self.sources.push(Source { partitions, kvs: page.kvs.into(), next: page.next });
+        Ok(page.count)
+    }
+}

@@ -1,0 +1,162 @@
+//! The entry points of a remote read: chooses its partitions and its revision, and restarts it if either is outdated.
+//!
+//! Invariant: a result is returned only if no holder knew of a decided partition rule that the routing lacked. A read
+//! never fails as compacted because of a revision that the client did not name, unless it is a stream.
+
+use std::sync::Arc;
+
+use base::{GroupId, Revision};
+use mvcc::{RangeRequest, RangeResponse, RangeStream, Reject, Txn, TxnResult};
+use placement::Reach;
+
+use super::host::{Error, Host};
+use super::level;
+use super::merge::{Budget, Merge};
+use super::message::{At, Request};
+use super::scatter::{Header, scatter};
+use super::stream::Stream;
+use super::txn;
+use crate::consistency::{Consistency, Recency};
+use crate::routing::{self, Routing};
+
+/// The maximum number of attempts for a read that compactions or new rules overtake.
+const ATTEMPTS_MAX: usize = 8;
+
+/// What is read.
+#[derive(Debug, Clone, Copy)]
+pub enum Subject<'a> {
+    /// A range or a range stream.
+    Range(&'a RangeRequest),
+    /// A read-only transaction.
+    Txn(&'a Txn),
+}
+
+impl Subject<'_> {
+    /// The partitions that may hold its keys.
+    #[must_use]
+    pub fn reach(self, routing: &Routing) -> Reach {
+        match self {
+            Self::Range(range) => routing.reach(&range.key, &range.range_end, range.revision),
+            Self::Txn(txn) => routing::of_txn(routing, txn),
+        }
+    }
+}
+
+/// The partitions and the revision of one read. The host authorizes the read after opening it, and then calls the
+/// method for the validated request with which it was opened.
+#[derive(Debug)]
+pub struct Snapshot {
+    recency: Recency,
+    routing: Arc<Routing>,
+    partitions: Vec<GroupId>,
+    at: At,
+    attempts: usize,
+}
+
+impl Snapshot {
+    /// Chooses a revision that is as recent as the read requires.
+    pub async fn open<H: Host>(host: &H, subject: Subject<'_>, recency: Recency) -> Result<Self, Error<H::Error>> {
+        let routing = host.routing();
+        let partitions = routing.groups(subject.reach(&routing));
+        let mut at = level::choose(host, &partitions, recency).await?;
+        if matches!(at, At::AtLeast(_)) && partitions.len() > 1 {
+            // Holders may be complete up to different revisions. All of them can serve the lowest.
+            at = At::Exactly(Header::of(&scatter(host, &partitions, &Request { at, query: None }).await?).revision);
+        }
+        Ok(Self { recency, routing, partitions, at, attempts: 1 })
+    }
+
+    /// Reads a range whose pairs may take at most `bytes_max` stored bytes.
+    pub async fn range<H: Host>(
+        mut self,
+        host: &H,
+        request: &RangeRequest,
+        bytes_max: usize,
+    ) -> Result<RangeResponse, Error<H::Error>> {
+        loop {
+            let merge = self.merge(host, request).await?;
+            let revision = merge.header.revision;
+            match merge.assemble(host, &mut Budget::new(bytes_max)).await {
+                Err(Error::Overtaken) => {}
+                result => return result.map(|result| RangeResponse { revision, result }),
+            }
+            self.restart(host, Subject::Range(request)).await?;
+        }
+    }
+
+    /// Starts to stream a range that [`RangeStream::supports`].
+    pub async fn stream<H: Host>(mut self, host: &H, request: &RangeRequest) -> Result<Stream, Error<H::Error>> {
+        assert!(RangeStream::supports(request), "streaming a request that must be sorted or filtered: {request:?}");
+        Ok(Stream::new(self.merge(host, request).await?, request))
+    }
+
+    /// Runs a read-only transaction whose pairs may take at most `bytes_max` stored bytes. Returns the revision too.
+    pub async fn txn<H: Host>(
+        mut self,
+        host: &H,
+        txn: &Txn,
+        bytes_max: usize,
+    ) -> Result<(Revision, TxnResult), Error<H::Error>> {
+        assert!(txn.is_read_only(), "a transaction that may write was given to the read path");
+        loop {
+            let attempt = txn::run(host, &self.routing, &self.partitions, self.at, txn, bytes_max).await;
+            if let Some((result, header)) = unless_overtaken(attempt)?
+                && self.accepts(host, header).await?
+            {
+                return Ok((header.revision, result));
+            }
+            self.restart(host, Subject::Txn(txn)).await?;
+        }
+    }
+
+    /// The first pages of a range.
+    async fn merge<H: Host>(&mut self, host: &H, request: &RangeRequest) -> Result<Merge, Error<H::Error>> {
+        loop {
+            let attempt = Merge::open(host, self.partitions.clone(), self.at, request, host.page_bytes()).await;
+            if let Some(merge) = unless_overtaken(attempt)?
+                && self.accepts(host, merge.header).await?
+            {
+                return Ok(merge);
+            }
+            self.restart(host, Subject::Range(request)).await?;
+        }
+    }
+
+    /// Whether the read was routed by rules that are recent enough. Fails if it is behind the client's session.
+    async fn accepts<H: Host>(&self, host: &H, header: Header) -> Result<bool, Error<H::Error>> {
+        if matches!(self.recency.level, Some(Consistency::Session(least)) if header.revision < least) {
+            return Err(Error::Rejected(Reject::FutureRevision));
+        }
+        if header.rules > self.routing.known() {
+            // A holder has applied a rule that the local replica of group 0 lacks, or that is not decided yet.
+            let caught_up = host.catch_up().await;
+            if !self.recency.serializable || self.recency.level.is_some() {
+                caught_up.map_err(Error::Host)?;
+            }
+            if host.routing().known() != self.routing.known() {
+                return Ok(false);
+            }
+        }
+        host.acknowledge(&self.partitions, header.revision);
+        Ok(true)
+    }
+
+    /// Continues with the current rules and the current revision, which satisfies every level.
+    async fn restart<H: Host>(&mut self, host: &H, subject: Subject<'_>) -> Result<(), Error<H::Error>> {
+        if self.attempts == ATTEMPTS_MAX {
+            return Err(Error::Overtaken);
+        }
+        self.attempts += 1;
+        self.routing = host.routing();
+        self.partitions = self.routing.groups(subject.reach(&self.routing));
+        self.at = At::Exactly(level::current(host, &self.partitions).await?);
+        Ok(())
+    }
+}
+
+fn unless_overtaken<T, E>(attempt: Result<T, Error<E>>) -> Result<Option<T>, Error<E>> {
+    match attempt {
+        Err(Error::Overtaken) => Ok(None),
+        attempt => attempt.map(Some),
+    }
+}

@@ -1,0 +1,373 @@
+//! Remote reads equal reads of one joined view, whatever the placement, the page size and the failures.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::planted::{Defect, plant};
+use base::threshold::Thresholds;
+use base::{Prng, Revision};
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use mvcc::partial::PAGE_BYTES_MAX;
+use mvcc::{
+    AddedRule, Command, Compare, CompareResult, CompareTarget, DeleteRange, Op, OutcomeResult, Put, RangeRequest,
+    RangeResponse, RangeStream, ReadError, Reject, RuleFate, SortOrder, SortTarget, Txn,
+};
+use placement::Reach;
+
+use super::message::{At, Request};
+use super::test_cluster::{Cluster, MEMBERS, Member, NoLeader};
+use super::{Error, Host as _, Snapshot, Stream, Subject, make_visible, serve};
+use crate::consistency::{Consistency, Recency};
+use crate::routing::Routing;
+
+type Failed = Error<NoLeader>;
+
+const STRONG: Consistency = Consistency::Strong;
+
+fn ready<T>(future: impl Future<Output = T>) -> T {
+    future.now_or_never().expect("the test cluster never waits")
+}
+
+fn open(member: &Member<'_>, subject: Subject<'_>, level: Consistency) -> Result<Snapshot, Failed> {
+    let revision = match subject {
+        Subject::Range(request) => request.revision,
+        Subject::Txn(txn) => txn.latest_asked_for(),
+    };
+    ready(Snapshot::open(member, subject, Recency { revision, ..Recency::at(level) }))
+}
+
+fn read(member: &Member<'_>, request: &RangeRequest, level: Consistency) -> Result<RangeResponse, Failed> {
+    ready(open(member, Subject::Range(request), level)?.range(member, request, usize::MAX))
+}
+
+fn stream(member: &Member<'_>, request: &RangeRequest) -> Result<Stream, Failed> {
+    ready(open(member, Subject::Range(request), STRONG)?.stream(member, request))
+}
+
+fn put(cluster: &Cluster, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Revision {
+    let put = Put { key: key.into(), value: value.into(), ..Put::default() };
+    let reach = cluster.routing.borrow().reach(&put.key, b"", Revision(0));
+    cluster.write(reach, &Command::Put(put))
+}
+
+fn span(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> RangeRequest {
+    RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() }
+}
+
+fn everything() -> RangeRequest {
+    span("\0", "\0")
+}
+
+/// 40 keys in all partitions.
+fn filled(value_bytes: usize) -> Cluster {
+    let cluster = Cluster::new(1);
+    for number in 0..40 {
+        put(&cluster, format!("{number:02}/key"), vec![b'v'; value_bytes]);
+    }
+    cluster
+}
+
+/// Random data and requests.
+struct Generator<'a>(&'a Cluster);
+
+impl Generator<'_> {
+    fn pick<T: Clone>(&self, choices: &[T]) -> T {
+        choices[self.0.below(choices.len() as u64) as usize].clone()
+    }
+
+    fn key(&self) -> Bytes {
+        format!("{}{}{}", self.0.below(6), self.pick(&["/", "/", "-"]), self.0.below(5)).into()
+    }
+
+    fn value(&self) -> Bytes {
+        vec![b'a' + self.0.below(3) as u8; self.pick(&[0, 1, 1, 2, 40])].into()
+    }
+
+    /// Usually 0, otherwise from the past, the future or below zero.
+    fn revision(&self, one_in: u64) -> Revision {
+        let any = self.0.below(self.0.revision.get().0 as u64 + 6) as i64 - 2;
+        Revision(if self.0.below(one_in) == 0 { any } else { 0 })
+    }
+
+    fn span(&self) -> RangeRequest {
+        let directory = self.0.below(6);
+        match self.0.below(6) {
+            0 => span(self.key(), ""),
+            1 => span(format!("{directory}/"), format!("{directory}0")),
+            2 => span(self.key(), self.key()),
+            3 => span(self.key(), "\0"),
+            _ => everything(),
+        }
+    }
+
+    fn write(&self) {
+        match self.0.below(40) {
+            0 => self.0.compact(Revision(1 + self.0.revision.get().0 / 3)),
+            1..5 => {
+                let delete = DeleteRange { key: self.key(), ..DeleteRange::default() };
+                self.0.write(Reach::All, &Command::DeleteRange(delete));
+            }
+            _ => _ = put(self.0, self.key(), self.value()),
+        }
+    }
+
+    fn range(&self) -> RangeRequest {
+        use SortTarget::{Create, Key, Mod, Value, Version};
+        RangeRequest {
+            limit: self.pick(&[0, 0, -1, 1, 2, 5, 20, i64::MAX]),
+            revision: self.revision(4),
+            sort_order: self.pick(&[SortOrder::None, SortOrder::None, SortOrder::Ascend, SortOrder::Descend]),
+            sort_target: self.pick(&[Key, Key, Key, Version, Create, Mod, Value]),
+            keys_only: self.0.below(4) == 0,
+            count_only: self.0.below(8) == 0,
+            min_mod_revision: self.revision(10),
+            max_mod_revision: self.revision(10),
+            min_create_revision: self.revision(10),
+            max_create_revision: self.revision(10),
+            ..self.span()
+        }
+    }
+
+    fn compare(&self) -> Compare {
+        use CompareResult::{Equal, Greater, Less, NotEqual};
+        let RangeRequest { key, range_end, .. } = self.span();
+        let target = self.pick(&[
+            CompareTarget::Version(self.0.below(3) as i64),
+            CompareTarget::ModRevision(self.revision(2)),
+            CompareTarget::Value(self.value()),
+        ]);
+        Compare { key, range_end, result: self.pick(&[Equal, Greater, Less, NotEqual]), target }
+    }
+
+    fn txn(&self, depth: u64) -> Txn {
+        let op = |_| if self.0.below(6) < depth { Op::Txn(self.txn(depth - 1)) } else { Op::Range(self.range()) };
+        let ops = || (0..self.0.below(4)).map(op).collect();
+        Txn { compares: (0..self.0.below(3)).map(|_| self.compare()).collect(), success: ops(), failure: ops() }
+    }
+}
+
+fn compare<T: PartialEq + std::fmt::Debug>(
+    request: &dyn std::fmt::Debug,
+    found: Result<T, Failed>,
+    expected: Result<T, Failed>,
+) -> Result<(), String> {
+    if found == expected { Ok(()) } else { Err(format!("{request:?}\nreturns {found:?}\ninstead of {expected:?}")) }
+}
+
+fn check_range(cluster: &Cluster, member: &Member<'_>, request: &RangeRequest, bytes_max: usize) -> Result<(), String> {
+    let snapshot = open(member, Subject::Range(request), STRONG).unwrap();
+    let expected = mvcc::range_whole(&cluster.joined(), request, bytes_max).map_err(Failed::from);
+    let expected = expected.and_then(|response| response.ok_or(Error::TooLarge));
+    compare(request, ready(snapshot.range(member, request, bytes_max)), expected)
+}
+
+fn check_stream(cluster: &Cluster, member: &Member<'_>, request: &RangeRequest) -> Result<(), String> {
+    let streamed = stream(member, request).and_then(|mut stream| {
+        let mut kvs = Vec::new();
+        loop {
+            let chunk = ready(stream.chunk(member, 3, 70))?.expect("the last chunk has the end");
+            assert!(chunk.kvs.len() <= 3, "{chunk:?}");
+            assert!(chunk.kvs.len() == 1 || chunk.kvs.iter().map(mvcc::stored_bytes).sum::<usize>() <= 70, "{chunk:?}");
+            kvs.extend(chunk.kvs);
+            if let Some(end) = chunk.end {
+                assert_eq!(ready(stream.chunk(member, 3, 70)), Ok(None));
+                let result = mvcc::RangeResult { kvs, more: end.more, count: end.count };
+                return Ok(RangeResponse { revision: end.revision, result });
+            }
+        }
+    });
+    compare(request, streamed, mvcc::range(&cluster.joined(), request).map_err(Failed::from))
+}
+
+fn check_txn(cluster: &Cluster, member: &Member<'_>, txn: &Txn, bytes_max: usize) -> Result<(), String> {
+    let outcome = mvcc::read_txn(&cluster.joined(), txn, bytes_max).unwrap();
+    let expected = match outcome.result {
+        OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
+        OutcomeResult::Rejected(reject) => Err(Error::Rejected(reject)),
+        OutcomeResult::AnswerTooLarge => Err(Error::TooLarge),
+        other => panic!("a read-only transaction returns {other:?}"),
+    };
+    compare(txn, ready(open(member, Subject::Txn(txn), STRONG).unwrap().txn(member, txn, bytes_max)), expected)
+}
+
+/// Whether a limited sort is abandoned as too large depends on the pairs that it sees before the best ones.
+fn is_limited_sort(op: &Op) -> bool {
+    match op {
+        Op::Range(range) => range.limit > 0 && !RangeStream::supports(range),
+        Op::Txn(txn) => txn.success.iter().chain(&txn.failure).any(is_limited_sort),
+        Op::Put(_) | Op::DeleteRange(_) | Op::Empty => false,
+    }
+}
+
+fn check_seed(seed: u64) -> Result<(), String> {
+    let cluster = &Cluster::new(seed);
+    let generator = Generator(cluster);
+    cluster.page_bytes.set(generator.pick(&[0, 60, 200, 600, PAGE_BYTES_MAX]));
+    cluster.failure_percent.set(generator.pick(&[0, 20]));
+    for _ in 0..30 {
+        (0..4).for_each(|_| generator.write());
+        let member = &cluster.member(1 + cluster.below(MEMBERS));
+        let (range, txn) = (generator.range(), generator.txn(2));
+        let budget = |op| if is_limited_sort(&op) { usize::MAX } else { generator.pick(&[30, 400, usize::MAX]) };
+        check_range(cluster, member, &range, budget(Op::Range(range.clone())))?;
+        check_txn(cluster, member, &txn, budget(Op::Txn(txn.clone())))?;
+        if RangeStream::supports(&range) {
+            check_stream(cluster, member, &range)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_seeds() -> Result<(), String> {
+    (0..60).try_for_each(|seed| {
+        let thresholds = if seed % 2 == 0 { Thresholds::small(&mut Prng::new(seed)) } else { Thresholds::production() };
+        thresholds.apply(|| check_seed(seed)).0.map_err(|difference| format!("seed {seed}: {difference}"))
+    })
+}
+
+#[test]
+fn random_reads_equal_those_of_one_joined_view() {
+    check_seeds().unwrap_or_else(|difference| panic!("{difference}"));
+}
+
+#[test]
+fn a_partition_that_is_missing_from_a_merge_is_noticed() {
+    plant(Some(Defect::PartitionMissing));
+    let result = check_seeds();
+    plant(None);
+    assert!(result.is_err());
+}
+
+#[test]
+fn a_read_fails_if_no_holder_responds() {
+    let cluster = filled(1);
+    cluster.failure_percent.set(100);
+    for member in 1..=MEMBERS {
+        let result = read(&cluster.member(member), &everything(), STRONG);
+        assert!(matches!(result, Err(Error::Call(_))), "{result:?}");
+    }
+}
+
+#[test]
+fn pages_are_bounded_and_a_limit_fetches_no_more_than_it_needs() {
+    let cluster = filled(50_000);
+    cluster.page_bytes.set(usize::MAX);
+    let by_value = RangeRequest { sort_order: SortOrder::Descend, sort_target: SortTarget::Value, ..everything() };
+    for request in [everything(), by_value] {
+        assert_eq!(read(&cluster.member(1), &request, STRONG).unwrap().result.kvs.len(), 40);
+    }
+    assert!(cluster.replies.take().iter().all(|bytes| *bytes <= PAGE_BYTES_MAX));
+    read(&cluster.member(1), &RangeRequest { limit: 1, ..everything() }, STRONG).unwrap();
+    let replies = cluster.replies.take();
+    assert!(replies.len() <= 3 && replies.iter().all(|bytes| *bytes < 101_000), "{replies:?}");
+}
+
+#[test]
+fn writes_between_pages_are_not_visible() {
+    let cluster = filled(1);
+    let expected = mvcc::range(&cluster.joined(), &everything()).unwrap();
+    cluster.before_call.replace(Some(Box::new(|cluster: &Cluster| Generator(cluster).write())));
+    assert_eq!(read(&cluster.member(1), &everything(), STRONG), Ok(expected));
+}
+
+/// Compacts everything before every tenth call, at most `times` times.
+fn compact_between_pages(cluster: &Cluster, times: u64) {
+    let calls = Cell::new(0u64);
+    cluster.before_call.replace(Some(Box::new(move |cluster: &Cluster| {
+        calls.set(calls.get() + 1);
+        if calls.get().is_multiple_of(10) && calls.get() / 10 <= times {
+            cluster.compact(put(cluster, "00/key", "new"));
+        }
+    })));
+}
+
+#[test]
+fn a_compaction_restarts_a_read_of_the_latest_state_but_ends_a_stream() {
+    let cluster = &filled(40);
+    let member = &cluster.member(1);
+    compact_between_pages(cluster, 2);
+    let response = read(member, &everything(), STRONG).unwrap();
+    assert_eq!(Ok::<_, ReadError>(response), mvcc::range(&cluster.joined(), &everything()));
+
+    compact_between_pages(cluster, 1);
+    let named = RangeRequest { revision: cluster.revision.get(), ..everything() };
+    assert_eq!(read(member, &named, STRONG), Err(Error::Rejected(Reject::Compacted)));
+
+    compact_between_pages(cluster, 1);
+    let mut stream = stream(member, &everything()).unwrap();
+    assert_eq!(ready(stream.chunk(member, usize::MAX, usize::MAX)), Err(Error::Rejected(Reject::Compacted)));
+
+    compact_between_pages(cluster, u64::MAX);
+    assert_eq!(read(member, &everything(), STRONG), Err(Error::Overtaken));
+}
+
+#[test]
+fn a_read_is_routed_again_if_a_holder_knows_a_newer_rule() {
+    let cluster = &Cluster::new(1);
+    let rule = AddedRule { prefix: "a/".into(), text: "a/=keys".into(), fate: RuleFate::InForce(Revision(1)) };
+    let newer = Arc::new(Routing::new(cluster.routing.borrow().map(), &[rule].into_iter().collect()).unwrap());
+    let older = cluster.routing.replace(newer);
+    for number in 0..20 {
+        put(cluster, format!("a/{number}"), "v");
+    }
+    cluster.newer_routing.replace(Some(cluster.routing.replace(older)));
+    assert_eq!(read(&cluster.member(1), &span("a/", "a0"), STRONG).unwrap().result.count, 20);
+}
+
+#[test]
+fn a_holder_does_not_vouch_for_the_future() {
+    let cluster = filled(1);
+    let member = &cluster.member(2);
+    let future = Revision(cluster.revision.get().0 + 1);
+    let request = Request { at: At::Exactly(future), query: None }.encode();
+    assert_eq!(ready(serve(member, &[], request)), Err(Error::Rejected(Reject::FutureRevision)));
+    for request in [everything(), span("00/key", "")] {
+        let result = read(member, &request, Consistency::Session(future));
+        assert_eq!(result, Err(Error::Rejected(Reject::FutureRevision)));
+    }
+    assert_eq!(ready(make_visible(member, future)), Err(Error::Rejected(Reject::FutureRevision)));
+}
+
+#[test]
+fn weak_levels_need_no_leader_as_long_as_the_holders_are_recent_enough() {
+    let bounded = Consistency::Bounded(Duration::from_secs(10));
+    for request in [everything(), span("00/key", "")] {
+        let cluster = &filled(1);
+        let member = &cluster.member(1);
+        let check = |level| read(member, &request, level).map(|response| response.revision).ok();
+        let old = cluster.revision.get();
+        assert_eq!(check(bounded), Some(old));
+        let new = put(cluster, "00/key", "new");
+        cluster.has_leader.set(false);
+        for level in [bounded, Consistency::Session(old), Consistency::Eventual] {
+            assert_eq!(check(level), Some(old), "{level}");
+        }
+        cluster.now.set(cluster.now.get() + Duration::from_secs(5));
+        assert_eq!((check(bounded), check(bounded), member.refreshes.get()), (Some(old), Some(old), 1));
+        cluster.now.set(cluster.now.get() + Duration::from_secs(5));
+        for level in [bounded, Consistency::Session(new), STRONG] {
+            assert_eq!(check(level), None, "{level}");
+        }
+        cluster.has_leader.set(true);
+        assert_eq!(check(Consistency::Session(new)), Some(new));
+    }
+}
+
+#[test]
+fn weak_reads_include_what_was_acknowledged_and_catch_up_with_idle_partitions() {
+    let cluster = &filled(1);
+    let member = &cluster.member(1);
+    let check = |level, expected| assert_eq!(read(member, &everything(), level).unwrap().revision, expected);
+    check(Consistency::Eventual, cluster.revision.get());
+    member.acknowledge(&[], put(cluster, "00/key", "acknowledged here"));
+    check(Consistency::Session(Revision(1)), cluster.revision.get());
+    ready(make_visible(member, put(cluster, "00/key", "acknowledged by all"))).unwrap();
+    check(Consistency::Eventual, cluster.revision.get());
+
+    let (old, new) = (cluster.revision.get(), put(cluster, "00/key", "acknowledged elsewhere"));
+    check(Consistency::Eventual, old);
+    cluster.now.set(cluster.now.get() + Duration::from_secs(1));
+    check(Consistency::Eventual, new);
+}
