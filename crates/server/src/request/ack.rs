@@ -12,12 +12,9 @@ use std::time::Duration;
 
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse};
 use base::{ClusterVersion, NodeId, Revision};
-use node::consistency::Consistency;
 use parking_lot::Mutex;
-use placement::Reach;
 
 use super::other_member::OtherMember;
-use super::views::Recency;
 use super::{Peers, Shared, Views, reaches_version};
 use crate::errors::{self, Error};
 use crate::metrics::Metrics;
@@ -88,7 +85,7 @@ impl Acks {
 
     /// Waits until reads at any consistency level on this member include everything up to a revision.
     pub(crate) async fn catch_up(&self, revision: Revision) -> Result<(), Error> {
-        self.views.open(|_| Reach::All, Recency::at(Consistency::Session(revision))).await.map(drop)
+        self.views.catch_up(revision).await
     }
 
     /// Contacts the chosen members concurrently. Lists those that did not confirm, each with the reason.

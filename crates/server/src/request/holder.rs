@@ -9,8 +9,7 @@ use base::{GroupId, NodeId};
 use bytes::Bytes;
 use node::remote::{Call, HolderError, Reply, Service};
 
-use super::Partitioned;
-use crate::errors;
+use super::{Partitioned, RemoteReads};
 use crate::metrics::Metrics;
 use crate::peer::remote::Handler;
 use crate::shared::locator::SharedLocator;
@@ -21,6 +20,7 @@ use crate::store::Stores;
 /// Serves remote calls.
 pub(crate) struct Holder {
     partitioned: Arc<Partitioned>,
+    reads: Arc<RemoteReads>,
     locator: Arc<SharedLocator>,
     member_list: Arc<MemberList>,
     stores: Arc<Stores>,
@@ -28,9 +28,10 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    pub(super) fn new(state: &MemberState, partitioned: &Arc<Partitioned>) -> Self {
+    pub(super) fn new(state: &MemberState, partitioned: &Arc<Partitioned>, reads: &Arc<RemoteReads>) -> Self {
         Self {
             partitioned: Arc::clone(partitioned),
+            reads: Arc::clone(reads),
             locator: Arc::clone(&state.locator),
             member_list: Arc::clone(&state.member_list),
             stores: Arc::clone(&state.stores),
@@ -50,7 +51,7 @@ impl Holder {
         }
         let result = match call.service {
             Service::Write => self.partitioned.serve_write(&call.partitions, call.body.clone()).await,
-            Service::Read => Err(errors::unknown_method(call.service.name())),
+            Service::Read => self.reads.serve(&call.partitions, call.body.clone()).await,
         };
         result.map_err(HolderError::from)
     }

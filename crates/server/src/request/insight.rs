@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use base::Fault;
 use bytes::Bytes;
 use mvcc::{RangeRequest, View};
+use node::consistency::Recency;
 use parking_lot::Mutex;
 use placement::Reach;
 
-use super::views::Recency;
 use super::{BlockingReads, Shared, Views};
 use crate::errors::Error;
 use crate::shared::clients::{Caller, Clients};

@@ -14,6 +14,7 @@
 //! | [`Acks`] | confirmation of a write by all members |
 //! | [`Authorizer`] | permission checks and the audit log |
 //! | [`Views`] | a view of the state that is as recent as a read requires |
+//! | [`RemoteReads`] | reads of remote partitions, as the serving member and as a holder |
 //! | [`BlockingReads`] | large reads and large responses, a few at a time |
 //! | [`Remote`] | calls to the holders of remote partitions |
 //! | [`NodeClient`], [`Peers`] | typed calls to the local node; calls to other members |
@@ -37,6 +38,7 @@ mod partitioned;
 mod read;
 mod read_limits;
 mod remote;
+mod remote_read;
 mod views;
 mod write;
 mod write_authorizer;
@@ -59,6 +61,7 @@ pub(crate) use partitioned::Partitioned;
 pub(crate) use read::{Cursor, Reader};
 pub(crate) use read_limits::{BlockingReads, ResponsePermit};
 pub(crate) use remote::Remote;
+pub(crate) use remote_read::RemoteReads;
 pub(crate) use views::Views;
 pub(crate) use write::Writer;
 
@@ -66,6 +69,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ClusterVersion;
+use node::remote::read::Confirmations;
+use parking_lot::Mutex;
 
 use crate::clock::random;
 use crate::config::Config;
@@ -88,6 +93,7 @@ const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Shared {
     admission: Arc<Admission>,
     blocking: Arc<BlockingReads>,
+    confirmations: Arc<Mutex<Confirmations>>,
     lease_ids: Arc<LeaseIds>,
     last_stored: Arc<LastStored>,
     ack_links: Arc<AckLinks>,
@@ -99,6 +105,7 @@ impl Shared {
         Self {
             admission: Arc::default(),
             blocking: Arc::new(BlockingReads::new(state)),
+            confirmations: Arc::default(),
             lease_ids: Arc::new(LeaseIds::new(random())),
             last_stored: Arc::default(),
             ack_links: Arc::default(),
@@ -133,18 +140,19 @@ impl RequestPath {
         let node = Arc::new(NodeClient::new(state, shared, mailbox));
         let remote = Arc::new(Remote::new(config, state, shared));
         let peers = Arc::new(Peers::new(state));
-        let views = Arc::new(Views::new(state, &node));
+        let remote_reads = Arc::new(RemoteReads::new(state, shared, &node, &remote));
+        let views = Arc::new(Views::new(state, &node, &remote_reads));
         let authorizer = Arc::new(Authorizer::new(state, &node));
         let acks = Arc::new(Acks::new(state, shared, &views, &peers));
         let partitioned = Arc::new(Partitioned::new(config, state, shared, &node, &remote));
-        let reader = Arc::new(Reader::new(config, state, shared, &views, &authorizer, &heat));
+        let reader = Arc::new(Reader::new(config, state, shared, &views, &remote_reads, &authorizer, &heat));
         let writer = Arc::new(Writer::new(config, state, &node, &authorizer, &acks, &partitioned, &heat));
         let kv = Arc::new(Kv::new(config, &reader, &writer));
         let leases = Arc::new(Leases::new(config, state, shared, &node, &views, &authorizer, &writer));
         let members = Arc::new(Members::new(config, state, &node, &writer));
         let authenticator = Arc::new(Authenticator::new(state, &node, &authorizer, &writer));
         let inspector = Arc::new(Inspector::new(state, shared, &views));
-        let holder = Arc::new(Holder::new(state, &partitioned));
+        let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads));
         Self {
             node,
             authorizer,

@@ -1,5 +1,9 @@
 //! The path of a read: validate, open a view, authorize, read, and confirm the authorization.
+//!
+//! A read that reaches a remote partition opens a [`Snapshot`] instead of a view, and takes the same steps. Its futures
+//! are boxed, so that they do not enlarge those of local reads.
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use base::Revision;
@@ -9,11 +13,16 @@ use mvcc::{
     Chunk, EventBudget, EventPage, EventQuery, Need, OutcomeResult, RangeRequest, RangeResponse, RangeStream, Right,
     SortOrder, SortTarget, Span, StateHash, Txn, TxnResult, View,
 };
+use node::consistency::Recency;
+use node::remote::read::{Snapshot, Stream, Subject};
 use node::routing;
 
 use super::authorizer::Verdict;
-use super::views::Recency;
-use super::{AccessKind, Authorizer, BlockingReads, Context, KeyAccess, ResponsePermit, Shared, Views, accesses};
+use super::remote_read::ReadHost;
+use super::{
+    AccessKind, Authorizer, BlockingReads, Context, KeyAccess, OnLearner, RemoteReads, ResponsePermit, Shared, Views,
+    accesses,
+};
 use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::metrics::Metrics;
@@ -35,15 +44,23 @@ pub(crate) struct Ranged {
 pub(crate) struct Cursor {
     context: Context,
     verdict: Verdict,
-    stream: RangeStream,
-    /// The view for the first chunk. Later chunks reopen it, and read history.
-    first: Option<ReadView>,
-    bookmark: Bookmark,
+    source: ChunkSource,
+}
+
+enum ChunkSource {
+    Local {
+        stream: RangeStream,
+        /// The view for the first chunk. Later chunks reopen it, and read history.
+        first: Option<ReadView>,
+        bookmark: Bookmark,
+    },
+    Remote(ReadHost, Stream),
 }
 
 /// Serves reads.
 pub(crate) struct Reader {
     views: Arc<Views>,
+    remote: Arc<RemoteReads>,
     authorizer: Arc<Authorizer>,
     blocking: Arc<BlockingReads>,
     heat: Arc<ThreadHeat>,
@@ -58,11 +75,13 @@ impl Reader {
         state: &MemberState,
         shared: &Shared,
         views: &Arc<Views>,
+        remote: &Arc<RemoteReads>,
         authorizer: &Arc<Authorizer>,
         heat: &Arc<ThreadHeat>,
     ) -> Self {
         Self {
             views: Arc::clone(views),
+            remote: Arc::clone(remote),
             authorizer: Arc::clone(authorizer),
             blocking: Arc::clone(&shared.blocking),
             heat: Arc::clone(heat),
@@ -75,7 +94,9 @@ impl Reader {
     /// Reads a range. The read is linearizable unless the request or its context chooses otherwise.
     pub(crate) async fn range(&self, context: &Context, request: RangeRequest) -> Result<Ranged, Error> {
         request.validate()?;
-        let view = self.open_range(context, &request).await?;
+        let Some(view) = self.open_range(context, &request).await? else {
+            return boxed(self.remote_range(context, &request)).await;
+        };
         let verdict = self.authorizer.allow(context, || request.needs()).await?;
         let ranged = self.read_range(view, request).await?;
         self.authorizer.confirm(context, &verdict)?;
@@ -91,7 +112,9 @@ impl Reader {
             serializable: txn.is_serializable(),
             revision: txn.latest_asked_for(),
         };
-        let view = self.views.open(|routing| routing::of_txn(routing, &txn), recency).await?;
+        let Some(view) = self.views.open(|routing| routing::of_txn(routing, &txn), recency).await? else {
+            return boxed(self.remote_txn(context, &txn, recency)).await;
+        };
         let verdict = self.authorizer.allow(context, || txn.needs()).await?;
         let outcome = self.read_txn(view, txn).await?;
         self.authorizer.confirm(context, &verdict)?;
@@ -113,24 +136,39 @@ impl Reader {
         if !RangeStream::supports(&request) {
             return Err(Error::unsupported("range stream does not support sorting by a field or filters by revision"));
         }
-        let view = self.open_range(&context, &request).await?;
+        let Some(view) = self.open_range(&context, &request).await? else {
+            return boxed(self.remote_cursor(context, &request)).await;
+        };
         let verdict = self.authorizer.allow(&context, || request.needs()).await?;
         let stream = view.read(&self.stores, |view| RangeStream::open(view, request))?;
-        Ok(Cursor { context, verdict, stream, bookmark: view.bookmark(), first: Some(view) })
+        Ok(Cursor {
+            context,
+            verdict,
+            source: ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view) },
+        })
     }
 
     /// Reads the next chunk of at most `keys_max` pairs; `None` at the end of the range.
     pub(crate) async fn next_chunk(&self, cursor: Cursor, keys_max: usize) -> Result<Option<(Cursor, Chunk)>, Error> {
-        let Cursor { context, verdict, mut stream, first, bookmark } = cursor;
-        let view = first.map_or_else(|| bookmark.reopen(&self.stores), Ok)?;
+        let Cursor { context, verdict, source } = cursor;
         let bytes_max = self.max_request_bytes;
-        let read = move |view: &dyn View| stream.chunk(view, keys_max, bytes_max).map(|chunk| (stream, chunk));
-        let (stream, chunk) = self.blocking.read(view, read).await??;
+        let (source, chunk) = match source {
+            ChunkSource::Local { mut stream, first, bookmark } => {
+                let view = first.map_or_else(|| bookmark.reopen(&self.stores), Ok)?;
+                let read = move |view: &dyn View| stream.chunk(view, keys_max, bytes_max).map(|chunk| (stream, chunk));
+                let (stream, chunk) = self.blocking.read(view, read).await??;
+                (ChunkSource::Local { stream, first: None, bookmark }, chunk)
+            }
+            ChunkSource::Remote(host, mut stream) => {
+                let chunk = stream.chunk(&host, keys_max, bytes_max).await?;
+                (ChunkSource::Remote(host, stream), chunk)
+            }
+        };
         self.authorizer.confirm(&context, &verdict)?;
-        Ok(chunk.map(|chunk| (Cursor { context, verdict, stream, first: None, bookmark }, chunk)))
+        Ok(chunk.map(|chunk| (Cursor { context, verdict, source }, chunk)))
     }
 
-    /// Reads a page of the history of one key from the local state.
+    /// Reads a page of the history of one key from the local replica, even if its partition is remote.
     pub(crate) async fn key_history(
         &self,
         context: &Context,
@@ -156,11 +194,36 @@ impl Reader {
         &'a self,
         context: &Context,
         request: &'a RangeRequest,
-    ) -> impl Future<Output = Result<ReadView, Error>> + use<'a> {
-        let RangeRequest { key, range_end, serializable, revision, .. } = request;
+    ) -> impl Future<Output = Result<Option<ReadView>, Error>> + use<'a> {
+        let RangeRequest { key, range_end, revision, .. } = request;
         KeyAccess { kind: AccessKind::Read, key, range_end }.count(&self.heat);
-        let recency = Recency { level: context.consistency, serializable: *serializable, revision: *revision };
-        self.views.open(move |routing| routing.reach(key, range_end, *revision), recency)
+        self.views.open(move |routing| routing.reach(key, range_end, *revision), recency_of(context, request))
+    }
+
+    async fn remote_range(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {
+        let host = self.remote.host(OnLearner::of(context.consistency));
+        let snapshot = Snapshot::open(&host, Subject::Range(request), recency_of(context, request)).await?;
+        let verdict = self.authorizer.allow(context, || request.needs()).await?;
+        let ranged = self.with_permit(snapshot.range(&host, request, ANSWER_BYTES_MAX).await?).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(ranged)
+    }
+
+    async fn remote_txn(&self, context: &Context, txn: &Txn, recency: Recency) -> Result<(Revision, TxnResult), Error> {
+        let host = self.remote.host(OnLearner::of(context.consistency));
+        let snapshot = Snapshot::open(&host, Subject::Txn(txn), recency).await?;
+        let verdict = self.authorizer.allow(context, || txn.needs()).await?;
+        let result = snapshot.txn(&host, txn, ANSWER_BYTES_MAX).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(result)
+    }
+
+    async fn remote_cursor(&self, context: Context, request: &RangeRequest) -> Result<Cursor, Error> {
+        let host = self.remote.host(OnLearner::of(context.consistency));
+        let snapshot = Snapshot::open(&host, Subject::Range(request), recency_of(&context, request)).await?;
+        let verdict = self.authorizer.allow(&context, || request.needs()).await?;
+        let stream = snapshot.stream(&host, request).await?;
+        Ok(Cursor { context, verdict, source: ChunkSource::Remote(host, stream) })
     }
 
     async fn read_range(&self, view: ReadView, request: RangeRequest) -> Result<Ranged, Error> {
@@ -173,6 +236,10 @@ impl Reader {
         let metrics = Arc::clone(&self.metrics);
         let read = move |view: &dyn View| metrics.time_read(|| mvcc::range_whole(view, &request, ANSWER_BYTES_MAX));
         let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
+        self.with_permit(response).await
+    }
+
+    async fn with_permit(&self, response: RangeResponse) -> Result<Ranged, Error> {
         let bytes: usize = response.result.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let permit = self.blocking.response_permit(bytes).await?;
         Ok(Ranged { response, permit })
@@ -189,4 +256,12 @@ impl Reader {
         let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
         Ok(self.blocking.read(view, read).await??)
     }
+}
+
+const fn recency_of(context: &Context, request: &RangeRequest) -> Recency {
+    Recency { level: context.consistency, serializable: request.serializable, revision: request.revision }
+}
+
+fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {
+    Box::pin(future)
 }

@@ -16,6 +16,9 @@ use crate::store::{ReadView, Stores};
 
 /// Concurrent large reads per member.
 const LARGE_READS_MAX: usize = 4;
+/// Concurrent large responses per member that are being merged from the pages of holders. They do not count as large
+/// reads, because each of them waits for such reads.
+const LARGE_MERGES_MAX: usize = 4;
 /// A larger response counts against the response budget until the client has received it.
 const SMALL_RESPONSE_BYTES: usize = 1024 * 1024;
 /// How long a large read or a large response waits for a permit.
@@ -29,6 +32,7 @@ pub(crate) struct ResponsePermit(#[expect(dead_code, reason = "held, not used")]
 pub(crate) struct BlockingReads {
     stores: Arc<Stores>,
     large_reads: Arc<Semaphore>,
+    large_merges: Arc<Semaphore>,
     history_reads: Arc<Semaphore>,
     large_responses: Arc<Semaphore>,
 }
@@ -38,6 +42,7 @@ impl BlockingReads {
         Self {
             stores: Arc::clone(&state.stores),
             large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
+            large_merges: Arc::new(Semaphore::new(LARGE_MERGES_MAX)),
             history_reads: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
             large_responses: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX / SMALL_RESPONSE_BYTES)),
         }
@@ -49,9 +54,19 @@ impl BlockingReads {
         view: ReadView,
         read: impl FnOnce(&dyn View) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let permit = self.read_permit().await?;
         let stores = Arc::clone(&self.stores);
-        call_timing::waits(Stage::Reading, run(permit, move || view.read(&stores, read))).await
+        self.run(move || view.read(&stores, read)).await
+    }
+
+    /// Like [`Self::read`], for a read that has its own view.
+    pub(super) async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        let permit = self.read_permit().await?;
+        call_timing::waits(Stage::Reading, run(permit, read)).await
+    }
+
+    /// A permit to merge a large response from pages.
+    pub(super) async fn merge_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        acquire(&self.large_merges, 1).await
     }
 
     /// Reads a page of history for a watch on a blocking thread. It waits for its permit without a timeout.

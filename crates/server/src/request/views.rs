@@ -3,6 +3,9 @@
 //! For a read that names a consistency level, [`node::consistency`] decides whether the local state suffices. If it
 //! does not, the read waits for replication or passes a read barrier.
 //!
+//! Only [`Views::open`] and [`Views::catch_up`] consider remote partitions. The other methods serve hashes, snapshots,
+//! statistics, health checks and the keys of leases, and need a local replica of every partition.
+//!
 //! Invariant: a linearizable read sees everything that any member acknowledged before it arrived. A read of several
 //! partitions sees all of them at the same revision, and a read of the latest state never fails as compacted.
 
@@ -11,12 +14,12 @@ use std::time::Duration;
 
 use base::Revision;
 use mvcc::{Joined, ReadError, Reject, View};
-use node::consistency::{Consistency, Plan};
+use node::consistency::{Consistency, Plan, Recency};
 use node::routing::Routing;
 use placement::Reach;
 use tokio::time::Instant;
 
-use super::{NodeClient, OnLearner};
+use super::{NodeClient, OnLearner, RemoteReads};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::shared::node_status::NodeStatus;
@@ -31,37 +34,21 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_millis(50);
 /// The maximum number of attempts for a read whose revision is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
-/// How recent the state of a read must be.
-#[derive(Clone, Copy)]
-pub(super) struct Recency {
-    /// If present, it takes precedence over `serializable`.
-    pub(super) level: Option<Consistency>,
-    pub(super) serializable: bool,
-    /// The highest revision that the request names, or 0.
-    pub(super) revision: Revision,
-}
-
-impl Recency {
-    pub(super) const SERIALIZABLE: Self = Self { level: None, serializable: true, revision: Revision(0) };
-
-    pub(super) const fn at(level: Consistency) -> Self {
-        Self { level: Some(level), serializable: false, revision: Revision(0) }
-    }
-}
-
 /// Opens views for reads.
 #[derive(Clone)]
 pub(crate) struct Views {
     node: Arc<NodeClient>,
+    remote: Arc<RemoteReads>,
     stores: Arc<Stores>,
     node_status: Arc<NodeStatus>,
     quota: Arc<StorageQuota>,
 }
 
 impl Views {
-    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>) -> Self {
+    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>, remote: &Arc<RemoteReads>) -> Self {
         Self {
             node: Arc::clone(node),
+            remote: Arc::clone(remote),
             stores: Arc::clone(&state.stores),
             node_status: Arc::clone(&state.node_status),
             quota: Arc::clone(&state.quota),
@@ -69,15 +56,22 @@ impl Views {
     }
 
     /// Opens a view of the partitions that `reach_of` selects, using a routing table that is recent enough for the
-    /// read.
-    pub(super) async fn open(&self, reach_of: impl Fn(&Routing) -> Reach, recency: Recency) -> Result<ReadView, Error> {
+    /// read. Returns `None` if one of them is remote, so that the read needs [`RemoteReads`].
+    pub(super) async fn open(
+        &self,
+        reach_of: impl Fn(&Routing) -> Reach,
+        recency: Recency,
+    ) -> Result<Option<ReadView>, Error> {
         loop {
             let layout = self.stores.layout();
             let reach = match &layout {
                 Layout::Single => Reach::All,
                 Layout::Partitioned(routing) => reach_of(routing),
             };
-            let view = self.open_in(&layout, reach, recency).await?;
+            if self.remote.is_needed(&layout, reach) {
+                return self.check(recency).map(|()| None);
+            }
+            let view = Some(self.open_in(&layout, reach, recency).await?);
             let Layout::Partitioned(routing) = layout else { return Ok(view) };
             if self.stores.newest_rule() <= routing.known() {
                 return Ok(view);
@@ -91,6 +85,16 @@ impl Views {
                 return Ok(view);
             }
         }
+    }
+
+    /// Waits until reads at any consistency level on this member include everything up to a revision.
+    pub(super) async fn catch_up(&self, revision: Revision) -> Result<(), Error> {
+        self.open(|_| Reach::All, Recency::at(Consistency::Session(revision))).await?;
+        // This is needed even if all partitions are local now, since one may be remote for a later read.
+        if self.remote.is_enabled(&self.stores.layout()) {
+            Box::pin(self.remote.host(OnLearner::Serve).make_visible(revision)).await?;
+        }
+        Ok(())
     }
 
     /// A view of all keys, which needs no routing.
@@ -142,10 +146,19 @@ impl Views {
         Err(errors::overloaded())
     }
 
-    async fn open_in(&self, layout: &Layout, reach: Reach, recency: Recency) -> Result<ReadView, Error> {
+    /// The checks that apply wherever the partitions of a read are.
+    fn check(&self, recency: Recency) -> Result<(), Error> {
         if self.quota.is_corrupt() {
             return Err(errors::corrupt());
         }
+        if recency.level == Some(Consistency::Snapshot) && recency.revision.0 <= 0 {
+            return Err(errors::snapshot_without_revision());
+        }
+        Ok(())
+    }
+
+    async fn open_in(&self, layout: &Layout, reach: Reach, recency: Recency) -> Result<ReadView, Error> {
+        self.check(recency)?;
         if let Some(level) = recency.level {
             return Box::pin(self.at_level(layout, reach, level, recency.revision, OnLearner::Serve)).await;
         }
@@ -196,11 +209,13 @@ impl Views {
         layout: &Layout,
         reach: Reach,
         level: Consistency,
-        named: Revision,
+        mut named: Revision,
         on_learner: OnLearner,
     ) -> Result<ReadView, Error> {
-        if level == Consistency::Snapshot && named.0 <= 0 {
-            return Err(errors::snapshot_without_revision());
+        if self.remote.is_enabled(layout) {
+            // These partitions may have been remote, and their holders ahead of the local replicas.
+            let groups = self.stores.groups(reach);
+            named = named.max(self.stores.freshness(|freshness| freshness.acknowledged(&groups)));
         }
         let mut deadline = None;
         loop {

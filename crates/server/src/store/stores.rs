@@ -242,6 +242,11 @@ impl Stores {
         self.freshness.lock().frontier().complete_to()
     }
 
+    /// Queries how recent the local state is.
+    pub(crate) fn freshness<T>(&self, query: impl FnOnce(&Freshness) -> T) -> T {
+        query(&self.freshness.lock())
+    }
+
     /// Records that a group has applied the commands with these revisions, and has reached `state`.
     pub(crate) fn applied(&self, group: GroupId, revisions: &[Revision], state: &State) {
         self.freshness.lock().applied(group, revisions, state);
