@@ -57,6 +57,7 @@ mod ready;
 mod recovery;
 mod refused_certificates;
 mod regressions;
+mod remote_reads;
 mod remote_writes;
 mod restarts;
 mod restored_layout;
