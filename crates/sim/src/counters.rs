@@ -155,6 +155,8 @@ counters! {
     RulesRefused = "partition rules refused",
     /// Writes that a partition rejected because they were routed by outdated rules.
     WritesRerouted = "writes routed again",
+    /// Reads that reached a remote partition.
+    RemoteReads = "remote reads",
     /// Remote calls whose response reached the caller.
     CallsServed = "remote calls served",
     /// Remote calls to which the holder replied with an error.

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, MemEngine, Space, State, View};
 use node::consistency::Freshness;
+use node::remote::read::Confirmations;
 use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId};
 use storage::disk::{read_file, replace_file};
 use storage::wal::{TornTail, WalIdentity, WalOptions};
@@ -116,6 +117,7 @@ pub(crate) struct Running {
 pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) freshness: Freshness,
+    pub(crate) confirmations: Confirmations,
     pub(crate) wal: Wal,
     pub(crate) reader: WalReader,
     pub(crate) groups: ByGroup<Running>,
@@ -353,6 +355,7 @@ impl Machine {
         let node = self.node(config, shape, recovered, wal.next_lsn(), now, random)?;
         let process = Process {
             node,
+            confirmations: Confirmations::default(),
             freshness: Freshness::new(config.partitions.partitions().map(|partition| partition.group())),
             reader,
             wal,

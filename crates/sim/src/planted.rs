@@ -74,6 +74,7 @@ impl Hunt {
             Defect::SavedAfterRevision,
             Defect::RuleNotAnnounced,
             Defect::LostWriteNotApplied,
+            Defect::PartitionMissing,
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
@@ -250,6 +251,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::EndForgotten, By::Raft, On::Network, 200),
         hunt(D::RuleNotAnnounced, By::Raft, On::Network, 40),
         hunt(D::LostWriteNotApplied, By::Raft, On::Network, 40),
+        hunt(D::PartitionMissing, By::Raft, On::Network, 40),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -109,6 +109,11 @@ fn a_lost_remote_write_that_is_reported_as_not_applied_is_found_by_the_histories
 }
 
 #[test]
+fn a_partition_that_is_missing_from_a_merge_is_found_by_the_histories() {
+    hunted(Defect::PartitionMissing, &[FailureKind::History]);
+}
+
+#[test]
 fn a_snapshot_with_later_writes_is_found_when_it_is_restored() {
     hunted(Defect::SavedAfterRevision, &[FailureKind::Backup]);
 }

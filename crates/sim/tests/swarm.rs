@@ -16,7 +16,7 @@ fn every_protocol_survives_every_profile() {
     }
     let faults = [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals];
     let installs = [Counter::AppliesInInstalls, Counter::CrashesInInstalls];
-    let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost];
+    let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost, Counter::RemoteReads];
     let levels = [Counter::SessionReads, Counter::BoundedReads];
     for counter in faults.into_iter().chain(installs).chain(calls).chain(levels) {
         assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());

@@ -25,6 +25,11 @@ impl World<'_> {
             }
             level => level,
         };
+        let reading = Reading::Range(request.clone());
+        if self.is_remote_read(&call, &reading) {
+            self.start_remote_read(ticket, call, reading, level);
+            return None;
+        }
         let machine = call.machine;
         let now = self.machines[machine].clock.read(self.now());
         let (reply, refresh) = self.read_here(machine, now, level, &request).unzip();
@@ -55,7 +60,9 @@ impl World<'_> {
             // The state may come from a snapshot, or from before the start.
             process.freshness.applied(group, &[], &process.groups[group].state.state());
         }
-        let plan = process.freshness.plan(now, &groups, level, request.revision);
+        // These partitions may have been remote, and their holders ahead of the local replicas.
+        let returned = self.config.remote_calls.then(|| process.freshness.acknowledged(&groups));
+        let plan = process.freshness.plan(now, &groups, level, request.revision.max(returned.unwrap_or_default()));
         let Plan::Local { revision, refresh } = plan else { return None };
         let reply = if self.config.is_partitioned() {
             self.check_complete(machine, &groups, revision);

@@ -20,6 +20,7 @@ mod operator;
 mod partitions;
 mod procedure_host;
 mod procedures;
+mod remote_reads;
 mod requests;
 mod rules;
 mod watch_partitions;

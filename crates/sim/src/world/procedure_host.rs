@@ -17,6 +17,7 @@ use node::routing::Routing;
 use node::{LeaseAsk, Request, Response, TxnPart};
 use placement::{PartitionMap, Reach};
 
+use super::remote_reads::ReadState;
 use crate::machine::{Machine, store};
 
 /// How long after the first attempt at a remote call another one may start.
@@ -119,6 +120,7 @@ pub(super) struct SimHost {
     pub(super) now: Cell<Instant>,
     /// The remote writes acknowledged during the last poll.
     pub(super) acknowledged: RefCell<Vec<(GroupId, Revision)>>,
+    pub(super) reads: ReadState,
     /// The steps queued during the last poll.
     pub(super) steps: RefCell<Vec<(Step, Promise)>>,
 }
@@ -132,6 +134,7 @@ impl SimHost {
             complete_to: Cell::default(),
             now: Cell::default(),
             acknowledged: RefCell::default(),
+            reads: ReadState::new(),
             steps: RefCell::default(),
         }
     }

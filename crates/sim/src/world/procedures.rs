@@ -31,6 +31,7 @@ pub(super) enum Finished {
     Write(Outcome),
     AddRule(Result<(), procedure::RuleRefusal>),
     Call(Reply),
+    Read(ClientReply),
 }
 
 struct Running {
@@ -100,11 +101,15 @@ impl World<'_> {
         let Some(process) = &self.machines[machine].process else { return };
         running.host.complete_to.set(process.freshness.frontier().complete_to());
         running.host.now.set(self.machines[machine].clock.read(self.schedule.now()));
+        let host = Rc::clone(&running.host);
+        host.reads.swap(&mut self.machines[machine]);
         let poll = running.future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        host.reads.swap(&mut self.machines[machine]);
         let (steps, acknowledged) = (running.host.steps.take(), running.host.acknowledged.take());
         for (partition, revision) in acknowledged {
             self.record_reported(machine, &[partition], revision);
         }
+        self.after_read_poll(machine, &host.reads);
         let Poll::Ready(result) = poll else {
             for (step, promise) in steps {
                 self.start_step(machine, ticket, step, promise);
@@ -119,6 +124,7 @@ impl World<'_> {
                 self.clients.calls.remove(&ticket);
                 return;
             }
+            Ok(Finished::Read(reply)) => reply,
             Ok(Finished::Call(reply)) => return self.send_reply_to_call(ticket, &reply),
             Err(Error::Procedure(Failure::Fault(fault))) => {
                 return self.fail(FailureKind::Stopped, format!("request {ticket} fails: {fault}"));

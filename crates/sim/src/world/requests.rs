@@ -14,7 +14,7 @@ use crate::random::between;
 use crate::report::FailureKind;
 
 /// A transaction reads no more than this.
-const READ_BYTES_MAX: usize = 1 << 20;
+pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 
 impl World<'_> {
     /// Lets a client take its next action.
@@ -96,6 +96,9 @@ impl World<'_> {
             }
         };
         let request = match &read {
+            Some(read) if self.is_remote_read(&call, read) => {
+                return self.start_remote_read(ticket, call, read.clone(), Consistency::Strong);
+            }
             Some(read) if self.config.is_partitioned() => {
                 self.revisions.on_read(ticket);
                 self.read_barrier(read)

@@ -1,0 +1,207 @@
+//! Runs reads of remote partitions as procedures, with the server's code (`node::remote::read`).
+//!
+//! The reads of the lock service stay local, because it is woken by the local replicas.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+use base::{GroupId, Revision};
+use bytes::Bytes;
+use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
+use mvcc::{AddedRules, Joined, Outcome, OutcomeResult, ReadError, View};
+use node::consistency::{Consistency, Freshness, Recency};
+use node::procedure::{Failure, Host as _};
+use node::remote::read::{self, Confirmations, Snapshot, Subject};
+use node::routing::Routing;
+use placement::Reach;
+
+use super::World;
+use super::clients::{self, Call, Reading};
+use super::procedure_host::{Error, SimHost};
+use super::procedures::Finished;
+use super::requests::READ_BYTES_MAX;
+use crate::counters::Counter;
+use crate::history::ClientReply;
+use crate::machine::Machine;
+
+/// Reads take turns with these page sizes, so that small ranges need several pages too.
+const PAGE_BYTES: [usize; 3] = [200, 2000, PAGE_BYTES_MAX];
+
+/// The state of a process that its reads use. The process lends it to a procedure for the duration of each poll.
+pub(super) struct ReadState {
+    freshness: RefCell<Freshness>,
+    confirmations: RefCell<Confirmations>,
+    has_leader: Cell<bool>,
+    /// The partitions to confirm in the background, from the last poll.
+    refreshes: RefCell<Vec<Vec<GroupId>>>,
+    /// What the last poll has taken to be complete.
+    trusted: RefCell<Vec<(Vec<GroupId>, Revision)>>,
+}
+
+impl ReadState {
+    pub(super) fn new() -> Self {
+        let (confirmations, has_leader, refreshes, trusted) = Default::default();
+        Self { freshness: RefCell::new(Freshness::new([])), confirmations, has_leader, refreshes, trusted }
+    }
+
+    /// Borrows the state before a poll, or returns it afterwards.
+    pub(super) fn swap(&self, machine: &mut Machine) {
+        let Some(process) = &mut machine.process else { return };
+        std::mem::swap(&mut *self.freshness.borrow_mut(), &mut process.freshness);
+        std::mem::swap(&mut *self.confirmations.borrow_mut(), &mut process.confirmations);
+        self.has_leader.set(process.node.leaders().any(|(group, leader)| group == GroupId::META && leader.is_some()));
+    }
+}
+
+struct ReadHost<'a> {
+    host: &'a SimHost,
+    page_bytes: usize,
+}
+
+impl read::Host for ReadHost<'_> {
+    type Error = Error;
+    type Caller = SimHost;
+
+    fn caller(&self) -> &SimHost {
+        self.host
+    }
+
+    fn routing(&self) -> Arc<Routing> {
+        self.host.routing()
+    }
+
+    fn newest_rule(&self) -> u32 {
+        let rules = |group| self.host.view(group).and_then(|view| AddedRules::load(&*view));
+        let count = |group| rules(group).expect("the engine in memory holds only valid rules").count();
+        self.host.routing().groups(Reach::All).into_iter().map(count).max().unwrap_or_default()
+    }
+
+    fn has_leader(&self) -> bool {
+        self.host.reads.has_leader.get()
+    }
+
+    fn page_bytes(&self) -> usize {
+        self.page_bytes
+    }
+
+    fn complete_to(&self, partitions: &[GroupId]) -> Revision {
+        let revision = self.host.reads.freshness.borrow().complete_to(partitions);
+        self.host.reads.trusted.borrow_mut().push((partitions.to_vec(), revision));
+        revision
+    }
+
+    fn acknowledged(&self, partitions: &[GroupId]) -> Revision {
+        self.host.reads.freshness.borrow().acknowledged(partitions)
+    }
+
+    fn acknowledge(&self, partitions: &[GroupId], revision: Revision) {
+        self.host.reads.freshness.borrow_mut().told(partitions, revision);
+    }
+
+    fn confirmations<T>(&self, with: impl FnOnce(&mut Confirmations) -> T) -> T {
+        with(&mut self.host.reads.confirmations.borrow_mut())
+    }
+
+    fn confirm_in_background(&self, partitions: Vec<GroupId>) {
+        self.host.reads.refreshes.borrow_mut().push(partitions);
+    }
+
+    fn views(&self, partitions: &[GroupId]) -> Result<Vec<Box<dyn View>>, Error> {
+        partitions.iter().map(|group| self.host.view(*group).map_err(|fault| Failure::Fault(fault).into())).collect()
+    }
+
+    async fn catch_up(&self) -> Result<(), Error> {
+        self.host.catch_up().await
+    }
+
+    async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {
+        self.host.read_barrier(partitions).await
+    }
+
+    async fn run(&self, view: Joined, query: Query) -> Result<Result<Found, ReadError>, Error> {
+        Ok(query.run(&view))
+    }
+
+    async fn admit_large_response(&self) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+impl From<read::Error<Self>> for Error {
+    fn from(error: read::Error<Self>) -> Self {
+        match error {
+            read::Error::Rejected(reject) => Failure::Rejected(reject).into(),
+            read::Error::TooLarge => Self::Unexpected("a remote read is too large".to_owned()),
+            read::Error::Overtaken => Failure::Contention.into(),
+            read::Error::Call(error) if error.is_unknown() => Self::NotApplied,
+            read::Error::Call(error) => error.into(),
+            read::Error::Malformed(error) => Self::Unexpected(format!("a remote read cannot be decoded: {error}")),
+            read::Error::Mismatched(what) => Self::Unexpected(format!("a holder responds with the wrong {what}")),
+            read::Error::Fault(fault) => Failure::Fault(fault).into(),
+            read::Error::Host(error) => error,
+        }
+    }
+}
+
+/// Serves a read call on its holder.
+pub(super) async fn serve(host: &SimHost, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error> {
+    Ok(read::serve(&ReadHost { host, page_bytes: PAGE_BYTES_MAX }, partitions, body).await?)
+}
+
+async fn execute(host: &ReadHost<'_>, reading: &Reading, level: Consistency) -> Result<ClientReply, Error> {
+    match reading {
+        Reading::Range(request) => {
+            let recency = Recency { revision: request.revision, ..Recency::at(level) };
+            let snapshot = Snapshot::open(host, Subject::Range(request), recency).await?;
+            match snapshot.range(host, request, usize::MAX).await {
+                Err(read::Error::Rejected(reject)) => Ok(ClientReply::Rejected(reject)),
+                response => Ok(ClientReply::Range(response?)),
+            }
+        }
+        Reading::Txn(txn) => {
+            let recency = Recency { revision: txn.latest_asked_for(), ..Recency::at(level) };
+            let snapshot = Snapshot::open(host, Subject::Txn(txn), recency).await?;
+            match snapshot.txn(host, txn, READ_BYTES_MAX).await {
+                Err(read::Error::Rejected(reject)) => Ok(ClientReply::Rejected(reject)),
+                result => {
+                    let (revision, result) = result?;
+                    Ok(ClientReply::Outcome(Outcome { revision, result: OutcomeResult::Txn(result) }))
+                }
+            }
+        }
+    }
+}
+
+impl World<'_> {
+    /// Whether a read reaches a partition that is remote for its machine.
+    pub(super) fn is_remote_read(&mut self, call: &Call, reading: &Reading) -> bool {
+        if !self.config.remote_calls || !matches!(call.caller, clients::Caller::Client(_) | clients::Caller::Job) {
+            return false;
+        }
+        let locator = self.locator(call.machine);
+        self.groups_of(reading).into_iter().any(|group| locator.borrow().is_remote(group))
+    }
+
+    pub(super) fn start_remote_read(&mut self, ticket: u64, call: Call, reading: Reading, level: Consistency) {
+        self.counters.count(Counter::RemoteReads);
+        let page_bytes = PAGE_BYTES[ticket as usize % PAGE_BYTES.len()];
+        self.start_procedure(ticket, Call { read: Some(reading.clone()), ..call }, async move |host| {
+            execute(&ReadHost { host: &host, page_bytes }, &reading, level).await.map(Finished::Read)
+        });
+    }
+
+    /// Checks what a poll has taken to be complete, and starts the confirmations that it has requested.
+    pub(super) fn after_read_poll(&mut self, machine: usize, state: &ReadState) {
+        for (partitions, revision) in state.trusted.take() {
+            self.check_complete(machine, &partitions, revision);
+        }
+        for partitions in state.refreshes.take() {
+            let (ticket, life) = (self.ticket(), self.machines[machine].life);
+            let call = Call { caller: clients::Caller::Refresh, machine, life, group: GroupId::META, read: None };
+            self.start_procedure(ticket, call, async move |host| {
+                read::confirm(&ReadHost { host: &host, page_bytes: PAGE_BYTES_MAX }, &partitions).await?;
+                Ok(Finished::Read(ClientReply::NotApplied))
+            });
+        }
+    }
+}
