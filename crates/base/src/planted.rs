@@ -174,7 +174,7 @@ defects! {
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.
-    LostWriteNotApplied = "N1",
+    LostWriteNotApplied = "V1",
     /// A read with bounded staleness uses the local state, however old.
     AgeIgnored = "L1",
     /// A read of a session uses the local state, whatever revision the client has seen.
@@ -182,7 +182,7 @@ defects! {
     /// A recent read barrier of one partition counts for all.
     OneConfirmsAll = "L3",
     /// A partition is missing from a merge: a remote read omits the partitions of a holder that fails.
-    PartitionMissing = "N2",
+    PartitionMissing = "V2",
     /// The cluster version is raised although some members have not announced support for it.
     SilentMembersAgree = "U1",
     /// A new revision oracle issues revisions before its epoch start is applied.

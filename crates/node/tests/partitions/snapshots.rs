@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::{GroupId, LeaseId, NodeId, limits};
 use kernel::Protocol;
 use mvcc::{Command, LeaseGrant};
-use node::{Event, PeerMessage, Request, SnapshotCounts};
+use node::{Event, LeaderPolicy, PeerMessage, Request, SnapshotCounts};
 
 use crate::harness::{Host, Setup};
 use crate::world::Cluster;
@@ -16,8 +16,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// A cluster that retains no log, and in which [`LEADER`] leads all groups.
-    fn without_retention(size: u64, partitions: u64, is_colocated: bool) -> Self {
-        let setup = Setup { log_retained_bytes: 0, is_colocated, ..Setup::new(Protocol::Raft, partitions) };
+    fn without_retention(size: u64, partitions: u64, leaders: LeaderPolicy) -> Self {
+        let setup = Setup { log_retained_bytes: 0, leaders, ..Setup::new(Protocol::Raft, partitions) };
         let mut cluster = Self::start(setup, size);
         cluster.groups().for_each(|group| cluster.leads_at(group, LEADER));
         cluster.catch_up();
@@ -73,7 +73,7 @@ impl Cluster {
 
 #[test]
 fn small_snapshots_follow_each_other_without_waiting_for_a_timer() {
-    let mut cluster = Cluster::without_retention(3, 32, true);
+    let mut cluster = Cluster::without_retention(3, 32, LeaderPolicy::Colocated);
     cluster.leave_behind(&[3], cluster.groups(), 1);
     cluster.heal();
     let took = cluster.time_to_install(3, 33);
@@ -86,7 +86,7 @@ fn small_snapshots_follow_each_other_without_waiting_for_a_timer() {
 
 #[test]
 fn group_0_goes_first_and_receivers_take_turns() {
-    let mut cluster = Cluster::without_retention(7, 6, true);
+    let mut cluster = Cluster::without_retention(7, 6, LeaderPolicy::Colocated);
     cluster.leave_behind(&[5, 6, 7], cluster.partitions(), 1);
     cluster.leave_behind(&[5, 6, 7], [META], 1);
     // The leader learns what the nodes need, and keeps its queue while they are unreachable.
@@ -109,14 +109,14 @@ fn group_0_goes_first_and_receivers_take_turns() {
 
 #[test]
 fn the_snapshots_that_a_node_sends_share_one_rate() {
-    let mut cluster = Cluster::without_retention(5, 1, true);
+    let mut cluster = Cluster::without_retention(5, 1, LeaderPolicy::Colocated);
     cluster.leave_behind(&[4, 5], cluster.partitions(), 90);
     cluster.check_rate(&[4, 5], 1);
 }
 
 #[test]
 fn the_snapshots_that_a_node_receives_share_one_rate() {
-    let mut cluster = Cluster::without_retention(3, 2, false);
+    let mut cluster = Cluster::without_retention(3, 2, LeaderPolicy::Manual);
     cluster.leads_at(GroupId(2), NodeId(2));
     cluster.leave_behind(&[3], cluster.partitions(), 90);
     cluster.check_rate(&[3], 2);
@@ -124,7 +124,7 @@ fn the_snapshots_that_a_node_receives_share_one_rate() {
 
 #[test]
 fn stuck_receivers_delay_a_healthy_one_only_once() {
-    let mut cluster = Cluster::without_retention(7, 8, true);
+    let mut cluster = Cluster::without_retention(7, 8, LeaderPolicy::Colocated);
     cluster.leave_behind(&[5, 6, 7], cluster.partitions(), 1);
     (5..=6).for_each(|node| cluster.host(node).stuck_io = true);
     cluster.cut.retain(|(from, to)| [from, to].contains(&&NodeId(7)));
@@ -137,7 +137,7 @@ fn stuck_receivers_delay_a_healthy_one_only_once() {
 
 #[test]
 fn a_dead_receiver_loses_its_slots_at_once() {
-    let mut cluster = Cluster::without_retention(5, 4, true);
+    let mut cluster = Cluster::without_retention(5, 4, LeaderPolicy::Colocated);
     cluster.leave_behind(&[4, 5], cluster.partitions(), 1);
     cluster.host(4).stuck_io = true;
     cluster.cut.retain(|(from, to)| [from, to].contains(&&NodeId(5)));
@@ -151,7 +151,7 @@ fn a_dead_receiver_loses_its_slots_at_once() {
 
 /// Node 3 is stuck with two snapshots from [`LEADER`], and node 2 has those of `waiting` for it.
 fn with_a_busy_receiver(waiting: &[GroupId]) -> Cluster {
-    let mut cluster = Cluster::without_retention(3, 6, false);
+    let mut cluster = Cluster::without_retention(3, 6, LeaderPolicy::Manual);
     waiting.iter().for_each(|group| cluster.leads_at(*group, NodeId(2)));
     cluster.leave_behind(&[3], cluster.groups(), 1);
     cluster.host(3).slow_install = true;
@@ -198,7 +198,7 @@ fn a_sender_notices_that_delivered_snapshots_are_lost() {
 
 #[test]
 fn the_snapshots_of_a_silent_sender_yield_their_slots() {
-    let mut cluster = Cluster::without_retention(5, 3, false);
+    let mut cluster = Cluster::without_retention(5, 3, LeaderPolicy::Manual);
     cluster.leads_at(GroupId(3), NodeId(2));
     cluster.leave_behind(&[5], cluster.partitions(), 1);
     cluster.host(5).stuck_io = true;
