@@ -4,6 +4,7 @@ use std::process::Command;
 
 use crate::background::Background;
 use crate::cluster::{Cluster, binary, free_port, is_reference, run_to_end};
+use crate::members::set;
 use crate::tls::{CLIENT_URLS, Certificates, with_tls};
 use crate::{eventually, run};
 
@@ -122,5 +123,34 @@ fn a_member_that_changed_to_tls_is_not_advised_to_change_back() {
         cluster.restart(0);
         logs(&cluster, "in --initial-advertise-peer-urls and in --initial-cluster").await;
         assert!(!cluster.output(0).contains("--peer-urls=http://"), "{}", cluster.output(0));
+    });
+}
+
+#[test]
+fn status_distinguishes_a_failed_handshake_from_a_stopped_member() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (certificates, foreign) = (Certificates::new(), Certificates::new());
+        let mut cluster = Cluster::prepare(1, &[]);
+        let (plain, secure) = (cluster.nodes[0].endpoint(), format!("https://127.0.0.1:{}", free_port()));
+        let flags = &mut cluster.nodes[0].flags;
+        flags.extend(certificates.flags(""));
+        set(flags, "--listen-client-urls", &format!("http://{plain},{secure}"));
+        set(flags, "--advertise-client-urls", &secure);
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        // The first error occurs during the handshake, the second after it.
+        for (trusted, reason) in [(&foreign, "not signed by a trusted"), (&certificates, "requires a client")] {
+            eventually(reason, || async {
+                let mut status = Command::new(binary());
+                status.args(["status", "--dial-timeout=200ms", "--endpoints", &format!("http://{plain}"), "--cacert"]);
+                status.arg(trusted.file("ca.crt"));
+                let output = run_to_end(status).output;
+                if output.contains(reason) && output.contains("n0 runs") { Ok(()) } else { Err(output) }
+            })
+            .await;
+        }
     });
 }

@@ -91,12 +91,6 @@ pub(crate) fn has_etcd_prefix(message: &str) -> bool {
     message.starts_with("etcdserver: ")
 }
 
-/// Whether an error shows that the server is running: it rejected the request, or the TLS negotiation failed. The
-/// latter is a heuristic, because TLS errors reach the client only as text.
-pub fn is_rejection(message: &str) -> bool {
-    ["etcdserver: ", "certificate", "TLS"].iter().any(|marker| message.contains(marker))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

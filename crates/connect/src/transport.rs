@@ -1,5 +1,7 @@
 //! The client's transport: HTTP/2 settings, and the TCP or TLS connection below them.
 
+use std::error::Error;
+use std::fmt;
 use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -52,7 +54,26 @@ pub async fn dial(address: &str, tls: Option<&Tls>) -> io::Result<Socket> {
         writeln!(io::stderr(), "cannot reload the certificates, using the previous ones: {reason}")?;
     }
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    tls.connect(stream, host, &[b"h2"]).await.map_err(io::Error::other)
+    tls.connect(stream, host, &[b"h2"]).await.map_err(|reason| io::Error::other(HandshakeError(reason)))
+}
+
+/// The server accepted the connection, but the TLS handshake failed.
+#[derive(Debug)]
+struct HandshakeError(String);
+
+impl fmt::Display for HandshakeError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+impl Error for HandshakeError {}
+
+/// Whether `error` was caused by a failed handshake in [`dial`].
+pub(crate) fn is_handshake_error(error: &(dyn Error + 'static)) -> bool {
+    // The `source` of an I/O error skips the error that it wraps.
+    let causes = std::iter::successors(Some(error), |&cause| cause.source());
+    causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()).any(|inner| inner.is::<HandshakeError>())
 }
 
 /// The TLS error with which a server rejected an established connection. With TLS 1.3 a client learns only after the

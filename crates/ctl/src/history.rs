@@ -17,7 +17,7 @@ use api::etcdserverpb::{
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
-use connect::client::{AttemptError, describe};
+use connect::client::describe;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
 use tokio::sync::mpsc;
@@ -215,10 +215,8 @@ async fn collect_from(
     let (requests, outgoing) = mpsc::channel(REQUESTS_AHEAD);
     let send = |union| requests.try_send(WatchRequest { request_union: Some(union) });
     send(RequestUnion::CreateRequest(create.clone())).expect("the channel is empty");
-    let mut responses = client.watch(endpoint, ReceiverStream::new(outgoing)).await.map_err(|error| match error {
-        AttemptError::Unreachable(reason) => reason,
-        AttemptError::Refused(status) => describe(&status),
-    })?;
+    let mut responses =
+        client.watch(endpoint, ReceiverStream::new(outgoing)).await.map_err(|error| error.to_string())?;
     let (mut last_event, mut interval, mut confirmations, mut id) = (Instant::now(), PROGRESS_INTERVAL, 0, None);
     while !versions.are_complete(confirmations >= CONFIRMATIONS) {
         if last_event.elapsed() > idle_timeout {

@@ -4,6 +4,7 @@ mod encoded;
 mod methods;
 mod retry;
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -65,19 +66,39 @@ pub struct Client {
 }
 
 /// Why one attempt failed.
+#[derive(Debug)]
 pub enum AttemptError {
     /// No connection could be established; nothing was sent.
     Unreachable(String),
+    /// The server accepted the connection, but the two sides did not agree on TLS; no request was processed.
+    Tls(String),
     /// The request failed with this status.
     Refused(Status),
 }
 
+impl AttemptError {
+    /// Whether the error shows that the server is running.
+    pub fn is_rejection(&self) -> bool {
+        match self {
+            Self::Unreachable(_) => false,
+            Self::Tls(_) => true,
+            Self::Refused(status) => has_etcd_prefix(status.message()),
+        }
+    }
+}
+
+impl fmt::Display for AttemptError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(reason) | Self::Tls(reason) => out.write_str(reason),
+            Self::Refused(status) => out.write_str(&describe(status)),
+        }
+    }
+}
+
 impl From<AttemptError> for Failure {
     fn from(error: AttemptError) -> Self {
-        match error {
-            AttemptError::Unreachable(reason) => Self::Request(reason),
-            AttemptError::Refused(status) => Self::Request(describe(&status)),
-        }
+        Self::Request(error.to_string())
     }
 }
 
@@ -102,7 +123,8 @@ impl Client {
 
     /// Returns a copy that uses only `endpoint`.
     pub fn only(&self, endpoint: &str) -> Self {
-        Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
+        // Copies run concurrently, and must not report each other's TLS errors.
+        Self { endpoints: vec![endpoint.to_owned()], tls_rejection: TlsRejection::default(), ..self.clone() }
     }
 
     /// Reads a range.
@@ -209,7 +231,12 @@ impl Client {
 
     /// Returns the status of one member. Use with [`Client::only`].
     pub async fn status(&self) -> Result<StatusResponse, Failure> {
-        self.call(Kind::Read, StatusRequest {}).await
+        self.try_status().await.map_err(Failure::from)
+    }
+
+    /// Like [`Client::status`], but distinguishes an unreachable member from one that rejects the request.
+    pub async fn try_status(&self) -> Result<StatusResponse, AttemptError> {
+        self.try_call(Kind::Read, StatusRequest {}, RECEIVE_BYTES_DEFAULT).await
     }
 
     /// Returns the load statistics of one member.
@@ -298,7 +325,7 @@ impl Client {
         endpoint: &str,
         requests: ReceiverStream<WatchRequest>,
     ) -> Result<Streaming<WatchResponse>, AttemptError> {
-        let channel = self.connect(endpoint).await.map_err(AttemptError::Unreachable)?;
+        let channel = self.try_connect(endpoint).await?;
         let mut request = self.with_new_token(&channel, requests).await.map_err(|status| self.classify(status))?;
         let mut client = WatchClient::new(channel).max_decoding_message_size(self.receive_bytes_max);
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
@@ -308,8 +335,8 @@ impl Client {
     /// Distinguishes a rejected connection from a rejected request.
     fn classify(&self, status: Status) -> AttemptError {
         match self.tls_rejection.take() {
-            Some(reason) => AttemptError::Unreachable(reason),
-            None if requires_tls(&status) => AttemptError::Unreachable(TLS_REQUIRED.to_owned()),
+            Some(reason) => AttemptError::Tls(reason),
+            None if requires_tls(&status) => AttemptError::Tls(TLS_REQUIRED.to_owned()),
             None => AttemptError::Refused(status),
         }
     }
@@ -317,7 +344,7 @@ impl Client {
     /// Describes the failure of a request on a channel from [`Client::connected`], including a rejected certificate.
     pub fn explain(&self, status: Status) -> String {
         match self.classify(status) {
-            AttemptError::Unreachable(reason) => format!("cannot connect: {reason}"),
+            AttemptError::Unreachable(reason) | AttemptError::Tls(reason) => format!("cannot connect: {reason}"),
             AttemptError::Refused(status) => describe(&status),
         }
     }
@@ -365,15 +392,24 @@ impl Client {
 
     /// Connects to one endpoint.
     pub fn connect<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Channel, String>> {
-        Box::pin(async move {
-            let (target, dialler) = self.target(endpoint)?;
-            let channel = target.connect_with_connector(dialler).await.map_err(|error| root_cause(&error))?;
-            // The kernel accepts connections even for a process that is suspended.
-            if self.endpoints.len() > 1 && timeout(self.dial_timeout, wait_for_response(&channel)).await.is_err() {
-                return Err("no response".to_owned());
+        Box::pin(async move { self.try_connect(endpoint).await.map_err(|error| error.to_string()) })
+    }
+
+    async fn try_connect(&self, endpoint: &str) -> Result<Channel, AttemptError> {
+        let (target, dialler) = self.target(endpoint).map_err(AttemptError::Unreachable)?;
+        let channel = target.connect_with_connector(dialler).await.map_err(|error| {
+            let reason = root_cause(&error);
+            if transport::is_handshake_error(&error) {
+                AttemptError::Tls(reason)
+            } else {
+                AttemptError::Unreachable(reason)
             }
-            Ok(channel)
-        })
+        })?;
+        // The kernel accepts connections even for a process that is suspended.
+        if self.endpoints.len() > 1 && timeout(self.dial_timeout, wait_for_response(&channel)).await.is_err() {
+            return Err(AttemptError::Unreachable("no response".to_owned()));
+        }
+        Ok(channel)
     }
 
     /// Returns the tonic endpoint and the connector for `endpoint`.

@@ -80,6 +80,7 @@ impl Client {
         let deadline = Instant::now() + self.dial_timeout;
         loop {
             let mut unreachable = Vec::new();
+            let mut has_tls_error = false;
             let mut refused = None;
             for (at, endpoint) in self.endpoints_in_order() {
                 match self.attempt(endpoint, call).await {
@@ -87,7 +88,10 @@ impl Client {
                         self.first.store(at, Ordering::Relaxed);
                         return Ok(response);
                     }
-                    Err(AttemptError::Unreachable(reason)) => unreachable.push(format!("{endpoint}: {reason}")),
+                    Err(error @ (AttemptError::Unreachable(_) | AttemptError::Tls(_))) => {
+                        has_tls_error |= matches!(error, AttemptError::Tls(_));
+                        unreachable.push(format!("{endpoint}: {error}"));
+                    }
                     Err(AttemptError::Refused(status))
                         if call.kind == Kind::Read && status.code() == Code::Unavailable
                             || self.endpoints.len() > 1
@@ -99,9 +103,11 @@ impl Client {
                 }
             }
             if Instant::now() + RETRY_BACKOFF >= deadline {
+                let reasons = format!("cannot connect ({})", unreachable.join("; "));
                 return Err(match refused {
                     Some(status) => AttemptError::Refused(status),
-                    None => AttemptError::Unreachable(format!("cannot connect ({})", unreachable.join("; "))),
+                    None if has_tls_error => AttemptError::Tls(reasons),
+                    None => AttemptError::Unreachable(reasons),
                 });
             }
             sleep(RETRY_BACKOFF).await;
@@ -109,7 +115,7 @@ impl Client {
     }
 
     async fn attempt(&self, endpoint: &str, call: &Call) -> Result<Bytes, AttemptError> {
-        let channel = self.connect(endpoint).await.map_err(AttemptError::Unreachable)?;
+        let channel = self.try_connect(endpoint).await?;
         loop {
             let (token, is_new) = self.cached_token(&channel).await.map_err(|status| self.classify(status))?;
             let mut request = self.with_metadata(token, call.message.clone()).map_err(AttemptError::Refused)?;

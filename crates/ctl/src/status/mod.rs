@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
 use bytes::Bytes;
-use connect::server_error::{ServerError, is_rejection};
+use connect::client::AttemptError;
+use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
 use tokio::time::Instant;
 
@@ -58,7 +59,7 @@ struct MemberStatus {
     member: Member,
     /// The URL that was queried; empty if the member has none.
     url: String,
-    status: Result<StatusResponse, String>,
+    status: Result<StatusResponse, AttemptError>,
 }
 
 impl Report {
@@ -74,9 +75,9 @@ impl Report {
             let client = client.only(&url);
             async move {
                 if url.is_empty() {
-                    return Err(UNREACHED.to_owned());
+                    return Err(AttemptError::Unreachable(UNREACHED.to_owned()));
                 }
-                client.status().await.map_err(reason)
+                client.try_status().await
             }
         });
         // This range is almost certainly empty, but reading it involves every partition.
@@ -189,7 +190,7 @@ impl Report {
         for entry in &self.members {
             let name = self.name(entry.member.id);
             match &entry.status {
-                Err(reason) if is_rejection(reason) => {
+                Err(reason) if reason.is_rejection() => {
                     lines.push(format!("{name} runs, and does not tell how it is: {reason}"));
                 }
                 Err(reason) => {
@@ -379,7 +380,7 @@ mod tests {
         MemberStatus {
             member: Member { id, name: format!("m{id}"), is_learner, ..Member::default() },
             url: format!("http://127.0.0.1:{id}"),
-            status: applied.map(|_| status).ok_or_else(|| "Connection refused".to_owned()),
+            status: applied.map(|_| status).ok_or_else(|| AttemptError::Unreachable("Connection refused".to_owned())),
         }
     }
 
@@ -439,10 +440,10 @@ Trouble         none
 
     #[test]
     fn a_member_that_rejects_the_request_is_not_reported_as_down() {
-        for reason in
-            ["etcdserver: user name is empty", "it refuses our certificate: revoked", "the server requires TLS"]
-        {
-            let refusing = MemberStatus { status: Err(reason.to_owned()), ..member(2, None, false) };
+        let anonymous = tonic::Status::invalid_argument("etcdserver: user name is empty");
+        for error in [AttemptError::Refused(anonymous), AttemptError::Tls("no cipher suite in common".to_owned())] {
+            let reason = error.to_string();
+            let refusing = MemberStatus { status: Err(error), ..member(2, None, false) };
             let reported = report(vec![member(1, Some(9), false), refusing], true).problems();
             assert_eq!(reported, [format!("m2 runs, and does not tell how it is: {reason}")]);
         }

@@ -42,7 +42,9 @@ impl Store for ClusterStore {
         self.0.try_txn(kind, request).await.map_err(|error| match error {
             AttemptError::Refused(status) => status,
             // Nothing was sent, so the request was certainly not applied.
-            AttemptError::Unreachable(reason) => Status::failed_precondition(format!("{LOCAL_ERROR_PREFIX}{reason}")),
+            AttemptError::Unreachable(reason) | AttemptError::Tls(reason) => {
+                Status::failed_precondition(format!("{LOCAL_ERROR_PREFIX}{reason}"))
+            }
         })
     }
 

@@ -168,8 +168,7 @@ impl Watcher {
                     {
                         return Err(Failure::Request(describe(&status)));
                     }
-                    Err(AttemptError::Refused(status)) => errors.push(format!("{endpoint}: {}", describe(&status))),
-                    Err(AttemptError::Unreachable(reason)) => errors.push(format!("{endpoint}: {reason}")),
+                    Err(error) => errors.push(format!("{endpoint}: {error}")),
                 }
             }
             if !self.was_connected && Instant::now() + RETRY_BACKOFF >= deadline {
