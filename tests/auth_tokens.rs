@@ -53,6 +53,20 @@ impl Fixture {
         std::fs::rename(self.path("new"), self.path(name)).expect("a rename");
     }
 
+    /// Replaces the signing key, and waits until the member rejects the tokens that it has issued.
+    async fn invalidate_tokens(&self) {
+        let client = self.cluster.client(0);
+        let token = sign_in(client.channel(), "root").await.expect("a token");
+        self.write("key", &[b'2'; 32]);
+        eventually("the old tokens are rejected", || async {
+            match client.kv().range(with(&token, get_request("a"))).await {
+                Err(status) if status.code() == Code::Unauthenticated => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+    }
+
     /// `sinew LINE` as root, where `line` is split at spaces.
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(binary());
@@ -90,16 +104,7 @@ fn running_commands_continue_when_their_token_becomes_invalid() {
         watch.prints("first").await;
         series.prints("saved a snapshot").await;
 
-        let client = fixture.cluster.client(0);
-        let token = sign_in(client.channel(), "root").await.expect("a token");
-        fixture.write("key", &[b'2'; 32]);
-        eventually("the old tokens are rejected", || async {
-            match client.kv().range(with(&token, get_request("a"))).await {
-                Err(status) if status.code() == Code::Unauthenticated => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
-        .await;
+        fixture.invalidate_tokens().await;
 
         // A change of roles makes the member authorize open watches again.
         says(run_to_end(fixture.command("role add unrelated")), true, "created");
@@ -115,22 +120,47 @@ fn running_commands_continue_when_their_token_becomes_invalid() {
 }
 
 #[test]
-fn a_worker_reports_a_token_that_expires_before_its_first_use_and_authenticates_again() {
+fn a_watch_can_be_added_interactively_after_the_token_became_invalid() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let fixture = Fixture::start().await;
+        let watch = Background::start_interactive(fixture.command("watch -i"), fixture.path("watch.log"));
+        watch.send("watch a --rev=1");
+        watch.prints("first").await;
+        fixture.invalidate_tokens().await;
+        watch.send("watch b --rev=1");
+        for (key, value) in [("b", "second"), ("a", "third")] {
+            says(run_to_end(fixture.command(&format!("put {key} {value}"))), true, "OK");
+            watch.prints(value).await;
+        }
+        assert_eq!(watch.output().matches("PUT").count(), 3, "{}", watch.output());
+    });
+}
+
+#[test]
+fn running_commands_report_a_token_that_expires_before_its_first_use_and_authenticate_again() {
     if is_reference() {
         return;
     }
     run(async {
         let mut fixture = Fixture::start().await;
         let worker = fixture.start_worker("one", &[]).await;
+        let watch = Background::start(fixture.command("watch a --rev=1"), fixture.path("watch.log"));
+        watch.prints("first").await;
         // Expiry times are whole seconds, so these tokens have expired when they are issued.
         fixture.cluster.kill(0);
         fixture.start_member("1ms");
         worker.prints("etcdserver: invalid auth token").await;
+        watch.prints("etcdserver: invalid auth token").await;
 
         fixture.cluster.kill(0);
         fixture.start_member("1h");
         fixture.write("gate", b"");
         worker.prints("all tasks are done").await;
         worker.succeeds().await;
+        says(run_to_end(fixture.command("put a second")), true, "OK");
+        watch.prints("second").await;
     });
 }

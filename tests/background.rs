@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::fs::File;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -14,10 +15,23 @@ pub(crate) struct Background {
 }
 
 impl Background {
-    pub(crate) fn start(mut command: Command, log: PathBuf) -> Self {
+    pub(crate) fn start(command: Command, log: PathBuf) -> Self {
+        Self::spawn(command, Stdio::null(), log)
+    }
+
+    /// Starts a command that reads the lines given to [`Self::send`].
+    pub(crate) fn start_interactive(command: Command, log: PathBuf) -> Self {
+        Self::spawn(command, Stdio::piped(), log)
+    }
+
+    fn spawn(mut command: Command, input: Stdio, log: PathBuf) -> Self {
         let file = File::create(&log).expect("a log");
-        command.stdin(Stdio::null()).stdout(file.try_clone().expect("a handle")).stderr(file);
+        command.stdin(input).stdout(file.try_clone().expect("a handle")).stderr(file);
         Self { process: command.spawn().expect("the program starts"), log }
+    }
+
+    pub(crate) fn send(&self, line: &str) {
+        writeln!(self.process.stdin.as_ref().expect("an interactive command"), "{line}").expect("it reads its input");
     }
 
     pub(crate) fn output(&self) -> String {

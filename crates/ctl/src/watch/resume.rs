@@ -20,6 +20,8 @@ use tonic::{Code, Status, Streaming};
 const REQUESTS_AHEAD: usize = 1024;
 /// The delay after all endpoints have failed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// The delay after a new token was rejected. Each attempt makes a member verify the password.
+const NEW_TOKEN_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A set of watches that fails over between endpoints.
 pub(crate) struct Watcher {
@@ -98,6 +100,13 @@ impl Watcher {
             }
             let Some(connection) = &mut self.connection else { continue };
             let lost = match connection.responses.message().await {
+                // The token belongs to the stream, so a new one needs a new connection.
+                Ok(Some(response))
+                    if let Some(status) = rejection(&response)
+                        && self.client.can_reauthenticate(&status) =>
+                {
+                    status
+                }
                 Ok(Some(response)) => match self.take(response) {
                     Some(notification) => return Ok(notification),
                     None => continue,
@@ -107,10 +116,14 @@ impl Watcher {
             };
             let endpoint = connection.endpoint.clone();
             self.connection = None;
-            if is_final(&lost) && !self.client.can_reauthenticate(&lost) {
+            let is_token_rejected = self.client.can_reauthenticate(&lost);
+            if is_final(&lost) && !is_token_rejected {
                 return Err(Failure::Request(describe(&lost)));
             }
             writeln!(err, "lost {endpoint} ({}), reconnecting", describe(&lost))?;
+            if is_token_rejected && self.unconfirmed.len() == self.watches.iter().flatten().count() {
+                sleep(NEW_TOKEN_BACKOFF).await;
+            }
         }
     }
 
@@ -192,6 +205,13 @@ impl Watcher {
         let responses = self.client.watch(endpoint, ReceiverStream::new(outgoing)).await?;
         Ok(Connection { requests, responses, endpoint: endpoint.to_owned() })
     }
+}
+
+/// The error with which the creation of a watch was rejected. Servers send it as text, formatted by `grpc-go`.
+fn rejection(response: &WatchResponse) -> Option<Status> {
+    let reason = response.cancel_reason.as_str();
+    let message = reason.split_once(" desc = ").map_or(reason, |(_, message)| message);
+    (response.created && response.canceled).then(|| Status::unknown(message))
 }
 
 /// Whether every other endpoint would return the same error.
