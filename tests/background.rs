@@ -6,6 +6,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use crate::cluster::Ended;
 use crate::eventually;
 
 /// A command that is killed when the test ends.
@@ -52,13 +53,19 @@ impl Background {
     }
 
     /// Waits until the command has exited with code 0.
-    pub(crate) async fn succeeds(mut self) {
+    pub(crate) async fn succeeds(self) {
+        let Ended { status, output } = self.ended().await;
+        assert!(status.success(), "{status}: {output}");
+    }
+
+    /// Waits until the command has exited.
+    pub(crate) async fn ended(mut self) -> Ended {
         let process = RefCell::new(&mut self.process);
         let status = eventually("the command exits", || async {
             process.borrow_mut().try_wait().expect("a child process").ok_or_else(|| "it still runs".to_owned())
         })
         .await;
-        assert!(status.success(), "{status}: {}", self.output());
+        Ended { status, output: self.output() }
     }
 }
 

@@ -1,16 +1,19 @@
-//! Rolling upgrades of a running cluster from earlier releases.
+//! Rolling upgrades of a running cluster from earlier releases, and their command-line tools against this one.
 
+use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use api::etcdserverpb::AuthUserAddRequest;
 use api::etcdserverpb::auth_client::AuthClient;
+use tonic::Code;
 
+use crate::background::Background;
 use crate::cluster::{Cluster, run_to_end};
-use crate::eventually;
 use crate::load::{Load, within};
 use crate::transactions::SIXTEEN;
+use crate::{TIMEOUT, eventually, run};
 
 /// The first release, as `cargo xtask release` builds it.
 fn first_release() -> PathBuf {
@@ -97,6 +100,46 @@ fn rolling_upgrade_from_second_release_with_one_partition() {
 #[ignore = "needs SINEW_SECOND_RELEASE, a build of the second release: `cargo xtask release b16d0fc`"]
 fn rolling_upgrade_from_second_release_with_sixteen_partitions() {
     rolling_upgrade(&second_release(), 2, &SIXTEEN);
+}
+
+#[test]
+#[ignore = "needs SINEW_SECOND_RELEASE, a build of the second release: `cargo xtask release b16d0fc`"]
+fn after_the_upgrade_from_second_release_its_tools_recognize_an_unknown_outcome() {
+    run(async {
+        let cluster = Cluster::start(2).await;
+        let (logs, rounds) = (tempfile::tempdir().expect("a directory"), Cell::new(0));
+        // A leader that has already stepped down rejects a write. Only a round in which it accepts all three counts.
+        let (status, put, txn) = eventually("three writes that time out and are applied", || async {
+            let round = rounds.replace(rounds.get() + 1);
+            let keys = ["call", "put", "txn"].map(|name| format!("{name}{round}"));
+            let leader = cluster.leader().await;
+            let client = cluster.client(leader).with_timeout(TIMEOUT);
+            let start = |arguments: &[&str]| {
+                let mut command = Command::new(second_release());
+                command.args(arguments).args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints"]);
+                command.arg(cluster.nodes[leader].endpoint());
+                Background::start_interactive(command, logs.path().join(arguments[0]))
+            };
+            let txn = start(&["txn", "begin"]);
+            txn.prints("the transaction reads revision").await;
+            cluster.pause(1 - leader);
+            txn.send(&format!("put {} v\ncommit", keys[2]));
+            let put = start(&["put", &keys[1], "v"]);
+            let (call, put, txn) = tokio::join!(client.put(&keys[0], "v"), put.ended(), txn.ended());
+            cluster.resume(1 - leader);
+            for key in &keys {
+                let read = || async { client.get(key).await.map_err(|status| status.to_string()) };
+                let found = eventually("a quorum", read).await.kvs;
+                assert_eq!(found.first().ok_or_else(|| format!("{key} was not applied"))?.version, 1, "{key}");
+            }
+            Ok((call.err().ok_or("the follower responded before it stopped")?, put, txn))
+        })
+        .await;
+        // etcd's Go client would send the write again after `DeadlineExceeded`.
+        assert_eq!(status.code(), Code::Internal, "{status}");
+        assert!(!put.status.success() && put.output.contains("etcdserver: request timed out"), "{}", put.output);
+        assert_eq!(txn.status.code(), Some(3), "the exit code of an unknown outcome: {}", txn.output);
+    });
 }
 
 #[test]
