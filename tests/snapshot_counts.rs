@@ -1,12 +1,19 @@
-//! Snapshots with valid checksums but incorrect key counts.
+//! Key counts: snapshots with valid checksums but incorrect counts, and counts of thousands of keys in a transaction.
 
-use api::etcdserverpb::RangeRequest;
+use std::process::Command;
+
+use api::etcdserverpb::request_op::Request;
+use api::etcdserverpb::response_op::Response;
+use api::etcdserverpb::{RangeRequest, RequestOp, SnapshotResponse, TxnRequest};
 use bytes::Bytes;
+use fake_server::Reply;
 use mvcc::{Batch, Engine as _, MemEngine};
+use prost::Message as _;
 use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 
-use crate::client::prefix_request;
-use crate::cluster::{Cluster, is_reference};
+use crate::background::Background;
+use crate::client::{prefix_request, put_op, revision};
+use crate::cluster::{Cluster, binary, is_reference};
 use crate::snapshot::{restore_words, sinew};
 use crate::{eventually, run};
 
@@ -39,6 +46,16 @@ fn check(words: &[&str], code: i32) -> String {
     ended.output
 }
 
+/// Saves a snapshot of [`KEYS`] keys in four partitions, and returns the cluster.
+async fn save(file: &str) -> Cluster {
+    let cluster = Cluster::start_with(1, &["--partitions", "4"]).await;
+    for number in 0..KEYS {
+        cluster.client(0).put(&format!("k{number}/key"), "v").await.expect("a put");
+    }
+    check(&["snapshot", "save", file, "--endpoints", &cluster.nodes[0].endpoint()], 0);
+    cluster
+}
+
 #[test]
 fn a_wrong_total_of_keys_is_corrected_and_a_wrong_bucket_is_refused() {
     if is_reference() {
@@ -48,12 +65,8 @@ fn a_wrong_total_of_keys_is_corrected_and_a_wrong_bucket_is_refused() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
         let [saved, total, bucket] = ["saved", "total", "bucket"].map(path);
-        let old = Cluster::start_with(1, &["--partitions", "4"]).await;
-        for number in 0..KEYS {
-            old.client(0).put(&format!("k{number}/key"), "v").await.expect("a put");
-        }
+        let old = save(&saved).await;
         let expected = old.client(0).range(prefix_request("k")).await.expect("a range").kvs;
-        check(&["snapshot", "save", &saved, "--endpoints", &old.nodes[0].endpoint()], 0);
         drop(old);
 
         // This is what release b16d0fc wrote if two keys were created while a transaction was open.
@@ -75,5 +88,54 @@ fn a_wrong_total_of_keys_is_corrected_and_a_wrong_bucket_is_refused() {
             let output = check(&words, 1);
             assert!(output.contains(&bucket) && output.contains("10 keys exist and 12 are counted"), "{output}");
         }
+    });
+}
+
+#[test]
+fn a_periodic_backup_does_not_keep_a_snapshot_that_would_not_start() {
+    if is_reference() {
+        return; // Its snapshots have another format.
+    }
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let path = |name| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
+        let [saved, bucket, series] = ["saved", "bucket", "series"].map(path);
+        drop(save(&saved).await);
+        miscount(&saved, &bucket, b"s");
+        let blob = std::fs::read(&bucket).expect("the snapshot").into();
+        let snapshot = SnapshotResponse { blob, ..Default::default() }.encode_to_vec();
+        let member = fake_server::start(move |_, method| {
+            Reply::Message(if method.ends_with("/Snapshot") { snapshot.clone() } else { Vec::new() })
+        });
+
+        std::fs::create_dir(&series).expect("a directory");
+        let mut command = Command::new(binary());
+        command.args(["snapshot", "save", &series, "--every=1h", "--keep=1", "--endpoints", &member.await]);
+        command.args(["--dial-timeout=60s", "--command-timeout=60s"]);
+        let backups = Background::start(command, folder.path().join("log"));
+        backups.prints("10 keys exist and 12 are counted").await;
+        assert_eq!(std::fs::read_dir(&series).expect("a directory").count(), 0, "{}", backups.output());
+    });
+}
+
+#[test]
+fn a_transaction_counts_thousands_of_keys_at_a_past_revision() {
+    if is_reference() {
+        return; // It has one partition.
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--partitions", "16"]).await;
+        let client = cluster.client(0);
+        let txn = async |success| client.txn(TxnRequest { success, ..Default::default() }).await.expect("a response");
+        let mut past = 0;
+        for directory in 1..=30 {
+            let puts = (1..=100).map(|number| put_op(&format!("k{directory}/{number}"), "v"));
+            past = revision(txn(puts.collect::<Vec<_>>()).await.header.as_ref());
+        }
+        client.put("k0", "v").await.expect("a put");
+        let page = RangeRequest { limit: 1, revision: past, ..prefix_request("k") };
+        let read = RequestOp { request: Some(Request::RequestRange(page)) };
+        let response = txn(vec![read, put_op("z", "3")]).await.responses.remove(0).response;
+        assert!(matches!(&response, Some(Response::ResponseRange(page)) if page.count == 3000), "{response:?}");
     });
 }
