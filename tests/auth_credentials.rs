@@ -2,6 +2,7 @@
 
 use std::io::{Seek as _, Write as _};
 use std::process::Command;
+use std::time::Duration;
 
 use api::authpb::permission::Type;
 use api::etcdserverpb as pb;
@@ -11,10 +12,10 @@ use api::etcdserverpb::watch_client::WatchClient;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
-use tonic::{Code, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use crate::auth::{Admin, DENIED, ctl, says, sign_in, sign_in_with, with};
-use crate::client::put_request;
+use crate::client::{get_request, put_request};
 use crate::cluster::{Cluster, binary, is_reference, run_to_end};
 use crate::{eventually, run};
 
@@ -22,13 +23,12 @@ use crate::{eventually, run};
 const HASH: &str = "JDJhJDA1JENDQ0NDQ0NDQ0NDQ0NDQ0NDQ0NDQy5FNVlQTzlrbXl1Ukd5aDBYb3VRWWI0WU1KS3Z5T2VX";
 
 #[test]
-fn passwords_are_stored_as_given_and_many_clients_authenticate_at_once() {
+fn passwords_are_stored_as_given() {
     if is_reference() {
         return;
     }
     run(async {
-        // Slow enough for the attempts to queue up.
-        let cluster = Cluster::start_with(1, &["--bcrypt-cost=6"]).await;
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
         let (channel, endpoint) = (cluster.client(0).channel(), &cluster.endpoints()[0]);
         let add_piped = |name: &str, input: &str| {
             let mut file = tempfile::tempfile().expect("a temporary file");
@@ -60,7 +60,16 @@ fn passwords_are_stored_as_given_and_many_clients_authenticate_at_once() {
             let token = sign_in_with(channel.clone(), name, password.to_owned()).await;
             assert_eq!(token.is_ok(), is_right, "{name} with {password}: {token:?}");
         }
+    });
+}
 
+#[test]
+fn many_clients_of_one_host_authenticate_at_once() {
+    run(async {
+        // Slow enough for the attempts to queue up.
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=6"]).await;
+        let channel = cluster.client(0).channel();
+        Admin::new(channel.clone()).enable().await;
         let burst: JoinSet<_> = (0..200).map(|_| sign_in(channel.clone(), "root")).collect();
         for token in burst.join_all().await {
             token.expect("the right password");
@@ -106,14 +115,51 @@ fn a_restricted_user_can_explain_a_transaction_but_not_list_those_of_others() {
     });
 }
 
-async fn watch(channel: Channel, token: &str) -> Streaming<pb::WatchResponse> {
+async fn watch(channel: Channel, token: &str) -> Result<Streaming<pb::WatchResponse>, Status> {
     let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
     let requests = with(token, tokio_stream::once(create).chain(tokio_stream::pending()));
-    let mut responses = WatchClient::new(channel).watch(requests).await.expect("a stream").into_inner();
-    let created = responses.message().await.expect("a response").expect("a response");
-    assert!(created.created && !created.canceled, "{created:?}");
-    responses
+    let mut responses = WatchClient::new(channel).watch(requests).await?.into_inner();
+    let created = responses.message().await?.expect("a response");
+    assert!(created.created, "{created:?}");
+    if created.canceled { Err(Status::unauthenticated(created.cancel_reason)) } else { Ok(responses) }
+}
+
+/// Makes a call as root, with a new token each time that one has expired before its first use.
+async fn with_new_token<T>(channel: &Channel, call: impl AsyncFn(&str) -> Result<T, Status>) -> (String, T) {
+    eventually("a token that is still valid", || async {
+        let token = sign_in(channel.clone(), "root").await.expect("a token");
+        match call(&token).await {
+            Err(status) if status.code() == Code::Unauthenticated => Err(status.to_string()),
+            response => Ok((token, response.expect("a response"))),
+        }
+    })
+    .await
+}
+
+#[test]
+fn a_watch_survives_unrelated_changes_after_its_simple_token_expired() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4", "--auth-token-ttl=1"]).await;
+        let client = cluster.client(0);
+        let channel = client.channel();
+        Admin::new(channel.clone()).enable().await;
+        let (idle, mut events) = with_new_token(&channel, async |token| watch(channel.clone(), token).await).await;
+        // Polling would count as a use, and keep the token valid.
+        tokio::time::sleep(Duration::from_millis(1100)).await;
+        let expired = client.kv().range(with(&idle, get_request("a"))).await.expect_err("the token has expired");
+        assert_eq!(expired.code(), Code::Unauthenticated, "{expired}");
+
+        let role = || pb::AuthRoleAddRequest { name: "unrelated".into() };
+        with_new_token(&channel, async |token| AuthClient::new(channel.clone()).role_add(with(token, role())).await)
+            .await;
+        with_new_token(&channel, async |token| client.kv().put(with(token, put_request("a", "v"))).await).await;
+        let response = events.message().await.expect("a response").expect("a response");
+        assert_eq!(response.events.len(), 1, "{response:?}");
+    });
 }
 
 #[test]
@@ -135,7 +181,7 @@ fn a_jwt_and_its_watch_survive_unrelated_changes_and_the_watch_outlives_the_key(
         let put = async |token: &str| client.kv().put(with(token, put_request("a", "v"))).await;
         let mut users = AuthClient::new(client.channel());
         let (alice, root) = (token("alice").await, token("root").await);
-        let mut events = watch(client.channel(), &alice).await;
+        let mut events = watch(client.channel(), &alice).await.expect("a watch");
         let mut next = async || events.message().await.expect("a response").expect("a response");
 
         users.role_add(with(&root, pb::AuthRoleAddRequest { name: "one".into() })).await.expect("a role");
