@@ -116,6 +116,9 @@ fn a_task_without_a_target_does_not_run_a_command_that_needs_one() {
         jobs.check("work a -- rmdir cache/{target}", &[], true, "1 task failed");
         assert!(jobs.directory.path().join("cache").exists());
         jobs.check("status a", &[], false, "the task has no target");
+        jobs.submit("b", "\"ca\\u0000che\"");
+        jobs.check("work b -- rmdir -- {payload}", &[], true, "1 task failed");
+        assert!(jobs.directory.path().join("cache").exists(), "the zero byte was dropped");
     });
 }
 
@@ -203,6 +206,25 @@ fn a_hangup_kills_the_session_of_the_command() {
         assert!(worker.wait().expect("an exit status").success());
         wait_for_exit(inner, true).await;
         assert_eq!(session, shell, "only a new session keeps a command from the terminal");
+    });
+}
+
+#[test]
+fn a_command_that_prompts_on_the_terminal_fails_instead_of_hanging() {
+    // `script` gives the worker a terminal.
+    if !has_tools("script -qec ': </dev/tty' /dev/null </dev/null") {
+        return;
+    }
+    run(async {
+        let jobs = Fixture::start().await;
+        jobs.submit("a --timeout=30s", "1");
+        let mut command = Command::new("script");
+        command.args(["-qec", r#""$PROGRAM" job work a -- sh -c 'read password </dev/tty'"#, "/dev/null"]);
+        command.env("PROGRAM", jobs.job("work a", &[]).get_program()).env("SHELL", "/bin/sh").stdin(Stdio::null());
+        command.env("SINEW_ENDPOINTS", jobs.cluster.endpoints().join(","));
+        let ended = run_to_end(command);
+        assert!(ended.status.success(), "{}", ended.output);
+        jobs.check("status a", &[], false, "/dev/tty");
     });
 }
 

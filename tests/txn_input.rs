@@ -1,15 +1,24 @@
 //! How `txn`, `txn begin` and `put` read standard input.
 
+use std::fs::File;
 use std::process::Command;
 
 use crate::cluster::{Cluster, binary, is_reference, run_to_end};
 use crate::jobs::file;
 use crate::run;
 
+/// Runs a command with at most 1.5 GB of address space.
+const WITH_MEMORY_LIMIT: &str = r#"ulimit -c 0 && ulimit -v 1500000 && exec "$0" "$@""#;
+
 fn check(cluster: &Cluster, line: &str, input: impl AsRef<[u8]>, code: i32, expected: &str) {
-    let mut command = Command::new(if is_reference() { env!("CARGO_BIN_EXE_sinew").into() } else { binary() });
-    command.args(line.split(' ')).env("SINEW_ENDPOINTS", cluster.endpoints().join(","));
-    command.stdin(file(input).reopen().expect("a temporary file"));
+    check_file(cluster, line, file(input).reopen().expect("a temporary file"), code, expected);
+}
+
+fn check_file(cluster: &Cluster, line: &str, input: File, code: i32, expected: &str) {
+    let mut command = Command::new("sh");
+    command.args(["-c", WITH_MEMORY_LIMIT]);
+    command.arg(if is_reference() { env!("CARGO_BIN_EXE_sinew").into() } else { binary() });
+    command.args(line.split(' ')).env("SINEW_ENDPOINTS", cluster.endpoints().join(",")).stdin(input);
     let ended = run_to_end(command);
     assert_eq!(ended.status.code(), Some(code), "{line}: {}", ended.output);
     assert!(ended.output.contains(expected), "{line}: {}", ended.output);
@@ -46,10 +55,9 @@ fn a_byte_order_mark_is_skipped_and_lines_after_commit_are_rejected() {
 fn input_beyond_the_limits_is_rejected_by_name() {
     run(async {
         let cluster = Cluster::start(1).await;
-        let huge = vec![b'x'; 41 << 20];
-        check(&cluster, "txn", &huge, 2, "40 MiB");
-        check(&cluster, "txn begin", &huge, 2, "40 MiB");
-        check(&cluster, "put a", &huge, 1, "10 MiB");
+        for (line, code, limit) in [("txn", 2, "40 MiB"), ("txn begin", 2, "40 MiB"), ("put a", 1, "10 MiB")] {
+            check_file(&cluster, line, File::open("/dev/zero").expect("endless input"), code, limit);
+        }
         check(&cluster, "txn", "\n".to_owned() + &"get a\n".repeat(100_001), 2, "100000 operations");
         // The lines are not tasks, so this passes only if they are counted before they are parsed.
         check(&cluster, "job submit a -f -", "x\n".repeat(10_000_001), 2, "at most 10000000 tasks");
