@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::client::Client;
 use crate::cluster::{is_reference, run_to_end, serve};
 use crate::http::get;
+use crate::tls::Certificates;
 use crate::{eventually, run};
 
 /// A member that logs to a file in JSON; it is killed when the test ends.
@@ -91,6 +92,50 @@ fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
         kill_process(Pid::from_child(&member.process), Signal::HUP).expect("a signal");
         member.says("reopened the log file").await;
         client.put("a", "2").await.expect("the member goes on");
+    });
+}
+
+#[test]
+fn a_configuration_file_with_a_merge_key_requires_client_certificates() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (certificates, foreign) = (Certificates::new(), Certificates::new());
+        let file = |name: &str| text(&certificates.file(name)).to_owned();
+        let start = |security: &str| {
+            let settings = format!(
+                "name: 01\ndata-dir: {}\nlisten-client-urls: https://127.0.0.1:0\nadvertise-client-urls: \
+                 https://127.0.0.1:0\nlisten-peer-urls: http://127.0.0.1:0\nlog-format: json\nlog-outputs: [{}]\n\
+                 common: &tls {{client-cert-auth: true, trusted-ca-file: {}}}\n\
+                 client-transport-security: {{{security}, cert-file: {}, key-file: {}}}\n",
+                file("data"),
+                file("log"),
+                file("ca.crt"),
+                file("server.crt"),
+                file("server.key"),
+            );
+            std::fs::write(file("etcd.yml"), settings).expect("a file");
+            let mut command = serve();
+            command.args(["--config-file", &file("etcd.yml")]);
+            command
+        };
+        let member = Running::start(start("<<: *tls"), certificates.file("log"));
+        let clients = address(&member.says("serving").await, "clients").to_string();
+        let members = async |name: &str| {
+            let client = certificates.client_as(name, &clients).await?;
+            client.members().await.map_err(|status| status.to_string())
+        };
+        assert_eq!(eventually("the members", || members("client")).await.members[0].name, "01");
+        for extension in ["crt", "key"] {
+            std::fs::copy(foreign.file(&format!("client.{extension}")), file(&format!("foreign.{extension}")))
+                .expect("a copy");
+        }
+        assert!(members("foreign").await.is_err(), "the port accepts any client");
+        drop(member);
+
+        let ended = run_to_end(start("client-cert-auht: true"));
+        assert!(!ended.status.success() && ended.output.contains("client-cert-auht"), "{}", ended.output);
     });
 }
 

@@ -104,6 +104,21 @@ fn flags_that_the_first_release_ignored_only_warn() {
 }
 
 #[test]
+fn a_certificate_as_the_jwt_key_and_a_weak_cipher_suite_do_not_prevent_startup() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        // An RSA certificate, and its PKCS#8 key with the label of PKCS#1.
+        let pair = xtask::root().join("crates/tls/tests/certificates/mislabelled.pem");
+        let jwt = format!("--auth-token=jwt,sign-method=RS256,pub-key={0},priv-key={0}", pair.display());
+        let suites = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256";
+        let cluster = Cluster::start_with(1, &[&jwt, suites]).await;
+        logs(&cluster, "weak cipher suites: TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256").await;
+    });
+}
+
+#[test]
 fn a_member_that_changed_to_tls_is_not_advised_to_change_back() {
     if is_reference() {
         return;

@@ -45,6 +45,11 @@ fn settings(pair: &Pair, trusted: &Path) -> Settings {
 /// What the accepting and the connecting side are told, if one of them refuses. With TLS 1.3 the second may learn it
 /// only when it reads.
 async fn meet(accepting: &Tls, dialling: &Tls) -> Result<String, (String, String)> {
+    meet_as("127.0.0.1", accepting, dialling).await
+}
+
+/// Like [`meet`], but the accepting side must have a certificate for `host`.
+async fn meet_as(host: &str, accepting: &Tls, dialling: &Tls) -> Result<String, (String, String)> {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound");
     let accept = async {
@@ -60,7 +65,7 @@ async fn meet(accepting: &Tls, dialling: &Tls) -> Result<String, (String, String
     };
     let connect = async {
         let stream = TcpStream::connect(address).await.expect("somebody listens");
-        let mut socket = dialling.connect(stream, "127.0.0.1", &[]).await?;
+        let mut socket = dialling.connect(stream, host, &[]).await?;
         let read = socket.read_u8().await;
         read.map(drop).map_err(|error| error.to_string())
     };
@@ -172,6 +177,16 @@ async fn certificates_that_etcd_accepts_work_on_both_sides() {
         // Version 1 cannot name a host, so only a client can use it.
         assert_eq!(meet(&end("plain"), &end("v1")).await, Ok("v1".to_owned()), "{version}");
     }
+}
+
+#[tokio::test]
+async fn a_wildcard_may_be_followed_by_a_single_label() {
+    let folder = Folder::new();
+    let pair = folder.issue(&folder.authority("ca"), "pod", "*.store", 1);
+    let pod = load(settings(&pair, &folder.pair("ca").certificate));
+    assert_eq!(meet_as("m1.store", &pod, &pod).await, Ok("pod".to_owned()));
+    let (_, reason) = meet_as("a.m1.store", &pod, &pod).await.expect_err("two labels");
+    assert!(reason.contains("not for a.m1.store"), "{reason}");
 }
 
 #[tokio::test]
