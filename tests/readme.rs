@@ -51,6 +51,22 @@ fn what_the_first_pages_say_can_be_typed_in_order() {
     }
 }
 
+#[test]
+fn the_manual_states_what_users_of_etcd_and_of_earlier_releases_do_not_expect() {
+    for (page, statement) in [
+        ("README.md", "v2 API"),
+        ("docs/compatibility.md", "v2 API"),
+        ("docs/partitions.md", "may still raise the revision"),
+        ("docs/partitions.md", "`Barrier` recipe"),
+        ("docs/tls.md", "sinew serve --listen-peer-urls https://10.0.0.1:2380 --initial-advertise-peer-urls https://"),
+        ("CHANGELOG.md", "`sinew status` has new wording, and exits with code 1"),
+    ] {
+        let text = std::fs::read_to_string(xtask::root().join(page)).expect("a page");
+        let unwrapped = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(unwrapped.contains(statement), "{page} does not say: {statement}");
+    }
+}
+
 /// The lines after a `$` in the examples of a page; a text for standard input belongs to its command.
 fn typed(page: &str) -> Vec<Typed> {
     let text = std::fs::read_to_string(xtask::root().join(page)).expect("a page");
