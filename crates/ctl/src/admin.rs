@@ -55,10 +55,8 @@ pub struct DefragArgs {
 
 /// Arguments of `downgrade`.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Provided for compatibility with scripts. This version of Sinew does not support downgrades. \
-                  These commands return an error."
-)]
+#[command(after_help = "Provided for compatibility with scripts. This version of Sinew does not support downgrades. \
+                  These commands return an error.")]
 pub struct DowngradeArgs {
     #[command(subcommand)]
     subcommand: DowngradeCommand,

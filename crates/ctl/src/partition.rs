@@ -13,8 +13,7 @@ use crate::streams::Streams;
 
 /// Arguments of `partition`.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "By default, keys that share their first path component, such as users/7 and
+#[command(after_help = "By default, keys that share their first path component, such as users/7 and
 users/8, are stored in the same partition. They can be written together without a
 cross-partition transaction. A rule changes the grouping for a prefix:
 use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
@@ -23,8 +22,7 @@ running one.
 Examples:
   sinew partition list
   sinew partition show users/7 /registry/pods/default/web
-  sinew partition rule add events/=keys"
-)]
+  sinew partition rule add events/=keys")]
 pub struct PartitionArgs {
     #[command(subcommand)]
     subcommand: PartitionCommand,

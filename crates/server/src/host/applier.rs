@@ -114,20 +114,26 @@ enum Replacement {
 impl Applier {
     /// Opens the state machines of all groups.
     pub(crate) fn open(dependencies: Dependencies) -> Result<Self, Fault> {
-        let mut machines = BTreeMap::new();
-        for (group, store) in dependencies.stores.each() {
-            let machine = Machine::open(&*store)?;
-            dependencies.stores.learn_rules(group, machine.rules())?;
-            dependencies.stores.applied(group, &[], &machine.state());
-            // Only the meta group decides alarms, users, members and the cluster version.
-            if group == GroupId::META {
-                dependencies.quota.alarmed(machine.alarms());
-                dependencies.auth.publish(machine.auth());
-                dependencies.auth.reached(position(&machine)?);
-            }
-            machines.insert(group, machine);
+        let machines = Mutex::new(Machines { by_group: BTreeMap::new(), installing: 0 });
+        let applier = Self { dependencies, machines };
+        applier.dependencies.stores.each().into_keys().try_for_each(|group| applier.add_group(group))?;
+        Ok(applier)
+    }
+
+    /// Opens the state machine of a group, before the node starts its replica.
+    fn add_group(&self, group: GroupId) -> Result<(), Fault> {
+        let dependencies = &self.dependencies;
+        let machine = Machine::open(&*dependencies.stores.of(group)?)?;
+        dependencies.stores.learn_rules(group, machine.rules())?;
+        dependencies.stores.applied(group, &[], &machine.state());
+        // Only the meta group decides alarms, users, members and the cluster version.
+        if group == GroupId::META {
+            dependencies.quota.alarmed(machine.alarms());
+            dependencies.auth.publish(machine.auth());
+            dependencies.auth.reached(position(&machine)?);
         }
-        Ok(Self { dependencies, machines: Mutex::new(Machines { by_group: machines, installing: 0 }) })
+        self.machines.lock().by_group.insert(group, machine);
+        Ok(())
     }
 
     /// How far maintenance of the engine lags behind.

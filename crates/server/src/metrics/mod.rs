@@ -7,8 +7,8 @@ pub(crate) mod line_limit;
 pub(crate) mod peers;
 mod process;
 pub(crate) mod refusals;
-mod snapshots;
 mod remote_calls;
+mod snapshots;
 mod transactions;
 
 use std::fmt::Write as _;
@@ -24,8 +24,8 @@ use crate::metrics::disks::Disks;
 use crate::metrics::line_limit::LineLimit;
 use crate::metrics::peers::Traffic;
 use crate::metrics::refusals::Refusals;
-use crate::metrics::snapshots::Snapshots;
 use crate::metrics::remote_calls::RemoteCalls;
+use crate::metrics::snapshots::Snapshots;
 
 /// A monotonic counter.
 #[derive(Debug, Default)]
