@@ -34,6 +34,8 @@ pub enum Aim {
     StrandedLease,
     /// The partitions become silent one at a time, while the others continue.
     SilentPartition,
+    /// The nodes are down in turn while the others retain no log, so that each needs snapshots of all groups at once.
+    LaggingNodes,
 }
 
 /// The runs in which the simulator searches for a defect.
@@ -78,8 +80,7 @@ impl Hunt {
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
-            b'X' => (4, true),
-            b'N' => (4, false),
+            b'X' | b'N' => (4, true),
             _ if over_partitions.contains(&defect) => (4, true),
             _ => (1, false),
         };
@@ -113,6 +114,7 @@ impl Aim {
             Self::SlowNetwork => "slow network",
             Self::StrandedLease => "stranded lease",
             Self::SilentPartition => "silent partition",
+            Self::LaggingNodes => "lagging nodes",
         }
     }
 
@@ -158,6 +160,14 @@ impl Aim {
                     push(number * 4_000_000, Fault::Silence { group: GroupId(1 + number), for_us: 3_000_000 });
                 }
             }
+            Self::LaggingNodes => {
+                (plan.shape.log_retained_bytes, plan.shape.uneven_retention) = (0, false);
+                (plan.shape.checkpoint_us, plan.shape.chunk_bytes) = ((50_000, 200_000), 512);
+                for round in 0..4 {
+                    let node = NodeId(1 + (config.seed + round) % config.nodes);
+                    push(round * 4_000_000, Fault::Crash { node, power: false, down_us: 3_000_000 });
+                }
+            }
             Self::SlowNetwork => {
                 let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
                 let links = links.filter(|(from, to)| from != to).collect();
@@ -199,8 +209,8 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::LearnerVotes, By::Raft, On::Members, 40),
         hunt(D::RemovedCounts, By::Raft, On::Members, 200),
         hunt(D::SnapshotWithoutMembership, By::Raft, On::Crash, 40),
-        hunt(D::SnapshotsSentUnbounded, By::Raft, On::Crash, 40),
-        hunt(D::SnapshotsReceivedUnbounded, By::Raft, On::Crash, 60),
+        targeted(D::SnapshotsSentUnbounded, By::Raft, Aim::LaggingNodes, 20),
+        targeted(D::SnapshotsReceivedUnbounded, By::Raft, Aim::LaggingNodes, 20),
         hunt(D::MarkApart, By::Raft, On::Crash, 40),
         hunt(D::ApplyTwice, By::Raft, On::Crash, 40),
         hunt(D::LateConfirmation, By::Raft, On::Network, 40),
