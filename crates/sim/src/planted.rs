@@ -87,7 +87,7 @@ impl Hunt {
         let leaders = node::LeaderPolicy::Manual;
         let config = Config { duration, protocol, nodes, defect: Some(defect), leaders, distributes_keys, ..usual };
         let config = Config { read_levels: defect.id().starts_with('L'), ..config.with_partitions(partitions) };
-        let config = Config { remote_calls: defect.id().starts_with('N'), ..config };
+        let config = Config { remote_calls: defect.id().starts_with('V'), ..config };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
