@@ -47,6 +47,12 @@ impl Budget {
     pub(super) const fn new(bytes_max: usize) -> Self {
         Self { left: bytes_max, received: 0 }
     }
+
+    /// Deducts one range of a transaction.
+    pub(super) fn deduct<E>(&mut self, result: &RangeResult) -> Result<(), Error<E>> {
+        self.left = self.left.checked_sub(result.kvs.iter().map(stored_bytes).sum()).ok_or(Error::TooLarge)?;
+        Ok(())
+    }
 }
 
 impl Merge {
@@ -88,7 +94,7 @@ impl Merge {
         Ok(None)
     }
 
-    /// Reads as much as the response needs, and deducts the response from the budget.
+    /// Reads as much as the response needs. A single pair may exceed the budget, as in [`mvcc::range_whole`].
     pub(super) async fn assemble<H: Host>(
         mut self,
         host: &H,
@@ -107,9 +113,7 @@ impl Merge {
             assembler.offer(kv);
             offered += 1;
         }
-        let result = assembler.finish(self.count).ok_or(Error::TooLarge)?;
-        budget.left = budget.left.checked_sub(result.kvs.iter().map(stored_bytes).sum()).ok_or(Error::TooLarge)?;
-        Ok(result)
+        assembler.finish(self.count).ok_or(Error::TooLarge)
     }
 
     /// The source with the lowest next key.

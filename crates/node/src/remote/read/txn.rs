@@ -51,7 +51,9 @@ pub(super) async fn run<H: Host>(
         for merge in join_all(opening).await {
             let merge = merge?;
             header.rules = header.rules.max(merge.header.rules);
-            results.push(merge.assemble(host, &mut budget).await?);
+            let result = merge.assemble(host, &mut budget).await?;
+            budget.deduct::<H::Error>(&result)?;
+            results.push(result);
         }
     }
     Ok((branch.response(header.revision, &mut results.into_iter()), header))
