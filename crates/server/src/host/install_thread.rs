@@ -92,7 +92,7 @@ mod tests {
                 maintenance: Arc::clone(&maintenance),
                 key_waits: Arc::default(),
                 publisher: Arc::default(),
-                quota: Arc::new(StorageQuota::new(Arc::default(), None, Arc::default(), true)),
+                quota: Arc::new(StorageQuota::new(Arc::default(), None, Arc::default())),
                 auth: Arc::default(),
                 member_list: Arc::new(MemberList::empty(cluster, node)),
                 applied: Arc::clone(&applied),
