@@ -23,7 +23,7 @@ use crate::{eventually, run};
 const HASH: &str = "JDJhJDA1JENDQ0NDQ0NDQ0NDQ0NDQ0NDQ0NDQy5FNVlQTzlrbXl1Ukd5aDBYb3VRWWI0WU1KS3Z5T2VX";
 
 #[test]
-fn passwords_are_stored_as_given() {
+fn a_piped_password_is_the_whole_line() {
     if is_reference() {
         return;
     }
@@ -38,8 +38,22 @@ fn passwords_are_stored_as_given() {
             run_to_end(command)
         };
         says(add_piped("ann", "green tea\r\n"), true, "created");
-        says(add_piped("blank", "\ntea\n"), false, "first line");
+        let blank = add_piped("blank", "\ntea\n");
+        Admin::new(channel.clone()).enable().await;
+        sign_in_with(channel.clone(), "ann", "green tea".to_owned()).await.expect("the whole line");
+        sign_in_with(channel, "ann", "green".to_owned()).await.expect_err("only the first word");
+        says(blank, false, "first line");
+    });
+}
 
+#[test]
+fn a_hashed_password_is_stored_as_given() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
+        let channel = cluster.client(0).channel();
         let mut admin = Admin::new(channel.clone());
         admin.add_user("bob", None).await;
         let mut users = AuthClient::new(channel.clone());
@@ -49,17 +63,14 @@ fn passwords_are_stored_as_given() {
             ..Default::default()
         };
         users.user_change_password(change(HASH)).await.expect("a hash");
-        let refused = users.user_change_password(change("dGVh")).await.expect_err("not a hash");
-        assert_eq!(refused.code(), Code::InvalidArgument);
+        let refused = users.user_change_password(change("dGVh")).await;
         let add = pb::AuthUserAddRequest { name: "eve".into(), hashed_password: HASH.into(), ..Default::default() };
         users.user_add(add).await.expect("a user");
         admin.enable().await;
-        for (name, password, is_right) in
-            [("ann", "green tea", true), ("ann", "green", false), ("bob", "U*U", true), ("eve", "U*U", true)]
-        {
-            let token = sign_in_with(channel.clone(), name, password.to_owned()).await;
-            assert_eq!(token.is_ok(), is_right, "{name} with {password}: {token:?}");
+        for name in ["bob", "eve"] {
+            sign_in_with(channel.clone(), name, "U*U".to_owned()).await.expect(name);
         }
+        assert_eq!(refused.expect_err("not a hash").code(), Code::InvalidArgument);
     });
 }
 
@@ -78,7 +89,7 @@ fn many_clients_of_one_host_authenticate_at_once() {
 }
 
 #[test]
-fn without_a_user_a_lease_tells_its_time_and_status_names_the_flag() {
+fn the_time_to_live_of_a_lease_requires_no_user() {
     if is_reference() {
         return;
     }
@@ -90,7 +101,18 @@ fn without_a_user_a_lease_tells_its_time_and_status_names_the_flag() {
         let endpoint = &cluster.endpoints()[0];
         says(ctl(endpoint, "", &["lease", "timetolive", "8"]), true, "TTL(600s)");
         says(ctl(endpoint, "", &["lease", "timetolive", "8", "--keys"]), false, "user name is empty");
-        says(ctl(endpoint, "", &["status"]), false, "--user");
+    });
+}
+
+#[test]
+fn status_without_a_user_names_the_flag() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
+        Admin::new(cluster.client(0).channel()).enable().await;
+        says(ctl(&cluster.endpoints()[0], "", &["status"]), false, "--user");
     });
 }
 

@@ -77,8 +77,8 @@ async fn wait_for_exit(id: Pid, may_be_zombie: bool) {
 }
 
 #[test]
-fn a_task_never_becomes_code_or_an_option() {
-    if !has_tools("basename -- a && command -v touch && cat /dev/null") {
+fn a_task_never_becomes_code() {
+    if !has_tools("command -v touch") {
         return;
     }
     run(async {
@@ -90,13 +90,31 @@ fn a_task_never_becomes_code_or_an_option() {
         jobs.check("retry a", &[], true, "");
         jobs.check("work a -- sh -c", &["echo \"$1\"", "sh", "{payload}"], true, "1 task committed");
         jobs.check("result a", &[], true, "price $(touch made)\n");
+    });
+}
 
+#[test]
+fn a_task_never_becomes_an_option() {
+    if !has_tools("basename -- a") {
+        return;
+    }
+    run(async {
+        let jobs = Fixture::start().await;
         jobs.submit("b", "{\"target\": \"--version\"}");
         jobs.check("work b -- basename {target}", &[], true, "1 run failed");
         jobs.check("retry b", &[], true, "");
         jobs.check("work b -- basename -- {target}", &[], true, "");
         jobs.check("result b", &[], true, "--version\n");
+    });
+}
 
+#[test]
+fn control_characters_of_a_task_are_printed_escaped() {
+    if !has_tools("cat /dev/null") {
+        return;
+    }
+    run(async {
+        let jobs = Fixture::start().await;
         jobs.submit("c", "\"\\u001b[2J\"");
         jobs.check("work c -- sh -c", &["cat >&2; exit 1"], true, "");
         assert!(!jobs.check("status c", &[], false, "\\x1b[2J").contains('\x1b'));
@@ -116,6 +134,17 @@ fn a_task_without_a_target_does_not_run_a_command_that_needs_one() {
         jobs.check("work a -- rmdir cache/{target}", &[], true, "1 task failed");
         assert!(jobs.directory.path().join("cache").exists());
         jobs.check("status a", &[], false, "the task has no target");
+    });
+}
+
+#[test]
+fn a_task_with_a_zero_byte_does_not_run() {
+    if !has_tools("command -v rmdir") {
+        return;
+    }
+    run(async {
+        let jobs = Fixture::start().await;
+        std::fs::create_dir(jobs.directory.path().join("cache")).expect("a directory");
         jobs.submit("b", "\"ca\\u0000che\"");
         jobs.check("work b -- rmdir -- {payload}", &[], true, "1 task failed");
         assert!(jobs.directory.path().join("cache").exists(), "the zero byte was dropped");
@@ -123,15 +152,25 @@ fn a_task_without_a_target_does_not_run_a_command_that_needs_one() {
 }
 
 #[test]
-fn changes_delete_one_key_and_updates_keep_the_last_newline() {
+fn a_delete_in_the_changes_of_a_task_takes_one_key() {
+    run(async {
+        let jobs = Fixture::start().await;
+        let client = jobs.cluster.client(0);
+        client.put("inbox/b", "1").await.expect("a put");
+        jobs.submit("a", "{\"target\": \"inbox/annual report\"}\n{\"target\": \"inbox/ --prefix\"}");
+        jobs.check("work a -- sh -c", &["echo \"del $SINEW_TARGET\" >$SINEW_CHANGES"], true, "2 runs failed");
+        jobs.check("status a", &[], false, "del takes one key");
+        assert_eq!(client.get("inbox/b").await.expect("a read").count, 1);
+    });
+}
+
+#[test]
+fn an_update_keeps_the_last_newline() {
     run(async {
         let jobs = Fixture::start().await;
         let client = jobs.cluster.client(0);
         client.put("inbox/b", "1\n").await.expect("a put");
         client.put("inbox/c", "1").await.expect("a put");
-        jobs.submit("a", "{\"target\": \"inbox/annual report\"}\n{\"target\": \"inbox/ --prefix\"}");
-        jobs.check("work a -- sh -c", &["echo \"del $SINEW_TARGET\" >$SINEW_CHANGES"], true, "2 runs failed");
-        jobs.check("status a", &[], false, "del takes one key");
         jobs.check("submit b --from-keys inbox/", &[], true, "2 tasks");
         jobs.check("work b --update -- echo 2", &[], true, "");
         assert_eq!(client.get("inbox/b").await.expect("a read").kvs[0].value, "2\n");
@@ -165,7 +204,7 @@ fn a_target_that_cannot_be_a_key_is_rejected_or_fails() {
 
 #[test]
 fn descendants_do_not_hold_up_a_worker() {
-    if !has_tools("sleep 0 && setsid tail --pid=1 /dev/null") {
+    if !has_tools("sleep 0") {
         return;
     }
     run(async {
@@ -174,6 +213,16 @@ fn descendants_do_not_hold_up_a_worker() {
         jobs.check("work a -- sh -c", &["sleep 100 & echo $! >background; echo started"], true, "");
         kill_process(jobs.pid("background").await, Signal::KILL).expect("it still runs");
         jobs.check("result a", &[], true, "started\n");
+    });
+}
+
+#[test]
+fn the_timeout_frees_a_slot_whose_pipes_stay_open() {
+    if !has_tools("setsid tail --pid=1 /dev/null") {
+        return;
+    }
+    run(async {
+        let jobs = Fixture::start().await;
         // These leave the session and keep the pipes open until the worker is gone.
         let script = "setsid tail --pid=$PPID -f /dev/null & wait";
         for (name, mode) in [("b", "--direct"), ("c", "--lines")] {
@@ -267,9 +316,31 @@ fn declaring_the_same_schedule_again_changes_nothing() {
         client.put("sinew-jobs/-/cron/s/last", progress).await.expect("a put");
         declare("@yearly");
         assert_eq!(last().await, progress);
-        assert!(declare("0 22-2 ? * FRI-MON").contains("0 22,23,0,1,2 * * fri,sat,sun,mon"));
+        declare("@monthly");
         assert_ne!(last().await, progress);
-        jobs.check("schedule s -f", &[path(&tasks), "--cron", "*/90 * * * *"], false, "too large");
+    });
+}
+
+#[test]
+fn a_schedule_accepts_question_marks_and_ranges_that_wrap_around() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let jobs = Fixture::start().await;
+        let (plan, stored) = ("0 22-2 ? * FRI-MON", "0 22,23,0,1,2 * * fri,sat,sun,mon");
+        jobs.check("schedule s -f", &[path(&file("1")), "--cron", plan], true, stored);
+    });
+}
+
+#[test]
+fn a_schedule_rejects_a_step_beyond_its_field() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let jobs = Fixture::start().await;
+        jobs.check("schedule s -f", &[path(&file("1")), "--cron", "*/90 * * * *"], false, "too large");
     });
 }
 

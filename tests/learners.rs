@@ -9,7 +9,7 @@ use crate::members::{NOT_ENOUGH, peer_url, renew, set};
 use crate::{eventually, http, run};
 
 #[test]
-fn max_learners_limits_learners_but_not_voters() {
+fn max_learners_limits_learners() {
     if is_reference() {
         return; // 3.5 has no such flag.
     }
@@ -21,26 +21,44 @@ fn max_learners_limits_learners_but_not_voters() {
         }
         let third = client.add(&unused_url(), true).await.expect_err("one too many");
         assert_eq!(third.message(), "etcdserver: too many learner members in cluster");
+    });
+}
+
+#[test]
+fn a_voter_can_be_added_beside_a_learner() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        client.add(&unused_url(), true).await.expect("a learner");
         client.add(&unused_url(), false).await.expect("a voter beside learners");
         let second = client.add(&unused_url(), false).await.expect_err("the first voter has not started");
         assert_eq!(second.message(), NOT_ENOUGH);
     });
 }
 
+/// Starts a voter and, as member 1, a learner.
+async fn start_with_learner() -> Cluster {
+    let mut cluster = Cluster::prepare(2, &[]);
+    let alone = format!("n0={}", peer_url(&cluster, 0));
+    set(&mut cluster.nodes[0].flags, "--initial-cluster", &alone);
+    cluster.restart(0);
+    cluster.wait_ready().await;
+    let added = cluster.client(0).add(&peer_url(&cluster, 1), true).await.expect("a learner");
+    renew(&mut cluster, 1, &added);
+    cluster.restart(1);
+    cluster
+}
+
 #[test]
-fn a_learner_reports_its_levels_and_refuses_with_the_code_of_the_client() {
+fn a_learner_reports_its_levels() {
     if is_reference() {
         return; // It has no consistency levels.
     }
     run(async {
-        let mut cluster = Cluster::prepare(2, &[]);
-        let alone = format!("n0={}", peer_url(&cluster, 0));
-        set(&mut cluster.nodes[0].flags, "--initial-cluster", &alone);
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        let added = cluster.client(0).add(&peer_url(&cluster, 1), true).await.expect("a learner");
-        renew(&mut cluster, 1, &added);
-        cluster.restart(1);
+        let mut cluster = start_with_learner().await;
         let port = cluster.nodes[1].client_port;
         let readyz = |query: &'static str| async move {
             let response = tokio::task::spawn_blocking(move || http::get(port, &format!("/readyz?{query}"))).await;
@@ -54,6 +72,24 @@ fn a_learner_reports_its_levels_and_refuses_with_the_code_of_the_client() {
         assert_eq!(readyz("").await.expect("a response").0, 503);
         assert_eq!(readyz("consistency=weak").await.expect("a response").0, 400);
 
+        cluster.kill(0);
+        let (code, body) = readyz("consistency=eventual&consistency=strong").await.expect("a response");
+        assert!(code == 503 && body.contains("[+]eventual_read ok") && body.contains("[-]strong_read"), "{body}");
+    });
+}
+
+#[test]
+fn a_learner_refuses_with_the_code_that_the_client_expects() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = start_with_learner().await;
+        eventually("the learner has joined", || async {
+            let status = cluster.client(1).status().await.map_err(|status| status.to_string())?;
+            if status.is_learner && status.leader != 0 { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+        .await;
         let (mut kv, mut leases) = (cluster.client(1).kv(), cluster.client(1).leases());
         for (version, code) in
             [("3.4", Code::Unavailable), ("3.5", Code::Unavailable), ("3.6", Code::FailedPrecondition)]
@@ -68,9 +104,5 @@ fn a_learner_reports_its_levels_and_refuses_with_the_code_of_the_client() {
                 assert_eq!((status.code(), status.message()), (code, "etcdserver: rpc not supported for learner"));
             }
         }
-
-        cluster.kill(0);
-        let (code, body) = readyz("consistency=eventual&consistency=strong").await.expect("a response");
-        assert!(code == 503 && body.contains("[+]eventual_read ok") && body.contains("[-]strong_read"), "{body}");
     });
 }

@@ -59,14 +59,14 @@ async fn check(cluster: &mut Cluster, expected: &[Value], seen: i64) {
 }
 
 #[test]
-fn partitions_rules_and_revisions_survive_a_restore_and_a_recovery() {
+fn partitions_rules_and_revisions_survive_a_restore() {
     if is_reference() {
         return; // It has one partition.
     }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("backup.snap").to_str().expect("a path in UTF-8").to_owned();
-        let mut old = Cluster::start_with(1, &FLAGS).await;
+        let old = Cluster::start_with(1, &FLAGS).await;
         done_at(&old, &["partition", "rule", "add", "events/=keys"]);
         let (seen, expected) = (write(&old).await, places(&old));
         done_at(&old, &["snapshot", "save", &file]);
@@ -91,7 +91,18 @@ fn partitions_rules_and_revisions_survive_a_restore_and_a_recovery() {
         let ended = run_to_end(command);
         assert!(ended.status.success(), "{}", ended.output);
         check(&mut piped, &expected, seen).await;
+    });
+}
 
+#[test]
+fn rules_and_revisions_survive_a_recovery() {
+    if is_reference() {
+        return; // It has one partition.
+    }
+    run(async {
+        let mut old = Cluster::start_with(1, &FLAGS).await;
+        done_at(&old, &["partition", "rule", "add", "events/=keys"]);
+        let (seen, expected) = (write(&old).await, places(&old));
         old.kill(0);
         done(&["recover", old.nodes[0].data_dir.to_str().expect("a path in UTF-8"), "--bump-revision", "0"]);
         check(&mut old, &expected, seen.max(GAP)).await;

@@ -126,12 +126,13 @@ fn a_configuration_file_with_a_merge_key_requires_client_certificates() {
             let client = certificates.client_as(name, &clients).await?;
             client.members().await.map_err(|status| status.to_string())
         };
-        assert_eq!(eventually("the members", || members("client")).await.members[0].name, "01");
+        let listed = eventually("the members", || members("client")).await.members;
         for extension in ["crt", "key"] {
             std::fs::copy(foreign.file(&format!("client.{extension}")), file(&format!("foreign.{extension}")))
                 .expect("a copy");
         }
         assert!(members("foreign").await.is_err(), "the port accepts any client");
+        assert_eq!(listed[0].name, "01");
         drop(member);
 
         let ended = run_to_end(start("client-cert-auht: true"));

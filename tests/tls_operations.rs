@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
+use crate::auth::{Admin, sign_in, with};
 use crate::background::Background;
+use crate::client::get_request;
 use crate::cluster::{Cluster, binary, free_port, is_reference, run_to_end};
 use crate::members::set;
 use crate::tls::{CLIENT_URLS, Certificates, with_tls};
@@ -104,7 +106,7 @@ fn flags_that_the_first_release_ignored_only_warn() {
 }
 
 #[test]
-fn a_certificate_as_the_jwt_key_and_a_weak_cipher_suite_do_not_prevent_startup() {
+fn a_certificate_can_be_the_public_key_for_tokens() {
     if is_reference() {
         return;
     }
@@ -112,8 +114,22 @@ fn a_certificate_as_the_jwt_key_and_a_weak_cipher_suite_do_not_prevent_startup()
         // An RSA certificate, and its PKCS#8 key with the label of PKCS#1.
         let pair = xtask::root().join("crates/tls/tests/certificates/mislabelled.pem");
         let jwt = format!("--auth-token=jwt,sign-method=RS256,pub-key={0},priv-key={0}", pair.display());
+        let cluster = Cluster::start_with(1, &[&jwt, "--bcrypt-cost=4"]).await;
+        let client = cluster.client(0);
+        Admin::new(client.channel()).enable().await;
+        let token = sign_in(client.channel(), "root").await.expect("a token");
+        client.kv().range(with(&token, get_request("a"))).await.expect("the token is accepted");
+    });
+}
+
+#[test]
+fn a_weak_cipher_suite_is_ignored_with_a_warning() {
+    if is_reference() {
+        return;
+    }
+    run(async {
         let suites = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256";
-        let cluster = Cluster::start_with(1, &[&jwt, suites]).await;
+        let cluster = Cluster::start_with(1, &[suites]).await;
         logs(&cluster, "weak cipher suites: TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256").await;
     });
 }
@@ -142,7 +158,7 @@ fn a_member_that_changed_to_tls_is_not_advised_to_change_back() {
 }
 
 #[test]
-fn status_distinguishes_a_failed_handshake_from_a_stopped_member() {
+fn status_reports_a_member_with_a_failed_handshake_as_running() {
     if is_reference() {
         return;
     }

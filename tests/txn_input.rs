@@ -41,10 +41,17 @@ fn only_ascii_white_space_separates_words() {
 }
 
 #[test]
-fn a_byte_order_mark_is_skipped_and_lines_after_commit_are_rejected() {
+fn lines_after_commit_are_rejected() {
     run(async {
         let cluster = Cluster::start(1).await;
         check(&cluster, "txn begin", "put a 1\ncommit\n\nput b 2\ncommit\n", 2, "line 4 comes after commit");
+    });
+}
+
+#[test]
+fn a_byte_order_mark_is_skipped() {
+    run(async {
+        let cluster = Cluster::start(1).await;
         check(&cluster, "txn", "\u{feff}create(\"a\") = \"0\"\r\n\r\n\r\n\r\n", 0, "SUCCESS");
         check(&cluster, "txn begin", "\u{feff}put a 1\ncommit\n\nexit\n", 0, "committed");
         check(&cluster, "txn begin", b"\xff\xfep\0", 2, "line 1 is not UTF-8");
@@ -58,8 +65,15 @@ fn input_beyond_the_limits_is_rejected_by_name() {
         for (line, code, limit) in [("txn", 2, "40 MiB"), ("txn begin", 2, "40 MiB"), ("put a", 1, "10 MiB")] {
             check_file(&cluster, line, File::open("/dev/zero").expect("endless input"), code, limit);
         }
+    });
+}
+
+#[test]
+fn too_many_operations_or_tasks_are_rejected_by_name() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        // They fit into the memory limit only if they are counted before they are parsed.
+        check(&cluster, "job submit a -f -", "1\n".repeat(10_000_001), 2, "at most 10000000 tasks");
         check(&cluster, "txn", "\n".to_owned() + &"get a\n".repeat(100_001), 2, "100000 operations");
-        // The lines are not tasks, so this passes only if they are counted before they are parsed.
-        check(&cluster, "job submit a -f -", "x\n".repeat(10_000_001), 2, "at most 10000000 tasks");
     });
 }
