@@ -115,6 +115,10 @@ impl Host for ReadHost {
         self.member.stores.freshness(|freshness| freshness.complete_to(partitions))
     }
 
+    fn frontier(&self) -> Revision {
+        self.member.stores.complete_to()
+    }
+
     fn acknowledged(&self, partitions: &[GroupId]) -> Revision {
         self.member.stores.freshness(|freshness| freshness.acknowledged(partitions))
     }
@@ -164,6 +168,7 @@ impl From<read::Error<Self>> for Error {
         match error {
             read::Error::Rejected(reject) => reject.into(),
             read::Error::TooLarge => errors::response_too_large(),
+            read::Error::NoLeader => errors::no_leader(),
             read::Error::Overtaken => errors::overloaded(),
             read::Error::Call(error) if error.is_unknown() => Self::unavailable(Self::from(error).to_string()),
             read::Error::Call(error) => error.into(),

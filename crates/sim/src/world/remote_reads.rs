@@ -90,6 +90,10 @@ impl read::Host for ReadHost<'_> {
         revision
     }
 
+    fn frontier(&self) -> Revision {
+        self.host.reads.freshness.borrow().frontier().complete_to()
+    }
+
     fn acknowledged(&self, partitions: &[GroupId]) -> Revision {
         self.host.reads.freshness.borrow().acknowledged(partitions)
     }
@@ -132,6 +136,7 @@ impl From<read::Error<Self>> for Error {
         match error {
             read::Error::Rejected(reject) => Failure::Rejected(reject).into(),
             read::Error::TooLarge => Self::Unexpected("a remote read is too large".to_owned()),
+            read::Error::NoLeader => Self::NotApplied,
             read::Error::Overtaken => Failure::Contention.into(),
             read::Error::Call(error) if error.is_unknown() => Self::NotApplied,
             read::Error::Call(error) => error.into(),

@@ -15,6 +15,11 @@ use super::message::{At, Body, Request, Response};
 /// Serves a call of another member, and returns the body of the reply.
 pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
     let request = Request::decode(body).map_err(Error::Malformed)?;
+    let (At::Exactly(least) | At::AtLeast(least)) = request.at;
+    // Waiting for a leader here would use up the time in which another holder could serve the read.
+    if !host.has_leader() && host.complete_to(partitions) < least {
+        return Err(Error::NoLeader);
+    }
     Ok(respond(host, partitions, &request).await?.encode())
 }
 

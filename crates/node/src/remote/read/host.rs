@@ -19,6 +19,8 @@ pub enum Error<E> {
     TooLarge,
     /// Compactions or new partition rules overtook every attempt.
     Overtaken,
+    /// This holder would need a read barrier, and knows no leader.
+    NoLeader,
     /// No holder of some partition served the read.
     Call(CallError),
     /// Another member sent a message that cannot be decoded.
@@ -73,6 +75,9 @@ pub trait Host {
 
     /// See [`Freshness::complete_to`](crate::consistency::Freshness::complete_to).
     fn complete_to(&self, partitions: &[GroupId]) -> Revision;
+
+    /// The revision up to which all partitions are known to be complete here together; 0 at first after a start.
+    fn frontier(&self) -> Revision;
 
     /// See [`Freshness::acknowledged`](crate::consistency::Freshness::acknowledged).
     fn acknowledged(&self, partitions: &[GroupId]) -> Revision;

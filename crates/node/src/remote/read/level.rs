@@ -77,9 +77,15 @@ pub(super) async fn choose<H: Host>(host: &H, partitions: &[GroupId], recency: R
             recency.revision
         }
     };
+    let acknowledged = host.acknowledged(partitions);
+    // Until this member has learnt a revision after its start, one idle partition would make the store look as old as
+    // that partition is.
+    if partitions.len() > 1 && acknowledged.max(host.frontier()).0 == 0 && confirmed_within(Duration::MAX).is_none() {
+        return confirm(host, partitions).await.map(At::Exactly);
+    }
     // Holders lag by different amounts, but the revisions that this member returns must not decrease. It may also have
     // served earlier reads from its own replicas.
-    let returned = host.acknowledged(partitions).max(host.complete_to(partitions));
+    let returned = acknowledged.max(host.complete_to(partitions));
     Ok(At::AtLeast(least.max(returned).max(host.confirmations(|known| known.visible()))))
 }
 

@@ -157,7 +157,7 @@ impl Caller for Member<'_> {
         let result = match serve(&cluster.member(to.0), &call.partitions, call.body.clone()).await {
             Ok(body) => Ok(body),
             Err(Error::Rejected(reject)) => Err(HolderError::Rejected(reject)),
-            Err(Error::Host(NoLeader)) => Err(HolderError::Unavailable(String::new())),
+            Err(Error::NoLeader) => Err(HolderError::Unavailable(String::new())),
             Err(error) => panic!("a holder fails with {error:?}"),
         };
         cluster.replies.borrow_mut().extend(result.iter().map(Bytes::len));
@@ -197,6 +197,10 @@ impl Host for Member<'_> {
         let known = self.cluster.complete_to.borrow();
         let of = |partition: &GroupId| known.get(&(self.id, *partition)).copied().unwrap_or_default();
         partitions.iter().map(of).min().unwrap_or_default()
+    }
+
+    fn frontier(&self) -> Revision {
+        Revision(0)
     }
 
     fn acknowledged(&self, _: &[GroupId]) -> Revision {

@@ -331,6 +331,26 @@ fn a_holder_does_not_vouch_for_the_future() {
 }
 
 #[test]
+fn a_holder_that_lags_and_has_no_leader_fails_without_waiting_for_one() {
+    let cluster = filled(1);
+    cluster.has_leader.set(false);
+    let request = Request { at: At::AtLeast(cluster.revision.get()), query: None }.encode();
+    assert_eq!(ready(serve(&cluster.member(2), &[], request)), Err(Error::NoLeader));
+}
+
+#[test]
+fn after_a_start_an_idle_partition_does_not_make_the_store_old() {
+    let cluster = filled(1);
+    let member = &cluster.member(1);
+    cluster.has_leader.set(false);
+    for level in [Consistency::Eventual, Consistency::Session(Revision(0))] {
+        assert_eq!(read(member, &everything(), level), Err(Error::Host(NoLeader)), "{level}");
+    }
+    cluster.has_leader.set(true);
+    assert_eq!(read(member, &everything(), Consistency::Session(Revision(0))).unwrap().result.count, 40);
+}
+
+#[test]
 fn weak_levels_need_no_leader_as_long_as_the_holders_are_recent_enough() {
     let bounded = Consistency::Bounded(Duration::from_secs(10));
     for request in [everything(), span("00/key", "")] {
