@@ -1,7 +1,7 @@
 //! Delivers the requests of clients to nodes, and the replies to clients.
 
 use base::{GroupId, NodeId};
-use mvcc::{ReadError, View};
+use mvcc::{Command, ReadError, View};
 use node::consistency::Consistency;
 use node::{Event, LeaseAsk, Request, Response, Ticket};
 
@@ -53,7 +53,9 @@ impl World<'_> {
         let life = state.life;
         let route = self.routes.group_of(&request);
         let group = route.unwrap_or(GroupId::META);
-        if matches!(request, ClientRequest::Write(_)) && route.is_some() {
+        // With several partitions, a compaction writes to each of them and not to group 0.
+        let skips_group = self.config.is_partitioned() && matches!(request, ClientRequest::Write(Command::Compact(_)));
+        if matches!(request, ClientRequest::Write(_)) && route.is_some() && !skips_group {
             self.monitor.attempted((node, group), self.schedule.now());
         }
         let call = Call { caller: Caller::Client(client), machine, life, group, read: None };
