@@ -37,6 +37,8 @@ impl ClusterVersion {
     pub const RESERVED_REVISIONS: Self = Self(3);
     /// Members call the holders of partitions, on connections of their own.
     pub const REMOTE_CALLS: Self = Self(3);
+    /// Members ping each other, so that a partition can be idle under any leader.
+    pub const PINGS: Self = Self(3);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(3);
 }

@@ -25,9 +25,13 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Whether the leader priority applies to a group. In a partition it would undo the spreading of leaders.
-    pub(crate) fn has_leader_priority(&self, group: GroupId) -> bool {
-        group == GroupId::META || self.partitions.is_none_or(|partitions| partitions.leaders != LeaderPolicy::Spread)
+    /// Clears the leader priority of partitions if their leaders are spread, because it would undo the spreading.
+    pub(crate) fn restrict_leader_priority(&self, groups: &mut [GroupStart]) {
+        if self.partitions.is_some_and(|partitions| partitions.leaders == LeaderPolicy::Spread) {
+            for start in groups.iter_mut().filter(|start| start.config.group != GroupId::META) {
+                start.config.leader_priority = 0;
+            }
+        }
     }
 }
 

@@ -64,9 +64,7 @@ impl Node {
     pub fn new(config: NodeConfig, mut groups: Vec<GroupStart>, first_lsn: Lsn, now: Instant) -> Result<Self, Fault> {
         let silence_max = groups.iter().map(|start| start.config.election_timeout).max().unwrap_or_default();
         let heartbeat_interval = groups.iter().map(|start| start.config.heartbeat_interval).min().unwrap_or_default();
-        for start in groups.iter_mut().filter(|start| !config.has_leader_priority(start.config.group)) {
-            start.config.leader_priority = 0;
-        }
+        config.restrict_leader_priority(&mut groups);
         let (seed, partitions) = (config.seed, config.partitions);
         let turn = Turn {
             now,
@@ -111,12 +109,13 @@ impl Node {
         &mut self,
         now: Instant,
         config: PartitionConfig,
-        added: Vec<GroupStart>,
+        mut added: Vec<GroupStart>,
     ) -> Result<(), Fault> {
         assert!(self.partitioned.is_none(), "the node has several partitions already");
         let turn = &mut self.turn;
         turn.now = now;
         turn.config.partitions = Some(config);
+        turn.config.restrict_leader_priority(&mut added);
         turn.groups.add(added, turn.config.log_retained_bytes, now)?;
         self.partitioned = Some(Box::new(Partitioned::new(turn, config)));
         self.leader_changes += 1;

@@ -57,7 +57,7 @@ impl Pings {
 
 /// Whether all members support pings.
 pub(super) fn has_pings(turn: &Turn) -> bool {
-    turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion(3))
+    turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
 }
 
 /// The peers with which only pings keep up the contact.
