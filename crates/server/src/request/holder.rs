@@ -48,7 +48,9 @@ impl Holder {
         }
         // A barrier over a list with duplicates could pass for one over all partitions.
         if call.partitions.is_empty() || !call.partitions.is_sorted_by(|earlier, later| earlier < later) {
-            return Err(HolderError::Invalid("sinew: a remote call must name its partitions in ascending order".into()));
+            return Err(HolderError::Invalid(
+                "sinew: a remote call must name its partitions in ascending order".into(),
+            ));
         }
         if !call.partitions.iter().all(|partition| self.holds(*partition)) {
             return Err(HolderError::NotHere);
