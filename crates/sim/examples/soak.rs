@@ -170,17 +170,20 @@ fn run_seeds(options: &Options) -> bool {
     } else if let Some((config, _)) = tally.failed.first() {
         show(config);
     }
-    tally.failed.is_empty() && reaches_thresholds(&tally, options)
+    reaches_rare_cases(&tally, options) && tally.failed.is_empty()
 }
 
-/// Whether both sides of each threshold were reached, if the runs were many and varied enough to expect that.
-fn reaches_thresholds(tally: &Tally, options: &Options) -> bool {
+/// Whether both sides of each threshold were reached, and a node crashed inside the installation of a snapshot, if the
+/// runs were many and varied enough to expect that.
+fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
     let mut missed = tally.coverage.missed();
     // Simulated clients stay within the limits that refuse a request.
     missed.retain(|threshold| ![Threshold::PastPairs, Threshold::FoundBytes].contains(threshold));
     println!("thresholds with a side that no run reached: {missed:?}");
     let is_varied = options.profile.is_none() && options.partitions.is_none() && options.duration.as_secs() >= 60;
-    missed.is_empty() || !is_varied || tally.runs < COVERING_RUNS
+    let crashes = tally.counters.get(Counter::CrashesInInstalls);
+    println!("crashes inside installations: {crashes}");
+    missed.is_empty() && crashes > 0 || !is_varied || tally.runs < COVERING_RUNS
 }
 
 fn summary(tally: &Tally, progress: &Progress, options: &Options) {
