@@ -14,7 +14,8 @@ const EXAMPLES: &str = "\
 A history records client requests and their responses, one JSON object per line.
 The format is described in docs/formats/history.md. The command checks that:
   - the operations are linearizable, and the reported revisions match their order
-  - transactions have no dependency cycles, and transfers preserve totals
+  - transactions have no dependency cycles
+  - transfers between test accounts do not change the total balance
   - successive reads on a connection never return older data
   - watches deliver every event exactly once and in order
   - leases last as long as promised

@@ -22,8 +22,8 @@ const FROM_KEY: &[u8] = b"\0";
 #[derive(Debug, Args)]
 #[command(
     override_usage = "sinew put [OPTIONS] <KEY> [VALUE]",
-    after_help = "Without VALUE, the value is read from standard input. Write -- before a value that
-starts with '-'.
+    after_help = "Without VALUE, the value is read from standard input.
+If VALUE starts with '-', put `--` before it as a separate argument.
 
 Examples:
   sinew put color blue
@@ -179,8 +179,9 @@ pub struct GetArgs {
     ///   session=REV  at revision REV or later
     ///   snapshot     at the revision given by --rev
     ///   eventual     served by the contacted member; may be stale
-    ///   s            serializable. Same as eventual, but tries the leader
-    ///                first if there are several partitions
+    ///   s            serializable; may be stale. With several
+    ///                partitions, the member contacts the leader,
+    ///                or uses its own data if there is no leader
     #[arg(long, default_value = "l", value_name = "LEVEL", verbatim_doc_comment)]
     consistency: String,
     /// Omit keys last modified before this revision

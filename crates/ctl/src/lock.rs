@@ -29,7 +29,7 @@ With COMMAND, runs it while holding the lock and exits with its exit code.
 Environment of the command:
   ETCD_LOCK_KEY  the key of the lock
   ETCD_LOCK_REV  the revision at which the lock was acquired
-  SINEW_FENCE    makes writes by `sinew` commands apply only while the lock is held
+  SINEW_FENCE    the default for --fence, so `sinew` cannot write once the lock is lost
 
 Examples:
   sinew lock nightly ./backup.sh

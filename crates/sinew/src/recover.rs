@@ -29,7 +29,7 @@ writes.
 
 Stop the surviving member first. If several members survive, recover the one
 with the highest revision. All data on this member is kept, including writes that may not have been
-committed. Writes that only the lost members held are lost.
+committed. Writes that were not replicated to this member are lost.
 
 Examples:
   sinew recover --dry-run /var/lib/sinew   Show what would be recovered

@@ -37,15 +37,17 @@ const PARALLEL_MAX: u64 = pool_set::CAPACITY_MAX as u64;
 The command receives the task's payload, or the value of the task's target key, on standard input.
 In the command's arguments, {target} is replaced by the target key, {task} by the task ID, and
 {payload} by the payload. If a placeholder has no value, the task fails and the command is not run.
-A value that begins with a dash also fails the task, unless `--` precedes the placeholder.
-Placeholders are not allowed in inline scripts, such as the argument of `sh -c`.
+The task also fails if a placeholder expands to text that begins with '-', which the command could
+mistake for an option. To allow such text, put `--` before the placeholder in the command's
+arguments. Placeholders are not allowed in inline scripts, such as the argument of `sh -c`.
 
 Environment of the command:
   SINEW_TARGET   the target key, if the task has one
   SINEW_TASK     the task ID; the same in every attempt, so it can serve as an idempotency key
   SINEW_TOKEN    a fencing token for other services; it increases with each attempt
   SINEW_TRY      the attempt number, starting at 1. An attempt counts even if its worker crashes
-  SINEW_FENCE    makes writes by `sinew` commands apply only while this worker holds the task
+  SINEW_FENCE    the default for --fence. Writes by `sinew` fail if this worker no longer
+                 holds the task
   SINEW_CHANGES  a file to which the command can write `put KEY VALUE` and `del KEY` lines.
                  These changes are committed together with the result
 

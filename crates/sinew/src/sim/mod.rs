@@ -30,7 +30,7 @@ every message and disk write.
 Each run checks that:
   - a node syncs its state to disk before it sends messages that rely on it
   - all replicas agree with each other
-  - a correct store could have returned every response
+  - the responses to clients are consistent with a correct store
 
 Examples:
   sinew sim                              Simulate one run of 60 seconds
