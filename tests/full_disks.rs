@@ -14,9 +14,6 @@ use crate::{eventually, http, run};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const LARGE: usize = 500_000;
-/// The steps with which [`assert_serves_reads`] reads all values, or a sample.
-const ALL: usize = 1;
-const SAMPLE: usize = 50;
 
 fn key(prefix: &str, number: usize) -> String {
     format!("{prefix}/{number:04}")
@@ -41,16 +38,16 @@ async fn fill(cluster: &Cluster, prefix: &str, first: usize) -> usize {
     number
 }
 
-/// All members serve linearizable reads, and hold as many keys as were acknowledged. Each member returns every
-/// `step`-th value, one per request: a single response of hundreds of megabytes times out on a busy machine.
-async fn assert_serves_reads(cluster: &mut Cluster, prefix: &str, acknowledged: usize, step: usize) {
+/// All members serve linearizable reads, and hold exactly what was acknowledged. Values are read one per request,
+/// because a single response of hundreds of megabytes times out on a busy machine.
+async fn assert_serves_reads(cluster: &mut Cluster, prefix: &str, acknowledged: usize) {
     let value = vec![7; LARGE];
     for at in 0..3 {
         assert_eq!(cluster.exited(at), None, "member {at} stopped");
         let client = cluster.client(at);
         let count = client.range(RangeRequest { count_only: true, ..prefix_request(prefix) }).await.expect("a count");
         assert_eq!(usize::try_from(count.count), Ok(acknowledged), "at member {at}");
-        for number in (0..acknowledged).rev().step_by(step) {
+        for number in 0..acknowledged {
             let response = client.get(&key(prefix, number)).await.expect("a read");
             assert!(response.kvs[0].value == value, "value {number} differs at member {at}");
         }
@@ -122,14 +119,14 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
         let acknowledged = fill_until_reported(&cluster, "one").await;
-        assert_serves_reads(&mut cluster, "one", acknowledged, SAMPLE).await;
+        assert_serves_reads(&mut cluster, "one", acknowledged).await;
 
         // Another program uses the remaining space, and all members restart.
         let ballast: Vec<_> = disks.iter().map(SmallDisk::fill).collect();
         (0..3).for_each(|at| cluster.kill(at));
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
-        assert_serves_reads(&mut cluster, "one", acknowledged, ALL).await;
+        assert_serves_reads(&mut cluster, "one", acknowledged).await;
 
         // Recovery by deleting keys.
         let revision = delete_all(&cluster, "one").await;
@@ -139,10 +136,10 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
 
         // Recovery by enlarging the disks.
         let acknowledged = fill(&cluster, "two", 0).await;
-        assert_serves_reads(&mut cluster, "two", acknowledged, SAMPLE).await;
+        assert_serves_reads(&mut cluster, "two", acknowledged).await;
         disks.iter().for_each(SmallDisk::enlarge);
         takes_large_writes_again(&cluster).await;
-        assert_serves_reads(&mut cluster, "two", acknowledged, SAMPLE).await;
+        assert_serves_reads(&mut cluster, "two", acknowledged).await;
         drop(ballast);
     });
 }
