@@ -200,8 +200,9 @@ impl Wal {
             self.prepare_next()?;
             return Ok(true);
         }
-        // Segments that are about to come free are cheaper than new files.
-        let soon = self.spares.next.is_some() && !self.spares.leaving.is_empty();
+        // Segments that are about to come free are cheaper than new files. They come free with the next flush, which a
+        // full log cannot wait for: writes are refused until it has found space again.
+        let soon = self.spares.full.is_none() && self.spares.next.is_some() && !self.spares.leaving.is_empty();
         if (self.spares.next.is_none() || self.spares.ready.is_empty()) && !soon {
             match self.fill_spare(STEP_BYTES) {
                 Ok(()) => return Ok(true),
