@@ -13,7 +13,7 @@ macro_rules! defects {
         /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
         /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
         /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers, V remote
-        /// calls.
+        /// calls, F the feeds of remote watches.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -153,6 +153,20 @@ defects! {
     WatchProgressUnsettled = "W8",
     /// A watch waits for partitions that hold none of its keys.
     WatchWaitsForAll = "W9",
+    /// A feed's response reaches to the newest write, past an open transaction.
+    FeedNewestWrite = "F1",
+    /// A holder claims the revision that a fetch names without settling at it.
+    FeedWithoutSettling = "F2",
+    /// A holder settles at a revision that the revision oracle has not reached.
+    FeedSettlesInFuture = "F3",
+    /// A feed uses a response that does not begin at its cursor.
+    FeedAnyResponse = "F4",
+    /// A feed uses a response to a narrower filter after the filter has grown.
+    FeedOldFilter = "F5",
+    /// Recent changes are kept when a feed's filter grows.
+    FeedKeepsRecent = "F6",
+    /// The cursor of an idle partition counts as compacted when it is below the floor.
+    FeedIdleCompacted = "F7",
     /// A deposed leader continues to expire leases by its own clock.
     StaleExpiry = "K1",
     /// A new leader keeps the lease deadlines that it tracked earlier, ignoring renewals at the previous leader.
@@ -171,6 +185,8 @@ defects! {
     EndById = "K8",
     /// A lease is removed in group 0 while some of its partitions have not seen its end.
     RemovedTooSoon = "K9",
+    /// A partition without a local replica counts as having ended a lease.
+    AbsentPartitionEnded = "K10",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::{ClusterVersion, GroupId, NodeId, Revision};
+use placement::Table;
 
 /// The identity and the limits of a node.
 #[derive(Clone, Debug)]
@@ -22,6 +23,8 @@ pub struct NodeConfig {
     pub version_max: ClusterVersion,
     /// Set if the groups from 1 on are partitions of one store. Otherwise each group is a store of its own.
     pub partitions: Option<PartitionConfig>,
+    /// Set if nodes hold only some partitions. The members of all groups are then fixed.
+    pub placement: Option<Table>,
 }
 
 impl NodeConfig {

@@ -12,15 +12,18 @@
 //! - `lane`: jobs that are colocated with their target keys.
 //! - `map`: the lookup of keys and ranges.
 //! - `partitioning`: the settings that all members agree on.
+//! - `table`: which members hold each partition.
 
 mod lane;
 mod map;
 mod partition;
 mod partitioning;
 mod rule;
+mod table;
 
 pub use lane::lane_beside;
 pub use map::{BadRules, PartitionMap, Reach};
 pub use partition::{BadPartitionCount, PARTITIONS_MAX, PartitionCount, PartitionId};
 pub use partitioning::{BadPartitioning, Partitioning};
 pub use rule::{BadRule, Rule, Split};
+pub use table::Table;

@@ -74,6 +74,9 @@ pub struct Config {
     /// this member does not lead through other members. Only members with this setting get a share. Their leader
     /// priority applies to group 0 alone, so if any member has a priority, all or none must have this setting.
     pub spread_partitions: bool,
+    /// For tests and benchmarks: each partition is held by only this many of the founding members, and the members
+    /// never change. All members must have the same setting, and `spread_partitions`.
+    pub partition_replicas: Option<std::num::NonZeroUsize>,
     /// Interval between a leader's heartbeats.
     pub heartbeat_interval: Duration,
     /// Minimum time without a leader before a follower campaigns.

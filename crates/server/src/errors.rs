@@ -21,6 +21,8 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use watch_hub::Refused;
 
+use crate::store::StoreError;
+
 const TIMED_OUT: &str = "etcdserver: request timed out";
 const TIMED_OUT_LEADER: &str = "etcdserver: request timed out, possibly due to previous leader failure";
 const TIMED_OUT_CONNECTION: &str = "etcdserver: request timed out, possibly due to connection lost";
@@ -230,6 +232,16 @@ impl From<ReadError> for Error {
         match error {
             ReadError::Reject(reject) => reject.into(),
             ReadError::Fault(fault) => fault.into(),
+        }
+    }
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::NotHere(_) => Self::unavailable(format!("sinew: {error}")),
+            StoreError::Compacted => Reject::Compacted.into(),
+            StoreError::Fault(fault) => fault.into(),
         }
     }
 }

@@ -198,6 +198,7 @@ impl Restored {
             apply_backlog_max: 1000,
             log_retained_bytes: u64::MAX,
             version_max: ClusterVersion::LATEST,
+            placement: None,
             partitions: self.layout.map().has_several().then_some(PartitionConfig {
                 start,
                 window: WINDOW,

@@ -411,6 +411,7 @@ impl Machine {
             apply_backlog_max: shape.apply_backlog_max,
             log_retained_bytes: shape.retained_bytes(self.id),
             version_max: self.understands(shape),
+            placement: None,
             partitions: config.is_partitioned().then_some(PartitionConfig {
                 start: State::FRESH.revision,
                 window: shape.window,

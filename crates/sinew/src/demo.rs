@@ -253,6 +253,7 @@ fn configs(
             commit_protocol: CommitProtocol::default(),
             leader_priority: 0,
             spread_partitions: false,
+            partition_replicas: None,
             heartbeat_interval: limits::HEARTBEAT_INTERVAL,
             election_timeout: limits::ELECTION_TIMEOUT,
             max_request_bytes: limits::REQUEST_BYTES_MAX,

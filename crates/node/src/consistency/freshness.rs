@@ -49,7 +49,11 @@ struct Partition {
 #[derive(Debug)]
 pub struct Freshness {
     partitions: BTreeMap<GroupId, Partition>,
+    /// Whether these are all partitions. The frontier needs every revision, so it stays at 0 otherwise.
+    has_all: bool,
     frontier: Frontier,
+    /// See [`Freshness::newest`].
+    newest: Revision,
     /// The last transaction over several partitions that this node has acknowledged.
     told_across: Revision,
     /// The counterpart of [`Partition::told`] for groups that are not tracked.
@@ -60,8 +64,20 @@ impl Freshness {
     /// For the groups that hold the clients' keys: group 0 alone, or those of several partitions.
     pub fn new(partitions: impl IntoIterator<Item = GroupId>) -> Self {
         let partitions = partitions.into_iter().map(|group| (group, Partition::default())).collect();
-        let (told_across, told_elsewhere) = Default::default();
-        Self { partitions, frontier: Frontier::default(), told_across, told_elsewhere }
+        let (frontier, newest, told_across, told_elsewhere) = Default::default();
+        Self { partitions, has_all: true, frontier, newest, told_across, told_elsewhere }
+    }
+
+    /// For a node that holds these partitions, and lacks others.
+    pub fn of_some(partitions: impl IntoIterator<Item = GroupId>) -> Self {
+        Self { has_all: false, ..Self::new(partitions) }
+    }
+
+    /// The highest revision that was acknowledged to a client. On a node that lacks partitions, it includes the results
+    /// of read barriers.
+    #[must_use]
+    pub const fn newest(&self) -> Revision {
+        self.newest
     }
 
     /// How far all of several partitions are complete together.
@@ -73,14 +89,17 @@ impl Freshness {
     /// A group has applied commands with these revisions, or a snapshot, and readers see `state` now.
     pub fn applied(&mut self, group: GroupId, revisions: &[Revision], state: &State) {
         self.raise(&[group], |partition| &mut partition.complete_to, state.revision);
-        if group != GroupId::META {
+        if group != GroupId::META && self.has_all {
             self.frontier.applied(group, revisions, state);
         }
     }
 
     /// A read barrier has shown these of several partitions to be complete at a revision.
     pub fn passed(&mut self, groups: &[GroupId], revision: Revision) {
-        match groups.len() == self.partitions.len() && self.tracks(groups) {
+        if !self.has_all {
+            self.newest = self.newest.max(revision);
+        }
+        match self.has_all && groups.len() == self.partitions.len() && self.tracks(groups) {
             true => self.frontier.passed(revision),
             false => self.raise(groups, |partition| &mut partition.complete_to, revision),
         }
@@ -94,6 +113,7 @@ impl Freshness {
     /// A write to these groups at this revision was acknowledged to a client.
     pub fn told(&mut self, groups: &[GroupId], revision: Revision) {
         self.raise(groups, |partition| &mut partition.told, revision);
+        self.newest = self.newest.max(revision);
         if groups.len() > 1 {
             self.told_across = self.told_across.max(revision);
         }

@@ -26,11 +26,19 @@ pub enum Service {
     Write,
     /// A read of one or more partitions.
     Read,
+    /// The changes of partitions, for watches.
+    Feed,
+    /// Hashes and statistics of partitions.
+    Inspect,
+    /// The rows of partitions, for a backup.
+    Snapshot,
+    /// The copies of leases in partitions.
+    Leases,
 }
 
 impl Service {
     /// All services, in the order of their declaration.
-    pub const ALL: [Self; 2] = [Self::Write, Self::Read];
+    pub const ALL: [Self; 6] = [Self::Write, Self::Read, Self::Feed, Self::Inspect, Self::Snapshot, Self::Leases];
 
     /// The name in metrics and traces.
     #[must_use]
@@ -38,6 +46,10 @@ impl Service {
         match self {
             Self::Write => "write",
             Self::Read => "read",
+            Self::Feed => "feed",
+            Self::Inspect => "inspect",
+            Self::Snapshot => "snapshot",
+            Self::Leases => "leases",
         }
     }
 
@@ -45,7 +57,7 @@ impl Service {
     pub(super) const fn is_repeatable(self) -> bool {
         match self {
             Self::Write => false,
-            Self::Read => true,
+            Self::Read | Self::Feed | Self::Inspect | Self::Snapshot | Self::Leases => true,
         }
     }
 
@@ -53,6 +65,10 @@ impl Service {
         match self {
             Self::Write => 1,
             Self::Read => 2,
+            Self::Feed => 3,
+            Self::Inspect => 4,
+            Self::Snapshot => 5,
+            Self::Leases => 6,
         }
     }
 }

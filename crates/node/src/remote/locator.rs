@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use base::{Ballot, ClusterVersion, GroupId, NodeId};
+use placement::Table;
 
 /// The members that have a replica of each partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -13,7 +14,7 @@ pub enum Holders {
     /// Each of these members holds every partition.
     All(Vec<NodeId>),
     /// The holders of each partition. A member may hold none.
-    Table(BTreeMap<GroupId, Vec<NodeId>>),
+    Table(Table),
 }
 
 impl Holders {
@@ -22,7 +23,7 @@ impl Holders {
     pub fn of(&self, partition: GroupId) -> &[NodeId] {
         match self {
             Self::All(members) => members,
-            Self::Table(table) => table.get(&partition).map_or(&[], Vec::as_slice),
+            Self::Table(table) => table.holders(partition),
         }
     }
 }
@@ -111,10 +112,10 @@ impl Locator {
     /// cluster with one partition.
     #[must_use]
     pub fn is_remote(&self, partition: GroupId) -> bool {
-        if partition == GroupId::META || self.version < ClusterVersion::REMOTE_CALLS {
-            return false;
-        }
-        !self.holds(partition) || (self.is_spread && self.observed.get(&partition) != Some(&self.me))
+        // All members of a cluster with a table support remote calls, even before the cluster version shows it.
+        let spreads = self.is_spread && self.version >= ClusterVersion::REMOTE_CALLS;
+        let is_led_elsewhere = || self.observed.get(&partition) != Some(&self.me);
+        partition != GroupId::META && (!self.holds(partition) || spreads && is_led_elsewhere())
     }
 
     /// The members that can serve a partition, best first. This member is the only one if the partition is not remote.
@@ -202,7 +203,7 @@ mod tests {
     #[test]
     fn a_member_without_a_replica_is_never_a_candidate() {
         let table = BTreeMap::from([(PARTITION, vec![NodeId(1), NodeId(3)]), (GroupId(2), vec![NodeId(2)])]);
-        let mut locator = member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        let mut locator = member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(Table::from_iter(table)));
         assert!(locator.is_remote(PARTITION) && !locator.is_remote(GroupId(2)));
         check(&locator, &[3, 1]);
         locator.learn(PARTITION, leader(1, 1));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base::{Ballot, GroupId, Instant, NodeId};
 use bytes::Bytes;
+use placement::Table;
 use futures_util::FutureExt;
 use mvcc::Reject;
 
@@ -15,7 +16,7 @@ const RESPONSE: Bytes = Bytes::from_static(b"response");
 const NOT_SENT: CallError = CallError::Failed(CallFailure::NotSent);
 
 fn held_by(holders: &[u64]) -> Holders {
-    Holders::Table(BTreeMap::from([(PARTITION, holders.iter().copied().map(NodeId).collect())]))
+    Holders::Table(Table::from_iter([(PARTITION, holders.iter().copied().map(NodeId).collect())]))
 }
 
 fn run(caller: &ScriptedCaller, service: Service) -> Result<Served, CallError> {
@@ -84,7 +85,7 @@ fn rounds_back_off_until_the_deadline() {
 fn partitions_are_grouped_by_holder_and_regrouped_after_a_failure() {
     let table = [(1, vec![2, 3]), (2, vec![2, 4]), (3, vec![1])];
     let table = table.map(|(partition, holders)| (GroupId(partition), holders.into_iter().map(NodeId).collect()));
-    let caller = ScriptedCaller::new(Holders::Table(BTreeMap::from(table)), []);
+    let caller = ScriptedCaller::new(Holders::Table(Table::from_iter(table)), []);
     let [one, two, three] = [1, 2, 3].map(GroupId);
     let assign = |retry: &mut Retry| {
         let targets = retry.assign(&caller, &[one, two, three]).now_or_never().expect("the caller never blocks");

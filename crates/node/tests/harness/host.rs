@@ -133,6 +133,7 @@ impl Host {
             apply_backlog_max: 1000,
             log_retained_bytes: setup.log_retained_bytes,
             version_max: setup.level,
+            placement: None,
             partitions: (setup.partitions > 0).then_some(PartitionConfig {
                 start: Revision(1),
                 window: WINDOW,

@@ -6,31 +6,21 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::AlarmType;
 use api::etcdserverpb::downgrade_request::DowngradeAction;
-use base::{NodeId, Revision, limits};
+use base::{NodeId, Revision};
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
-use node::backup::Backup;
-use node::revision_oracle::WINDOW;
-use storage::{SnapshotFrames, SnapshotReader};
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio_stream::Stream;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::Headers;
+use super::snapshot::{STORAGE_VERSION, Snapshots};
 use crate::config::API_VERSION;
 use crate::errors::{self, Error};
 use crate::host::maintenance::Maintenance;
-use crate::request::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Reader, RequestPath, Views, Writer};
+use crate::request::{Authorizer, Context, NodeClient, OnLearner, Reader, RequestPath, Writer};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
 use crate::store::Stores;
-
-/// The storage version of the etcd release whose API is served.
-const STORAGE_VERSION: &str = "3.7.0";
-/// Chunks of a snapshot read ahead of the client.
-const SNAPSHOT_AHEAD: usize = 2;
 
 const fn wire(kind: AlarmKind) -> AlarmType {
     match kind {
@@ -77,8 +67,7 @@ pub(crate) struct MaintenanceService {
     node: Arc<NodeClient>,
     reader: Arc<Reader>,
     writer: Arc<Writer>,
-    views: Arc<Views>,
-    blocking: Arc<BlockingReads>,
+    snapshots: Snapshots,
     stores: Arc<Stores>,
     quota: Arc<StorageQuota>,
     node_status: Arc<NodeStatus>,
@@ -94,8 +83,7 @@ impl MaintenanceService {
             node: Arc::clone(&path.node),
             reader: Arc::clone(&path.reader),
             writer: Arc::clone(&path.writer),
-            views: Arc::clone(&path.views),
-            blocking: Arc::clone(&path.blocking),
+            snapshots: Snapshots::new(state, path),
             stores: Arc::clone(&state.stores),
             quota: Arc::clone(&state.quota),
             node_status: Arc::clone(&state.node_status),
@@ -214,48 +202,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
 
     /// Streams the member's state in the format of `sinew snapshot save`. Several partitions are merged into one store.
     async fn snapshot(&self, _: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let permit = self.blocking.read_permit().await?;
-        let (cluster, partitions) = self.views.snapshot().await?;
-        let (stores, sizes) = (Arc::clone(&self.stores), Arc::clone(&self.maintenance.sizes));
-        let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
-        let runtime = tokio::runtime::Handle::current();
-        tokio::task::spawn_blocking(move || {
-            let rows = match Backup::new(cluster, partitions, &stores.partitioning(), WINDOW) {
-                Ok(backup) => backup.rows,
-                Err(fault) => return drop(sender.blocking_send(Err(Error::from(fault).into()))),
-            };
-            // Omit the token secret: it would let any holder of the file authenticate as any user.
-            let mut reader = SnapshotReader::new(rows).without(mvcc::is_secret);
-            let mut frames = SnapshotFrames::default();
-            let mut left = sizes.taken();
-            loop {
-                let piece = match reader.next_chunk() {
-                    Ok(None) => break,
-                    Ok(Some(chunk)) => {
-                        let blob = frames.frame(&chunk);
-                        left = left.saturating_sub(blob.len() as u64).max(1);
-                        // An estimate; only the zero at the end is exact.
-                        let remaining_bytes = if chunk.last { 0 } else { left };
-                        let version = if chunk.sequence == 0 { STORAGE_VERSION.into() } else { String::new() };
-                        Ok(pb::SnapshotResponse { header: None, remaining_bytes, blob, version })
-                    }
-                    Err(fault) => Err(Error::from(fault).into()),
-                };
-                let failed = piece.is_err();
-                // Sends at the client's pace. A client that stops reading loses its permit to others.
-                match runtime.block_on(sender.send_timeout(piece, limits::SNAPSHOT_STALL_MAX)) {
-                    Ok(()) if !failed => {}
-                    Ok(()) | Err(SendTimeoutError::Closed(_)) => break,
-                    Err(SendTimeoutError::Timeout(_)) => {
-                        // The error is sent by a separate task, so that the permit is released immediately.
-                        runtime.spawn(async move { drop(sender.send(Err(errors::snapshot_stalled())).await) });
-                        break;
-                    }
-                }
-            }
-            drop(permit);
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(pieces))))
+        Ok(Response::new(Box::pin(self.snapshots.stream().await?)))
     }
 
     /// Always fails, with etcd's messages: no older version could read the stored data.

@@ -15,6 +15,7 @@ pub(crate) mod member_calls;
 mod partitions;
 mod range_stream;
 mod recipe;
+mod snapshot;
 mod transactions;
 mod watch_fragments;
 mod watch_stream;
@@ -68,8 +69,8 @@ impl Headers {
         })
     }
 
-    /// The header at the current revision of the local state.
+    /// The header at the newest revision that this member knows of.
     fn current(&self) -> Result<Option<pb::ResponseHeader>, Error> {
-        Ok(self.at(self.stores.state()?.revision))
+        Ok(self.at(self.stores.revision()?))
     }
 }

@@ -8,7 +8,6 @@ use base::{Fault, GroupId, Index, Revision};
 use mvcc::{Engine, Space};
 use node::Event;
 use parking_lot::{Condvar, Mutex};
-use placement::Reach;
 use storage::disk::is_full;
 use storage::{LsmEngine, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
@@ -236,11 +235,12 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
 /// Removes history below each partition's compaction floor, and publishes the lowest floor.
 fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
     let mut lowest = None;
-    for group in stores.groups(Reach::All) {
+    for group in stores.held() {
         let Some(floor) = sweep_one(maintenance, stores.engine(), &*stores.of(group)?)? else { return Ok(()) };
         lowest = Some(lowest.map_or(floor, |lowest: Revision| lowest.min(floor)));
     }
-    maintenance.swept.send_replace(lowest.expect("there is a partition"));
+    // A member without partitions has nothing to sweep, whatever the floor.
+    maintenance.swept.send_replace(lowest.unwrap_or(Revision(i64::MAX)));
     Ok(())
 }
 

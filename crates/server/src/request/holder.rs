@@ -58,6 +58,7 @@ impl Holder {
         let result = match call.service {
             Service::Write => self.partitioned.serve_write(&call.partitions, call.body.clone()).await,
             Service::Read => self.reads.serve(&call.partitions, call.body.clone()).await,
+            Service::Feed | Service::Inspect | Service::Snapshot | Service::Leases => return Err(HolderError::NotHere),
         };
         result.map_err(HolderError::from)
     }

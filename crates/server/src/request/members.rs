@@ -36,6 +36,8 @@ pub(crate) struct Members {
     writer: Arc<Writer>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
+    /// Whether a placement table fixes the members.
+    is_fixed: bool,
     learners_max: usize,
     election_timeout: Duration,
 }
@@ -47,6 +49,7 @@ impl Members {
             writer: Arc::clone(writer),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
+            is_fixed: state.locator.placement().is_some(),
             learners_max: config.max_learners,
             election_timeout: config.election_timeout,
         }
@@ -54,6 +57,7 @@ impl Members {
 
     /// Adds a member. Unless it is added as a learner, it votes as soon as it has caught up.
     pub(crate) async fn add(&self, context: &Context, urls: &[String], is_learner: bool) -> Result<NodeId, Error> {
+        self.refuse_if_fixed()?;
         let peer_urls = checked(urls)?;
         let member_list = &self.member_list;
         refuse_early_tls(member_list, &peer_urls)?;
@@ -92,6 +96,7 @@ impl Members {
 
     /// Removes a member. If it is the leader, it must have transferred leadership first.
     pub(crate) async fn remove(&self, context: &Context, id: NodeId) -> Result<(), Error> {
+        self.refuse_if_fixed()?;
         let (exists, is_voter) = self.node_status.look(|status| (is_in(status, id), votes(status, id)));
         if !exists {
             return Err(not_found());
@@ -117,6 +122,13 @@ impl Members {
         refuse_early_tls(&self.member_list, &peer_urls)?;
         refuse_taken(&self.member_list, Some(id), &peer_urls)?;
         self.record(context, MemberStep::Update(id, peer_urls)).await
+    }
+
+    fn refuse_if_fixed(&self) -> Result<(), Error> {
+        match self.is_fixed {
+            true => Err(Error::precondition("sinew: members cannot be added or removed with --partition-replicas")),
+            false => Ok(()),
+        }
     }
 
     /// Refuses a learner beyond `--max-learners`, and a voter while the previously added one is still catching up.

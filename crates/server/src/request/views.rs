@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Revision;
-use mvcc::{Joined, ReadError, Reject, View};
+use mvcc::Reject;
 use node::consistency::{Consistency, Plan, Recency};
 use node::routing::Routing;
 use placement::Reach;
@@ -25,7 +25,7 @@ use crate::errors::{self, Error};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
-use crate::store::{Layout, Parts, ReadView, Stores};
+use crate::store::{Layout, ReadView, StoreError, Stores};
 
 /// How long a serializable read waits for a revision that all partitions have reached.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -118,32 +118,6 @@ impl Views {
             Layout::Single => Ok(ReadView::Meta),
             layout @ Layout::Partitioned(_) => self.latest_in(&layout, Reach::All, OnLearner::Reject).await,
         }
-    }
-
-    /// The contents of a snapshot for a client: the store of group 0, and the partitions if there are several.
-    pub(crate) async fn snapshot(&self) -> Result<(Box<dyn View>, Option<Joined>), Error> {
-        match self.stores.layout() {
-            Layout::Single => Ok((self.stores.cluster(), None)),
-            Layout::Partitioned(_) => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions))),
-        }
-    }
-
-    /// All partitions at one revision, with everything that was acknowledged before the call. Without a leader, this is
-    /// the local state, as with one partition.
-    async fn parts(&self) -> Result<Parts, Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            if !self.has_leader() {
-                return Ok(self.stores.salvaged()?);
-            }
-            let revision = self.node.read_barrier(self.stores.groups(Reach::All), OnLearner::Reject).await?;
-            // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
-            self.node.read_point(OnLearner::Reject).await?;
-            match self.stores.parts_at(revision) {
-                Err(ReadError::Reject(Reject::Compacted)) => {}
-                parts => return Ok(parts?),
-            }
-        }
-        Err(errors::overloaded())
     }
 
     /// The checks that apply wherever the partitions of a read are.
@@ -261,7 +235,7 @@ impl Views {
         match layout {
             Layout::Single => Ok(Some(ReadView::Meta)),
             Layout::Partitioned(_) => match ReadView::at(&self.stores, reach, revision) {
-                Err(ReadError::Reject(Reject::Compacted)) => Ok(None),
+                Err(StoreError::Compacted) => Ok(None),
                 view => Ok(Some(view?)),
             },
         }

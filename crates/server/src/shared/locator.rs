@@ -7,21 +7,29 @@ use kernel::Replica;
 use node::Node;
 use node::remote::{Holders, Locator};
 use parking_lot::Mutex;
+use placement::Table;
 
 use crate::shared::member_list::MemberList;
 
 /// Where the partitions are, for all threads of a member.
 pub(crate) struct SharedLocator {
     is_enabled: bool,
+    placement: Option<Table>,
     member_list: Arc<MemberList>,
     /// The locator, and the versions of the member list and of the cluster that it reflects.
     current: Mutex<(Locator, Option<(u64, ClusterVersion)>)>,
 }
 
 impl SharedLocator {
-    pub(crate) fn new(member_list: &Arc<MemberList>, is_spread: bool) -> Self {
+    pub(crate) fn new(member_list: &Arc<MemberList>, is_spread: bool, placement: Option<Table>) -> Self {
         let locator = Locator::new(member_list.me().id, is_spread);
-        Self { is_enabled: is_spread, member_list: Arc::clone(member_list), current: Mutex::new((locator, None)) }
+        let is_enabled = is_spread || placement.is_some();
+        Self { is_enabled, placement, member_list: Arc::clone(member_list), current: Mutex::new((locator, None)) }
+    }
+
+    /// Which members hold each partition, unless all do.
+    pub(crate) const fn placement(&self) -> Option<&Table> {
+        self.placement.as_ref()
     }
 
     /// Whether a partition can be remote on this member. Unlike [`Self::with`], this takes no lock.
@@ -35,7 +43,7 @@ impl SharedLocator {
         let versions = (self.member_list.version(), self.member_list.level());
         if reflected.replace(versions) != Some(versions) {
             let members = self.member_list.members().into_iter().map(|member| member.id).collect();
-            locator.update(versions.1, Holders::All(members));
+            locator.update(versions.1, self.placement.clone().map_or(Holders::All(members), Holders::Table));
         }
         with(locator)
     }

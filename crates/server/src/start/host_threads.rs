@@ -76,11 +76,13 @@ impl HostThreads<'_> {
         questions: mpsc::Sender<Asked>,
         remote_calls: NodeSide,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
-        let Opened { stores, wal, groups, data } = opened;
+        let Opened { stores, placement, wal, groups, data } = opened;
+        // Members with different tables would found a partition twice, so they must refuse each other's connections.
+        let replicas = config.partition_replicas.map_or(String::new(), |count| format!(" replicas:{count}"));
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
-            partitioning: stores.partitioning().agreement(),
+            partitioning: stores.partitioning().agreement().map(|agreement| agreement + &replicas),
         };
         let known = KnownPeers::open(data.disk())?;
         let starts = Starts::begin(data.disk(), member_list.me().id, introduction::start_id())?;
@@ -148,6 +150,7 @@ impl HostThreads<'_> {
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
             version_max: ClusterVersion::LATEST,
             partitions: oracle_start.map(|start| PartitionConfig { start, window: WINDOW, leaders }),
+            placement,
         };
         let mut node = Node::new(node_config, groups, first_lsn, clock::now())?;
         known.into_iter().for_each(|event| node.handle(clock::now(), event));

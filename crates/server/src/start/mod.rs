@@ -125,7 +125,7 @@ impl Server {
             stores: Arc::clone(&opened.stores),
             member_list: Arc::clone(&member_list),
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
-            locator: Arc::new(SharedLocator::new(&member_list, config.spread_partitions)),
+            locator: Arc::new(SharedLocator::new(&member_list, config.spread_partitions, opened.placement.clone())),
             metrics: Arc::clone(&metrics),
             quota: Arc::new(StorageQuota::new(
                 Arc::clone(&maintenance.sizes),

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use base::{GroupId, ReplicaId};
+use base::{GroupId, NodeId, ReplicaId};
 use kernel::{Member, Membership, Protocol};
 use node::GroupStart;
+use placement::{PartitionId, Table};
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
 use storage::{DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, wal_dir};
@@ -21,6 +22,8 @@ use crate::store::{self, Stores};
 /// The opened contents of the data directory.
 pub(super) struct Opened {
     pub(super) stores: Arc<Stores>,
+    /// Which members hold each partition, unless all do.
+    pub(super) placement: Option<Table>,
     pub(super) wal: Wal,
     /// The recovered groups, the meta group first.
     pub(super) groups: Vec<GroupStart>,
@@ -46,18 +49,27 @@ pub(super) fn open(
         (Some(protocol), _) | (None, Some(protocol)) => protocol,
         (None, None) => DataDir::protocol_of(&config.data_dir, GroupId::META)?.unwrap_or(Protocol::Raft),
     };
+    let placement = fixed_placement(config, member)?;
+    let held = store::groups_of(me.id, &member.partitioning.map, placement.as_ref());
     let expected = Identity {
         cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),
         incarnation: member.incarnation,
         partitioning: member.partitioning.agreement(),
-        replicas: store::groups(&member.partitioning.map).into_iter().map(|group| (group, protocol, replica)).collect(),
+        replicas: held.iter().map(|group| (*group, protocol, replica)).collect(),
     };
     let mode = if config.unsafe_no_fsync { SyncMode::UnsafeNoFsync } else { SyncMode::Durable };
     wal_dir::check(&config.data_dir)?;
     ReserveFile::of(&config.data_dir).make_room_for_start()?;
     let mut data = DataDir::open_or_create(&config.data_dir, &expected, mode)?;
+    if !data.identity().replicas.iter().map(|(group, ..)| group).eq(&held) {
+        return Err(StartError::Config(format!(
+            "data directory {} holds other partitions than this member is configured for: use the value of \
+             --partition-replicas that the cluster was created with, or omit the flag if it had none",
+            config.data_dir.display()
+        )));
+    }
     if let Some(path) = &config.wal_dir {
         wal_dir::keep_in(&data, path)?;
     }
@@ -74,13 +86,17 @@ pub(super) fn open(
     if let Some(torn) = log.torn() {
         warn!(file = %torn.file, offset = torn.offset, "truncated an incomplete write at the end of the log");
     }
-    let stores = Arc::new(Stores::new(Arc::new(engine), member.partitioning.clone())?);
+    let stores = Arc::new(Stores::holding(Arc::new(engine), member.partitioning.clone(), &held)?);
     let mut groups = Vec::new();
     for group in stores.each().into_keys() {
         let mark = match stores.engine().persisted_mark(mvcc::Space::of(group)?)? {
             Some(mark) => mark,
             None if member_list.is_founder() => {
-                kernel::Mark { membership: initial_membership(member_list).into(), ..Default::default() }
+                let membership = match &placement {
+                    Some(table) if group != GroupId::META => membership_of(table.holders(group).iter().copied()),
+                    _ => initial_membership(member_list),
+                };
+                kernel::Mark { membership: membership.into(), ..Default::default() }
             }
             // The first entry of the log names the initial members.
             None => kernel::Mark::default(),
@@ -104,16 +120,27 @@ pub(super) fn open(
         first.write(&*data.disk())?;
     }
     data.finish_creation()?;
-    Ok(Opened { stores, wal, groups, data })
+    Ok(Opened { stores, placement, wal, groups, data })
+}
+
+/// The table of `--partition-replicas`. It follows from the founding members, which the data directory records.
+fn fixed_placement(config: &Config, member: &MemberIdentity) -> Result<Option<Table>, StartError> {
+    let (member_list, map) = (&member.member_list, &member.partitioning.map);
+    let Some(replicas) = config.partition_replicas.filter(|_| map.has_several()) else { return Ok(None) };
+    if !member_list.is_founder() {
+        let advice = "--partition-replicas applies only to the founding members of a new cluster: omit the flag";
+        return Err(StartError::Config(advice.to_owned()));
+    }
+    let members = member_list.members().into_iter().map(|member| member.id);
+    Ok(Some(Table::fixed(members, map.count().partitions().map(PartitionId::group), replicas.get())))
 }
 
 pub(crate) fn initial_membership(member_list: &MemberList) -> Membership {
-    let members: Vec<Member> = member_list
-        .members()
-        .iter()
-        .map(|member| Member { replica: ReplicaId(member.id.0), node: member.id })
-        .collect();
-    Membership::initial(&members)
+    membership_of(member_list.members().into_iter().map(|member| member.id))
+}
+
+fn membership_of(voters: impl Iterator<Item = NodeId>) -> Membership {
+    Membership::initial(&voters.map(|node| Member { replica: ReplicaId(node.0), node }).collect::<Vec<_>>())
 }
 
 /// What clients see before the node's first turn.

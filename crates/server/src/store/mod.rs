@@ -7,4 +7,4 @@ mod read_view;
 mod stores;
 
 pub(crate) use read_view::{Bookmark, ReadView};
-pub(crate) use stores::{Layout, Parts, Stores, groups};
+pub(crate) use stores::{Layout, Parts, StoreError, Stores, groups, groups_of};

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use base::Revision;
-use mvcc::{ReadError, View};
+use mvcc::View;
 use placement::Reach;
 
-use super::Stores;
+use super::{StoreError, Stores};
 
 /// The state that a read sees.
 #[derive(Clone)]
@@ -21,10 +21,7 @@ pub(crate) enum ReadView {
 
 impl ReadView {
     /// Opens these partitions at a revision.
-    ///
-    /// # Errors
-    /// [`mvcc::Reject::Compacted`] if the revision is below a compaction floor.
-    pub(crate) fn at(stores: &Stores, reach: Reach, revision: Revision) -> Result<Self, ReadError> {
+    pub(crate) fn at(stores: &Stores, reach: Reach, revision: Revision) -> Result<Self, StoreError> {
         Ok(Self::At(stores.at(reach, revision)?.into(), reach, revision))
     }
 
@@ -49,7 +46,7 @@ impl ReadView {
 pub(crate) struct Bookmark(Option<(Reach, Revision)>);
 
 impl Bookmark {
-    pub(crate) fn reopen(self, stores: &Stores) -> Result<ReadView, ReadError> {
+    pub(crate) fn reopen(self, stores: &Stores) -> Result<ReadView, StoreError> {
         self.0.map_or(Ok(ReadView::Meta), |(reach, revision)| ReadView::at(stores, reach, revision))
     }
 }

@@ -6,6 +6,9 @@
 //! [`Stores::layout`] is the one place that knows which of the two it is. Callers ask it for each request and keep no
 //! copy, because [`Stores::become_partitioned`] may change it while the member runs.
 //!
+//! A member may lack some partitions. The engine has no rows of those, so they would look empty: every method that
+//! opens a partition fails with [`StoreError::NotHere`] instead.
+//!
 //! Invariant: a read of several partitions sees their state at one revision. The reader must ensure that no write can
 //! still appear at or below that revision.
 
@@ -13,12 +16,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use base::{Fault, GroupId, Instant, Revision};
-use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Space, State, View};
+use base::{Fault, GroupId, Instant, NodeId, Revision};
+use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Reject, Space, State, View};
 use node::consistency::{Consistency, Freshness, Plan};
 use node::routing::Routing;
 use parking_lot::{Mutex, RwLock};
-use placement::{PartitionId, PartitionMap, Partitioning, Reach};
+use placement::{PartitionId, PartitionMap, Partitioning, Reach, Table};
 use storage::LsmEngine;
 use tokio::sync::Notify;
 
@@ -32,6 +35,28 @@ pub(crate) enum Layout {
     Partitioned(Arc<Routing>),
 }
 
+/// Why the local stores cannot be opened for a read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StoreError {
+    #[error("this member has no replica of partition {}", .0.0)]
+    NotHere(GroupId),
+    /// The revision is below a compaction floor.
+    #[error("{}", Reject::Compacted)]
+    Compacted,
+    #[error(transparent)]
+    Fault(#[from] Fault),
+}
+
+/// For the threads that open only the stores that the member is known to have.
+impl From<StoreError> for Fault {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Fault(fault) => fault,
+            StoreError::NotHere(_) | StoreError::Compacted => Self::Refused(error.to_string()),
+        }
+    }
+}
+
 /// The store of group 0, and the partitions at one revision. [`mvcc::Saved`] merges them into one store.
 pub(crate) type Parts = (Box<dyn View>, Joined);
 
@@ -40,6 +65,8 @@ struct Groups {
     partitioning: Partitioning,
     routing: Arc<Routing>,
     stores: BTreeMap<GroupId, Arc<dyn Engine>>,
+    /// Whether `stores` has every partition.
+    has_all: bool,
 }
 
 /// The stores of all groups of this member.
@@ -56,12 +83,20 @@ pub(crate) struct Stores {
 }
 
 impl Stores {
+    /// The stores of a member that holds every partition.
     pub(crate) fn new(engine: Arc<LsmEngine>, partitioning: Partitioning) -> Result<Self, Fault> {
+        let all = groups(&partitioning.map);
+        Self::holding(engine, partitioning, &all)
+    }
+
+    /// The stores of a member that has these groups, of which the first is group 0.
+    pub(crate) fn holding(engine: Arc<LsmEngine>, partitioning: Partitioning, held: &[GroupId]) -> Result<Self, Fault> {
         let single = Partitioning { map: PartitionMap::default(), start: partitioning.start };
         let groups = Groups {
             routing: Arc::new(Routing::new(&single.map, &AddedRules::default())?),
             partitioning: single,
             stores: BTreeMap::from([(GroupId::META, Arc::clone(&engine) as Arc<dyn Engine>)]),
+            has_all: true,
         };
         let stores = Self {
             engine,
@@ -72,22 +107,23 @@ impl Stores {
             gap_found: Notify::new(),
         };
         if partitioning.map.has_several() {
-            stores.become_partitioned(partitioning)?;
+            stores.become_partitioned(partitioning, held)?;
         }
         Ok(stores)
     }
 
     /// Changes from one partition to several, at startup or while the member runs. No key is moved.
-    fn become_partitioned(&self, partitioning: Partitioning) -> Result<(), Fault> {
+    fn become_partitioned(&self, partitioning: Partitioning, held: &[GroupId]) -> Result<(), Fault> {
         let routing = Arc::new(Routing::new(&partitioning.map, &AddedRules::default())?);
         let mut stores = BTreeMap::new();
-        for group in groups(&partitioning.map) {
+        for &group in held {
             let store = GroupEngine::new(Arc::clone(&self.engine), Space::of(group)?);
             stores.insert(group, Arc::new(store) as Arc<dyn Engine>);
         }
         // A read that still names group 0 finds it untracked, and passes a read barrier.
-        *self.freshness.lock() = Freshness::new(routing.groups(Reach::All));
-        *self.groups.write() = Groups { partitioning, routing, stores };
+        let (partitions, has_all) = (held[1..].iter().copied(), held == groups(&partitioning.map));
+        *self.freshness.lock() = if has_all { Freshness::new(partitions) } else { Freshness::of_some(partitions) };
+        *self.groups.write() = Groups { partitioning, routing, stores, has_all };
         Ok(())
     }
 
@@ -146,9 +182,21 @@ impl Stores {
     ///
     /// # Errors
     /// If this member has no such group.
-    pub(crate) fn of(&self, group: GroupId) -> Result<Arc<dyn Engine>, Fault> {
-        let store = self.groups.read().stores.get(&group).cloned();
-        store.ok_or_else(|| Fault::Refused(format!("this member has no store for group {}", group.0)))
+    pub(crate) fn of(&self, group: GroupId) -> Result<Arc<dyn Engine>, StoreError> {
+        self.groups.read().stores.get(&group).cloned().ok_or(StoreError::NotHere(group))
+    }
+
+    /// The groups with clients' keys that this member has a replica of, in ascending order.
+    pub(crate) fn held(&self) -> Vec<GroupId> {
+        let groups = self.groups.read();
+        let mut held = groups.routing.groups(Reach::All);
+        held.retain(|group| groups.stores.contains_key(group));
+        held
+    }
+
+    /// Whether this member has a replica of every partition.
+    pub(crate) fn holds_all(&self) -> bool {
+        self.groups.read().has_all
     }
 
     /// A view of group 0, which holds the cluster-wide state.
@@ -162,58 +210,49 @@ impl Stores {
     }
 
     /// The rows of these partitions in the engine.
-    fn spaces(&self, reach: Reach) -> Result<Vec<Space>, Fault> {
-        self.groups(reach).into_iter().map(Space::of).collect()
+    fn spaces(&self, reach: Reach) -> Result<Vec<Space>, StoreError> {
+        let groups = self.groups.read();
+        let space = |group| match groups.has_all || groups.stores.contains_key(&group) {
+            true => Ok(Space::of(group)?),
+            false => Err(StoreError::NotHere(group)),
+        };
+        groups.routing.groups(reach).into_iter().map(space).collect()
     }
 
     /// A view of each of these partitions in one view of the engine.
-    fn parts_of(&self, shared: &Arc<dyn View>, reach: Reach) -> Result<Vec<Box<dyn View>>, Fault> {
+    fn parts_of(&self, shared: &Arc<dyn View>, reach: Reach) -> Result<Vec<Box<dyn View>>, StoreError> {
         Ok(self.spaces(reach)?.into_iter().map(|space| space.part_of(shared)).collect())
     }
 
     /// These partitions at a revision.
-    ///
-    /// # Errors
-    /// [`mvcc::Reject::Compacted`] if the revision is below a compaction floor.
-    pub(super) fn at(&self, reach: Reach, revision: Revision) -> Result<Box<dyn View>, ReadError> {
-        Ok(Box::new(Joined::of_groups(self.engine.view(), self.spaces(reach)?, revision)?))
+    pub(super) fn at(&self, reach: Reach, revision: Revision) -> Result<Box<dyn View>, StoreError> {
+        Ok(Box::new(Joined::of_groups(self.engine.view(), self.spaces(reach)?, revision).map_err(not_joined)?))
     }
 
     /// The contents of a snapshot at a revision: the cluster-wide state and all partitions.
-    ///
-    /// # Errors
-    /// [`mvcc::Reject::Compacted`] if the revision is below a compaction floor.
-    pub(crate) fn parts_at(&self, revision: Revision) -> Result<Parts, ReadError> {
+    pub(crate) fn parts_at(&self, revision: Revision) -> Result<Parts, StoreError> {
         let shared: Arc<dyn View> = self.engine.view().into();
-        Ok((Space::FIRST.part_of(&shared), Joined::new(self.parts_of(&shared, Reach::All)?, revision)?))
+        let partitions = Joined::new(self.parts_of(&shared, Reach::All)?, revision).map_err(not_joined)?;
+        Ok((Space::FIRST.part_of(&shared), partitions))
     }
 
     /// The contents of a snapshot from the local state alone, for when no other member is reachable.
-    pub(crate) fn salvaged(&self) -> Result<Parts, Fault> {
+    pub(crate) fn salvaged(&self) -> Result<Parts, StoreError> {
+        self.spaces(Reach::All)?;
         let shared: Arc<dyn View> = self.engine.view().into();
         Ok((Space::FIRST.part_of(&shared), mvcc::cross_partition::salvage(&shared, &self.groups(Reach::All))?))
     }
 
     /// The local state of these partitions, which may lack writes that other members have acknowledged.
-    pub(crate) fn latest(&self, reach: Reach) -> Result<Box<dyn View>, Fault> {
+    pub(crate) fn latest(&self, reach: Reach) -> Result<Box<dyn View>, StoreError> {
         if !self.is_partitioned() {
             return Ok(self.engine.view());
         }
-        let stores = self.parts_of(&self.engine.view().into(), reach)?;
-        let mut highest = State::FRESH.revision;
-        for store in &stores {
-            let state = mvcc::state(&**store)?;
-            highest = highest.max(state.revision).max(state.compacted);
-        }
-        match Joined::new(stores, highest) {
-            Ok(joined) => Ok(Box::new(joined)),
-            Err(ReadError::Fault(fault)) => Err(fault),
-            Err(ReadError::Reject(reject)) => panic!("a view at the highest local revision was rejected: {reject}"),
-        }
+        Ok(Box::new(at_highest_revision(self.parts_of(&self.engine.view().into(), reach)?)?))
     }
 
     /// A view of each partition, all taken at the same moment.
-    pub(crate) fn views(&self) -> Result<Vec<Box<dyn View>>, Fault> {
+    pub(crate) fn views(&self) -> Result<Vec<Box<dyn View>>, StoreError> {
         if !self.is_partitioned() {
             return Ok(vec![self.engine.view()]);
         }
@@ -271,13 +310,56 @@ impl Stores {
     }
 
     /// The revision, compaction floor and key count of the local state of all partitions.
-    pub(crate) fn state(&self) -> Result<State, Fault> {
+    pub(crate) fn state(&self) -> Result<State, StoreError> {
         let mut state = mvcc::state(&*self.latest(Reach::All)?)?;
         if self.is_partitioned() {
             state.revision = state.revision.max(self.complete_to());
         }
         Ok(state)
     }
+
+    /// As [`Stores::state`], but of the partitions that this member holds, which may be none.
+    pub(crate) fn held_state(&self) -> Result<State, Fault> {
+        if self.holds_all() {
+            return Ok(self.state()?);
+        }
+        let shared = self.engine.view().into();
+        let part = |group| Space::of(group).map(|space| space.part_of(&shared));
+        let held = self.held().into_iter().map(part).collect::<Result<Vec<_>, _>>()?;
+        if held.is_empty() { Ok(State::FRESH) } else { mvcc::state(&at_highest_revision(held)?) }
+    }
+
+    /// The newest revision that this member knows of, for the headers of responses.
+    pub(crate) fn revision(&self) -> Result<Revision, Fault> {
+        let (applied, start) = (self.held_state()?.revision, self.groups.read().partitioning.start);
+        Ok(match self.is_partitioned() {
+            true => applied.max(start).max(self.freshness.lock().newest()),
+            false => applied,
+        })
+    }
+}
+
+/// Joins stores at the highest revision that any of them has.
+fn at_highest_revision(stores: Vec<Box<dyn View>>) -> Result<Joined, Fault> {
+    let mut highest = State::FRESH.revision;
+    for store in &stores {
+        let state = mvcc::state(&**store)?;
+        highest = highest.max(state.revision).max(state.compacted);
+    }
+    Ok(Joined::new(stores, highest).map_err(not_joined)?)
+}
+
+/// Joining stores is rejected only for a revision that is compacted.
+fn not_joined(error: ReadError) -> StoreError {
+    match error {
+        ReadError::Reject(_) => StoreError::Compacted,
+        ReadError::Fault(fault) => StoreError::Fault(fault),
+    }
+}
+
+/// The groups that a member holds: group 0 first, and then its partitions.
+pub(crate) fn groups_of(member: NodeId, map: &PartitionMap, placement: Option<&Table>) -> Vec<GroupId> {
+    placement.map_or_else(|| groups(map), |table| [GroupId::META].into_iter().chain(table.held_by(member)).collect())
 }
 
 /// All groups of a cluster with these partitions: group 0, and that of each partition.
@@ -303,7 +385,8 @@ mod tests {
         assert!(stores.of(GroupId(1)).is_err());
 
         let map = PartitionMap::new(PartitionCount::new(2).expect("a power of two"), Vec::new()).expect("no rules");
-        stores.become_partitioned(Partitioning { map, start: Revision(7) }).expect("two partitions");
+        let partitioning = Partitioning { map, start: Revision(7) };
+        stores.become_partitioned(partitioning, &[0, 1, 2].map(GroupId)).expect("two partitions");
         let partitions = [GroupId(1), GroupId(2)];
         assert!(matches!(stores.layout(), Layout::Partitioned(_)));
         assert_eq!(stores.groups(Reach::All), partitions);
@@ -313,5 +396,27 @@ mod tests {
         assert_eq!(stores.plan(Reach::All, level, Revision(0)), Plan::Behind);
         stores.completed(&partitions, Revision(9));
         assert_eq!(stores.plan(Reach::All, level, Revision(0)), Plan::Local { revision: Revision(9), refresh: false });
+    }
+
+    #[test]
+    fn a_partition_that_is_not_held_is_never_opened() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
+        let partitioning = "2 1".parse().expect("two partitions");
+        let stores = Stores::holding(Arc::new(engine), partitioning, &[0, 1].map(GroupId)).expect("stores");
+        let errors = [
+            stores.of(GroupId(2)).err(),
+            stores.at(Reach::All, Revision(1)).err(),
+            stores.parts_at(Revision(1)).err(),
+            stores.salvaged().err(),
+            stores.latest(Reach::All).err(),
+            stores.views().err(),
+            stores.state().err(),
+        ];
+        assert!(errors.iter().all(|error| matches!(error, Some(StoreError::NotHere(GroupId(2))))), "{errors:?}");
+
+        stores.completed(&stores.held(), Revision(9));
+        assert_eq!(stores.complete_to(), Revision(0), "a barrier over the held partitions does not cover all");
+        assert_eq!(stores.revision(), Ok(Revision(9)));
     }
 }

@@ -107,6 +107,10 @@ pub(crate) struct ServeFlags {
     /// For tests and benchmarks: spread the partitions' leaders, and treat partitions led elsewhere as remote
     #[arg(long, hide = true)]
     pub(crate) spread_partitions: bool,
+    /// For tests and benchmarks: store each partition on only this many members of a new cluster, whose members then
+    /// cannot change. Implies --spread-partitions
+    #[arg(long, hide = true, value_name = "NUMBER")]
+    pub(crate) partition_replicas: Option<std::num::NonZeroUsize>,
     /// Interval between the leader's heartbeats, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = limits::HEARTBEAT_INTERVAL.as_millis() as u64, help_heading = "Cluster")]
     pub(crate) heartbeat_interval: u64,

@@ -69,7 +69,7 @@ impl Cluster {
             newer_routing: RefCell::default(),
             revision: Cell::new(Revision(1)),
             stores: RefCell::new(stores),
-            holders: Holders::Table(table),
+            holders: Holders::Table(placement::Table::from_iter(table)),
             complete_to: RefCell::default(),
             now: Cell::default(),
             has_leader: Cell::new(true),

@@ -1,0 +1,77 @@
+//! Which members hold a replica of each partition.
+//!
+//! Invariant: [`Table::fixed`] depends only on its arguments, not on the order of the members, so that all founders of
+//! a cluster compute the same table.
+
+use std::collections::BTreeMap;
+
+use base::{GroupId, NodeId};
+
+/// The holders of each partition. Group 0 is not listed: every member holds it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Table(BTreeMap<GroupId, Vec<NodeId>>);
+
+impl Table {
+    /// Gives each partition `replicas` holders, or all members if there are fewer. Each partition starts one member
+    /// later than the one before, so with few partitions some members hold none.
+    pub fn fixed(
+        members: impl IntoIterator<Item = NodeId>,
+        partitions: impl IntoIterator<Item = GroupId>,
+        replicas: usize,
+    ) -> Self {
+        let mut members: Vec<NodeId> = members.into_iter().collect();
+        members.sort_unstable();
+        let holders = |first| {
+            let mut holders: Vec<_> =
+                members.iter().copied().cycle().skip(first).take(replicas.min(members.len())).collect();
+            holders.sort_unstable();
+            holders
+        };
+        partitions.into_iter().enumerate().map(|(first, partition)| (partition, holders(first))).collect()
+    }
+
+    /// The holders of a partition; none if the table does not list it.
+    #[must_use]
+    pub fn holders(&self, partition: GroupId) -> &[NodeId] {
+        self.0.get(&partition).map_or(&[], Vec::as_slice)
+    }
+
+    /// All partitions, in ascending order.
+    pub fn partitions(&self) -> impl Iterator<Item = GroupId> {
+        self.0.keys().copied()
+    }
+
+    /// The partitions of one member, in ascending order.
+    pub fn held_by(&self, member: NodeId) -> impl Iterator<Item = GroupId> {
+        self.partitions().filter(move |partition| self.holders(*partition).contains(&member))
+    }
+}
+
+impl FromIterator<(GroupId, Vec<NodeId>)> for Table {
+    fn from_iter<T: IntoIterator<Item = (GroupId, Vec<NodeId>)>>(rows: T) -> Self {
+        Self(rows.into_iter().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fixed(members: &[u64], partitions: u64, replicas: usize) -> Table {
+        Table::fixed(members.iter().copied().map(NodeId), (1..=partitions).map(GroupId), replicas)
+    }
+
+    #[test]
+    fn replicas_are_spread_evenly_whatever_the_order_of_the_members() {
+        let table = fixed(&[7, 3, 9, 5], 8, 3);
+        assert_eq!(table, fixed(&[3, 5, 7, 9], 8, 3));
+        assert_eq!(table.holders(GroupId(3)), [3, 7, 9].map(NodeId));
+        assert!([3, 5, 7, 9].iter().all(|member| table.held_by(NodeId(*member)).count() == 6));
+    }
+
+    #[test]
+    fn a_member_holds_a_partition_at_most_once_and_may_hold_none() {
+        assert_eq!(fixed(&[1, 2], 2, 3).holders(GroupId(2)), [1, 2].map(NodeId));
+        assert_eq!(fixed(&[1, 2, 3, 4, 5, 6], 2, 3).held_by(NodeId(5)).count(), 0);
+    }
+}
