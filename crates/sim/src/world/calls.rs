@@ -70,6 +70,7 @@ async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
     match call.service {
         Service::Write => procedure::serve_write(host, &call.partitions, call.body.clone()).await,
         Service::Read => remote_reads::serve(host, &call.partitions, call.body.clone()).await,
+        Service::Feed | Service::Inspect | Service::Snapshot | Service::Leases => unreachable!("not called yet"),
     }
 }
 
