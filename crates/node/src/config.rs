@@ -28,9 +28,15 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// The policy in effect. Under a placement table no node needs to hold all partitions, so they cannot be colocated.
+    pub(crate) fn leader_policy(&self) -> Option<LeaderPolicy> {
+        let policy = self.partitions?.leaders;
+        Some(if policy == LeaderPolicy::Colocated && self.placement.is_some() { LeaderPolicy::Spread } else { policy })
+    }
+
     /// Clears the leader priority of partitions if their leaders are spread, because it would undo the spreading.
     pub(crate) fn restrict_leader_priority(&self, groups: &mut [GroupStart]) {
-        if self.partitions.is_some_and(|partitions| partitions.leaders == LeaderPolicy::Spread) {
+        if self.leader_policy() == Some(LeaderPolicy::Spread) {
             for start in groups.iter_mut().filter(|start| start.config.group != GroupId::META) {
                 start.config.leader_priority = 0;
             }

@@ -10,7 +10,7 @@ use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
 
 use crate::cluster_version::{self, PeerVersions};
 use crate::config::{GroupStart, NodeConfig, PartitionConfig};
-use crate::group::{Group, Groups, Incoming, Load, Queued, Reader, compact_logs};
+use crate::group::{Group, Groups, Incoming, LeaderHints, Load, Queued, Reader, compact_logs};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts};
 use crate::peer_liveness::Peers;
@@ -71,6 +71,7 @@ impl Node {
             groups: Groups::start(groups, config.log_retained_bytes, now)?,
             config,
             peers: Peers::new(silence_max, heartbeat_interval),
+            hints: LeaderHints::new(silence_max),
             load: Load::default(),
             next_read: ReadId(seed >> 1),
             effects: Vec::new(),
@@ -262,8 +263,9 @@ impl Node {
                 turn.peers.on_response(turn.now, from);
                 partitioned.colocation.balance.on_pong(turn, from, reach);
             }
+            (PeerMessage::Holder(message), Some(partitioned)) => partitioned.on_holder_message(turn, from, message),
             // A cluster with one partition sends none of these.
-            (PeerMessage::Ping | PeerMessage::Pong { .. }, None) => {}
+            (PeerMessage::Ping | PeerMessage::Pong { .. } | PeerMessage::Holder(_), None) => {}
             (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_), None) => {}
             (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. }, None) => {}
         }
@@ -295,6 +297,7 @@ impl Node {
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.quiescence.lose_contact(turn, &partitioned.colocation, node);
             partitioned.lease_copies.resend();
+            partitioned.reports.owe(node);
         }
         turn.peers.on_connected(turn.now, node);
         cluster_version::announce(turn, node);
@@ -392,8 +395,7 @@ impl Node {
         let dirty = turn.groups.dirty();
         debug_assert!(dirty.is_empty(), "{dirty:?} are still dirty after {BATCHES_MAX} batches");
         if let Some(partitioned) = &mut self.partitioned {
-            partitioned.colocation.compare_members(&mut turn.groups);
-            partitioned.quiescence.report_awake(turn);
+            partitioned.finish_turn(turn);
         }
         turn.load = Load::measure(&turn.groups);
         turn.groups.sleep_if_idle(turn.config.version_max);
@@ -526,7 +528,7 @@ impl Node {
         Some(status)
     }
 
-    /// The leader of each group, as far as this node knows.
+    /// The leader of each group that this node holds, as far as it knows.
     pub fn leaders(&self) -> impl Iterator<Item = (GroupId, Option<NodeId>)> {
         self.turn.groups.iter().map(|group| (group.id, group.replica.leader()))
     }

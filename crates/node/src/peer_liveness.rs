@@ -57,6 +57,16 @@ impl Peers {
         self.last_response(node).is_some_and(|at| now < at + self.silence_max)
     }
 
+    /// Whether a node that is pinged has no connection, or has not responded on it for `timeout`.
+    pub(crate) fn is_unresponsive(&self, now: Instant, node: NodeId, timeout: Duration) -> bool {
+        let connection = self.connections.get(&node);
+        connection.is_none_or(|connection| now >= connection.last_response.unwrap_or(connection.since) + timeout)
+    }
+
+    pub(crate) fn connected(&self) -> impl Iterator<Item = NodeId> {
+        self.connections.keys().copied()
+    }
+
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         self.connections.contains_key(&node)
     }

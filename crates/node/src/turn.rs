@@ -6,7 +6,7 @@ use base::{GroupId, Instant, NodeId};
 use kernel::ReadId;
 
 use crate::config::NodeConfig;
-use crate::group::{Groups, Load};
+use crate::group::{Groups, LeaderHints, Load};
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, PeerMessage, Response, Ticket};
 
@@ -17,6 +17,8 @@ pub(crate) struct Turn {
     pub(crate) config: NodeConfig,
     pub(crate) groups: Groups,
     pub(crate) peers: Peers,
+    /// Empty unless there is a placement table.
+    pub(crate) hints: LeaderHints,
     /// As measured at the end of the previous turn.
     pub(crate) load: Load,
     /// The id of the next leadership confirmation for reads or leases.
@@ -36,6 +38,37 @@ impl Turn {
 
     pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
         self.effects.push(Effect::Send(to, message));
+    }
+
+    /// All partitions of the cluster, whether or not this node holds them, in ascending order.
+    pub(crate) fn all_partitions(&self) -> Vec<GroupId> {
+        match &self.config.placement {
+            Some(table) => table.partitions().collect(),
+            None => self.groups.partitions().map(|group| group.id).collect(),
+        }
+    }
+
+    /// Whether a group is a partition of the cluster of which this node has no replica.
+    pub(crate) fn is_absent(&self, group: GroupId) -> bool {
+        let is_listed = self.config.placement.as_ref().is_some_and(|table| !table.holders(group).is_empty());
+        is_listed && self.groups.get(group).is_none()
+    }
+
+    /// The leader of any group, as far as this node knows. For an absent partition, it also starts a search; what was
+    /// sent to the wrong node or to none is resent when that finds a new leader.
+    pub(crate) fn find_leader(&mut self, group: GroupId) -> Option<NodeId> {
+        if !self.is_absent(group) {
+            return self.groups.leader(group);
+        }
+        self.hints.search(self.now);
+        self.hints.leader(group)
+    }
+
+    /// Sends a message to the leader of an absent partition, if that is known and connected. The caller resends it.
+    pub(crate) fn send_to_leader(&mut self, partition: GroupId, message: PeerMessage) {
+        if let Some(leader) = self.find_leader(partition).filter(|leader| self.peers.is_connected(*leader)) {
+            self.send(leader, message);
+        }
     }
 
     /// Whether the leader of group 0 is known, and is this node or connected to it.

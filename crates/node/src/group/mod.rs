@@ -1,6 +1,7 @@
 //! A group on this node: its replica, the progress of its state machine, and the requests that wait for either.
 //!
 //! - `set`: all groups of the node, and which of them a turn visits.
+//! - `leader_hints`: the leaders of the partitions that the node does not hold.
 //! - `backpressure`: the limits on memory that all groups share.
 //! - `proposals`, `reads`: the writes that wait to be committed, and the reads that wait for a confirmation.
 //! - `batching`: when the next round of writes or reads may start.
@@ -9,6 +10,7 @@
 
 mod backpressure;
 mod batching;
+mod leader_hints;
 mod leader_transfer;
 mod log_retention;
 mod membership;
@@ -28,6 +30,7 @@ use crate::protocol::{
 };
 pub(crate) use backpressure::Load;
 pub(crate) use batching::Pace;
+pub(crate) use leader_hints::LeaderHints;
 use log_retention::Retention;
 pub(crate) use log_retention::compact_logs;
 use proposals::Proposals;

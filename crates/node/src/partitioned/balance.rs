@@ -1,8 +1,8 @@
 //! Spreads the leaders of the partitions over the voters, without a coordinator.
 //!
-//! Each partition ranks its voters in a fixed order. Each node has a *reach*: the number of voters that respond to it,
-//! or 0 if it must not lead. Pongs carry the reach. A leader transfers its partition to the voter with the highest
-//! reach, and among those to the first in the order, once that voter has kept up for a while.
+//! Each partition ranks its voters in a fixed order. Each node has a *reach*: the number of voters of group 0 that
+//! respond to it, or 0 if it must not lead. Pongs carry the reach. A leader transfers its partition to the voter with
+//! the highest reach, and among those to the first in the order, once that voter has kept up for a while.
 //!
 //! Invariant: a partition moves only to a voter that is strictly better by a measure that all nodes share. So it never
 //! moves in a circle, even if the nodes disagree about who is alive. A node that does not spread leaders reports a
@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Ballot, GroupId, Index, Instant, NodeId};
 use kernel::Membership;
+use placement::Table;
 
 use crate::group::Group;
 use crate::peer_liveness::Peers;
@@ -33,6 +34,8 @@ pub(crate) struct Balance {
     tenures: BTreeMap<GroupId, Tenure>,
     /// The peers that may be better leaders of a partition.
     candidates: BTreeSet<NodeId>,
+    /// The order of the voters of each partition, if there is a placement table.
+    placed: BTreeMap<GroupId, Vec<NodeId>>,
 }
 
 /// The reach of a node, and the period over which it was observed.
@@ -57,6 +60,15 @@ struct Tenure {
 }
 
 impl Balance {
+    pub(super) fn new(table: Option<&Table>) -> Self {
+        Self { placed: table.map(placed_preferences).unwrap_or_default(), ..Self::default() }
+    }
+
+    /// The voters of a partition, from the best leader to the worst.
+    pub(super) fn order(&self, group: GroupId, members: &Membership) -> Vec<NodeId> {
+        self.placed.get(&group).cloned().unwrap_or_else(|| preference(group, members))
+    }
+
     /// A node that is stopping remains so, whatever else the host reports.
     pub(crate) fn on_condition(&mut self, condition: Condition) {
         if self.condition != Condition::Stopping {
@@ -96,14 +108,15 @@ impl Balance {
         let since = if reach == self.own.reach { self.own.since } else { now };
         self.own = Report { reach, since, last: now };
         self.candidates.clear();
+        let reach_max = turn.groups.get(GroupId::META).map_or(0, |meta| meta.replica.membership().voters.len() as u64);
         let tenures = std::mem::take(&mut self.tenures);
         for id in led {
             let Some(group) = turn.groups.get_mut(*id) else { continue };
             let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers);
-            let order = preference(*id, group.replica.membership());
+            let order = self.order(*id, group.replica.membership());
             let own_rank = order.iter().position(|node| *node == me).unwrap_or(order.len());
             // No voter has a higher reach than one that reaches all.
-            let rivals = if reach < order.len() as u64 { &order[..] } else { &order[..own_rank] };
+            let rivals = if reach < reach_max { &order[..] } else { &order[..own_rank] };
             self.candidates.extend(rivals.iter().filter(|node| **node != me));
             let mut better: Vec<_> = (rivals.iter().enumerate())
                 .filter_map(|(rank, node)| Some((self.settled_reach(*node, &turn.peers)?, Reverse(rank), *node)))
@@ -153,9 +166,9 @@ impl Tenure {
     }
 }
 
-/// The voters of a partition, from the best leader to the worst. Consecutive partitions start with consecutive voters.
-/// Those that share their first voter continue with different ones, so that its failure burdens all others equally.
-pub(super) fn preference(group: GroupId, members: &Membership) -> Vec<NodeId> {
+/// The order of the voters if all partitions have the same. Consecutive partitions start with consecutive voters. Those
+/// that share their first voter continue with different ones, so that its failure burdens all others equally.
+fn preference(group: GroupId, members: &Membership) -> Vec<NodeId> {
     let mut order: Vec<NodeId> = voters(members).collect();
     let count = order.len() as u64;
     if count > 1 {
@@ -163,6 +176,23 @@ pub(super) fn preference(group: GroupId, members: &Membership) -> Vec<NodeId> {
         order[1..].rotate_left((group.0 / count % (count - 1)) as usize);
     }
     order
+}
+
+/// The order of the holders of each partition. It starts with the table's first holder, and continues with the one that
+/// is second to that holder in the fewest partitions so far, so that a failure burdens the others equally.
+fn placed_preferences(table: &Table) -> BTreeMap<GroupId, Vec<NodeId>> {
+    let mut seconds: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
+    let order = |partition| {
+        let mut order = table.holders(partition).to_vec();
+        if let Some((first, rest)) = order.split_first_mut() {
+            rest.sort_by_key(|node| seconds.get(&(*first, *node)).copied());
+            if let Some(second) = rest.first() {
+                *seconds.entry((*first, *second)).or_default() += 1;
+            }
+        }
+        (partition, order)
+    };
+    table.partitions().map(order).collect()
 }
 
 fn voters(members: &Membership) -> impl Iterator<Item = NodeId> {
@@ -175,6 +205,13 @@ mod tests {
     use kernel::Member;
 
     use super::*;
+
+    #[test]
+    fn the_partitions_of_a_holder_have_different_successors() {
+        let orders = placed_preferences(&Table::fixed((1..=4).map(NodeId), (1..=8).map(GroupId), 3));
+        assert_eq!(orders[&GroupId(3)], [3, 4, 1].map(NodeId));
+        assert_eq!(orders[&GroupId(7)], [3, 1, 4].map(NodeId));
+    }
 
     #[test]
     fn the_first_live_voters_of_all_partitions_are_spread_evenly() {

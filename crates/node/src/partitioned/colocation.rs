@@ -1,6 +1,6 @@
 //! All partitions have the members of group 0 and move their leadership to its leader, where a write needs no round
 //! trip for its revision. With [`LeaderPolicy::Spread`] they move there only to change their members, and `balance`
-//! chooses the leaders of the others.
+//! chooses the leaders of the others. Under a placement table, partitions keep their founding members.
 //!
 //! Invariant: only a node that leads both a partition and group 0 changes the partition's members. So the partition
 //! goes through the memberships of group 0 in order, and a removed node never returns. A node that leads a partition
@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use base::{GroupId, Index, Instant, NodeId, ReplicaId};
 use kernel::{Membership, Status};
 
-use super::balance::{Balance, preference};
+use super::balance::Balance;
 use super::pings::has_pings;
-use crate::config::LeaderPolicy;
+use crate::config::{LeaderPolicy, NodeConfig};
 use crate::group::{Group, Groups};
 use crate::protocol::Reconfiguration;
 use crate::turn::Turn;
@@ -27,8 +27,9 @@ pub(crate) struct Colocation {
 }
 
 impl Colocation {
-    pub(super) fn new(policy: LeaderPolicy) -> Self {
-        Self { policy, diverged: Vec::new(), balance: Balance::default() }
+    pub(super) fn new(config: &NodeConfig) -> Self {
+        let policy = config.leader_policy().expect("the node has several partitions");
+        Self { policy, diverged: Vec::new(), balance: Balance::new(config.placement.as_ref()) }
     }
 
     /// Whether this node spreads leaders. That needs pings, so they are colocated until all members support those.
@@ -118,7 +119,7 @@ impl Colocation {
                 return false;
             }
             let delay_heartbeats = if spreads {
-                let order = preference(group.id, group.replica.membership());
+                let order = self.balance.order(group.id, group.replica.membership());
                 order.into_iter().filter(is_alive).take_while(|node| *node != me).count() as u32
             } else {
                 u32::from(meta_leader != Some(me))
@@ -139,8 +140,11 @@ impl Colocation {
     }
 
     /// Finds the diverged partitions, if the members of any group have changed in this turn.
-    pub(crate) fn compare_members(&mut self, groups: &mut Groups) {
-        let mut has_changed = false;
+    pub(super) fn compare_members(&mut self, turn: &mut Turn) {
+        if turn.config.placement.is_some() {
+            return;
+        }
+        let (groups, mut has_changed) = (&mut turn.groups, false);
         groups.for_each_awake(|group| {
             let index = group.replica.membership().index;
             has_changed |= std::mem::replace(&mut group.members_at, index) != index;

@@ -7,6 +7,7 @@
 //! - `pings`: failure detection between nodes whose partitions are idle.
 //! - `colocation`: partitions follow the membership and the leader of group 0.
 //! - `balance`: spreads the leaders of partitions over the voters instead.
+//! - `holders`: the messages about partitions that a node does not hold.
 //!
 //! A write to a partition takes its locks in `transactions`, then its revision in `oracle_driver`, and is then
 //! appended.
@@ -17,6 +18,7 @@
 
 mod balance;
 mod colocation;
+mod holders;
 mod lease_copies;
 mod oracle_driver;
 mod pings;
@@ -29,6 +31,7 @@ use crate::config::PartitionConfig;
 use crate::group::{Groups, Queued};
 use crate::turn::Turn;
 use colocation::Colocation;
+use holders::Reports;
 use lease_copies::LeaseCopies;
 use oracle_driver::OracleDriver;
 pub(crate) use oracle_driver::Write;
@@ -46,6 +49,7 @@ pub(crate) struct Partitioned {
     pub(crate) quiescence: Quiescence,
     pings: Pings,
     pub(crate) colocation: Colocation,
+    pub(crate) reports: Reports,
 }
 
 impl Partitioned {
@@ -58,11 +62,12 @@ impl Partitioned {
         let first_number = turn.config.seed >> 1;
         Self {
             oracle: OracleDriver::new(&turn.groups, config, first_number),
-            transactions: Transactions::new(turn.config.id, partitions(), first_number, Instant::default()),
+            transactions: Transactions::new(&turn.config, partitions(), first_number, Instant::default()),
             lease_copies: LeaseCopies::new(partitions()),
             quiescence: Quiescence::default(),
             pings: Pings::default(),
-            colocation: Colocation::new(config.leaders),
+            colocation: Colocation::new(&turn.config),
+            reports: Reports::default(),
         }
     }
 
@@ -87,6 +92,13 @@ impl Partitioned {
         returned
     }
 
+    /// Runs once, after the last batch of a turn.
+    pub(crate) fn finish_turn(&mut self, turn: &mut Turn) {
+        self.colocation.compare_members(turn);
+        self.quiescence.report_awake(turn);
+        self.reports.send(turn, self.transactions.newest());
+    }
+
     /// Times out requests, resends what got no response, and recovers abandoned transactions.
     pub(crate) fn expire(&mut self, turn: &mut Turn) {
         self.oracle.expire(turn, &mut self.transactions);
@@ -99,6 +111,7 @@ impl Partitioned {
             self.quiescence.check_contact(turn, &self.colocation);
         }
         self.pings.on_status_changed();
+        self.reports.on_status_changed(turn, id);
         self.resend();
     }
 
@@ -121,6 +134,7 @@ impl Partitioned {
 
     pub(crate) fn next_deadline(&self, turn: &Turn) -> Option<Instant> {
         let contact = self.quiescence.next_deadline(&turn.peers);
-        [self.oracle.next_deadline(), contact, self.pings.next_deadline()].into_iter().flatten().min()
+        let deadlines = [self.oracle.next_deadline(), contact, self.pings.next_deadline(), turn.hints.next_deadline()];
+        deadlines.into_iter().flatten().min()
     }
 }

@@ -55,9 +55,10 @@ impl Pings {
     }
 }
 
-/// Whether all members support pings.
+/// Whether all members support pings. Releases without them do not support a placement table either.
 pub(super) fn has_pings(turn: &Turn) -> bool {
-    turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
+    turn.config.placement.is_some()
+        || turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
 }
 
 /// The peers with which only pings keep up the contact.
@@ -66,8 +67,10 @@ fn monitored(turn: &Turn, transactions: &Transactions, colocation: &Colocation) 
     let Some(meta) = turn.groups.get(GroupId::META).filter(|meta| has_pings(turn) && !meta.leads()) else {
         return peers;
     };
-    // With spread leaders, every node reports how many voters of group 0 it reaches.
-    let groups = turn.groups.partitions().filter(|group| group.leads()).chain(colocation.spreads(turn).then_some(meta));
+    // With spread leaders, every node reports how many voters of group 0 it reaches. Under a placement table, any of
+    // them may coordinate a transaction here without sharing a partition with this node.
+    let monitors_all = colocation.spreads(turn) || turn.config.placement.is_some();
+    let groups = turn.groups.partitions().filter(|group| group.leads()).chain(monitors_all.then_some(meta));
     peers.extend(groups.flat_map(|group| group.replica.membership().nodes.values()));
     peers.extend(transactions.open_coordinators());
     peers.remove(&turn.config.id);

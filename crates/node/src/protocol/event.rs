@@ -36,7 +36,7 @@ pub enum Request {
     /// below which no more writes will appear. The response is [`crate::Response::ReadReadyAt`]. Requires
     /// [`crate::NodeConfig::partitions`].
     ReadPartitions {
-        /// The groups, excluding group 0. If there are none, the response is the oracle's current revision.
+        /// Partitions that this node holds. If there are none, the response is the oracle's current revision.
         groups: Vec<GroupId>,
     },
     /// Run a cross-partition transaction. The response is [`crate::Response::Committed`], or
@@ -57,6 +57,7 @@ pub enum Request {
         to: Option<NodeId>,
     },
     /// Change the members of a group. Only its leader accepts this, and responds as soon as the change has started.
+    /// It is refused under a placement table.
     Reconfigure {
         /// The group.
         group: GroupId,
@@ -99,7 +100,7 @@ pub enum LeaseAsk {
     /// The host requests this for each lease that a write names and the partition lacks, and then proposes the write.
     /// If the write is rejected for an unknown lease, the host repeats both steps.
     EnsureCopy {
-        /// The partition.
+        /// The partition, which the client's node must hold.
         partition: GroupId,
         /// Hosts pass 0. The node retries with the number of a copy that has ended.
         newer_than: u64,

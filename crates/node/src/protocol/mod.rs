@@ -4,10 +4,12 @@
 //! - `effect`: all outputs, including responses.
 //! - `wire`: the messages between nodes, and their encoding.
 //! - `oracle_message`: the messages of the revision oracle.
+//! - `holder_message`: the messages about partitions of which one side has no replica.
 //! - `transaction`: cross-partition transactions, as clients submit them and as operators see them.
 
 mod effect;
 mod event;
+mod holder_message;
 mod oracle_message;
 mod transaction;
 mod wire;
@@ -15,6 +17,7 @@ mod wire;
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
 pub use event::{Condition, Event, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket};
+pub use holder_message::Message as HolderMessage;
 pub use oracle_message::{End, Message as OracleMessage};
 pub use transaction::{
     Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,

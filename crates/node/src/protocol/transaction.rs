@@ -49,7 +49,7 @@ pub struct TxnView {
     pub txn: Txn,
     /// How long it has been open; `None` if it has finished on this node.
     pub age: Option<Duration>,
-    /// Its state in each partition.
+    /// Its state in each participant that this node holds.
     pub parts: Vec<TxnPartView>,
     /// What its client waited for, if the client is or was on this node.
     pub course: Option<TxnCourse>,

@@ -8,7 +8,7 @@ use base::{Ballot, ClusterVersion, DecodeError, GroupId, Index, LeaseId, NodeId,
 use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
 
-use super::{LeaseAsk, LeaseTimes, OracleMessage, SnapshotId};
+use super::{HolderMessage, LeaseAsk, LeaseTimes, OracleMessage, SnapshotId};
 
 /// The id of a forwarded command whose sender wants no response. No request has this id.
 pub(crate) const NO_REPLY: u64 = u64::MAX;
@@ -114,6 +114,8 @@ pub enum PeerMessage {
         /// The number of voters that respond to the sender, itself included; 0 if it must not be given partitions.
         reach: u64,
     },
+    /// About a partition of which the sender or the receiver has no replica. It is sent only under a placement table.
+    Holder(HolderMessage),
 }
 
 /// The state in which a group is to quiesce.
@@ -177,6 +179,7 @@ const QUIESCE: u8 = 11;
 const QUIESCED: u8 = 12;
 const PING: u8 = 16;
 const PONG: u8 = 17;
+const HOLDER: u8 = 18;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -248,6 +251,10 @@ impl PeerMessage {
                 put_varint(out, awake.len() as u64);
                 awake.iter().for_each(|group| put_varint(out, group.0));
             }
+            Self::Holder(message) => {
+                out.push(HOLDER);
+                message.encode(out);
+            }
             Self::Ping => out.push(PING),
             Self::Pong { reach } => {
                 out.push(PONG);
@@ -315,6 +322,7 @@ impl PeerMessage {
                 auth_index: Index(reader.varint("auth index")?),
                 message: OracleMessage::decode(&mut reader)?,
             },
+            HOLDER => Self::Holder(HolderMessage::decode(&mut reader)?),
             PING => Self::Ping,
             PONG => Self::Pong { reach: reader.varint("reach")? },
             QUIESCE => Self::Quiesce(decode_idle(&mut reader)?),
@@ -490,6 +498,27 @@ mod tests {
         }
         out.push(0);
         assert!(PeerMessage::decode(out.into()).is_err(), "trailing byte was accepted");
+    }
+
+    #[test]
+    fn golden_bytes_of_holder_messages() {
+        let (group, id) = (GroupId(5), |number| txn::TxnId { node: NodeId(3), number });
+        let copies = || vec![mvcc::LeaseInstance { id: LeaseId(-2), instance: 300 }];
+        let messages = [
+            (HolderMessage::FindLeaders, &[18, 1][..]),
+            (HolderMessage::Leaders { newest: Revision(9), led: vec![(group, 2)] }, &[18, 2, 18, 1, 5, 2]),
+            (HolderMessage::QueryFinished { group, txns: vec![(id(7), Revision(9))] }, &[18, 3, 5, 1, 3, 7, 18]),
+            (
+                HolderMessage::Finished { group, finished: vec![id(7)], unfinished: vec![id(8)] },
+                &[18, 4, 5, 1, 3, 7, 1, 3, 8],
+            ),
+            (HolderMessage::Abandoned(id(7)), &[18, 5, 3, 7]),
+            (HolderMessage::QueryEnded { group, copies: copies() }, &[18, 6, 5, 1, 3, 0xac, 0x02]),
+            (HolderMessage::Ended { group, copies: copies() }, &[18, 7, 5, 1, 3, 0xac, 0x02]),
+        ];
+        for (message, golden) in messages {
+            check(PeerMessage::Holder(message), golden);
+        }
     }
 
     #[test]

@@ -76,7 +76,11 @@ impl LeaseRequests {
         request: LeaseRequest,
     ) {
         let has_partition = match request.kind {
-            LeaseAsk::EnsureCopy { partition, .. } => partitioned.is_some_and(|all| all.lease_copies.has(partition)),
+            // The client's node makes the copy and must hold the partition. The leader of group 0 only notes it.
+            LeaseAsk::EnsureCopy { partition, .. } => {
+                partitioned.is_some_and(|all| all.lease_copies.has(partition))
+                    || matches!(request.reply, ReplyTo::Remote(..)) && turn.is_absent(partition)
+            }
             LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => true,
         };
         if group != GroupId::META || turn.groups.get(group).is_none() || !has_partition {

@@ -18,6 +18,10 @@ pub(crate) fn reconfigure(
     id: GroupId,
     change: Reconfiguration,
 ) {
+    // The table names the holders of the partitions, and nothing moves their replicas.
+    if turn.config.placement.is_some() {
+        return turn.reply(ticket, Response::Refused(Refusal::BadMembership));
+    }
     let must_wait = |node| partitioned.is_some_and(|parts| !parts.colocation.may_promote(&turn.groups, node));
     let is_early = id == GroupId::META && matches!(change, Reconfiguration::Promote(node) if must_wait(node));
     let started = match turn.groups.touch(id) {

@@ -14,6 +14,7 @@ use node::{
     Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig, PeerMessage, Response, SnapshotId,
     Ticket,
 };
+use placement::Table;
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +33,8 @@ pub(crate) struct Setup {
     pub(crate) log_retained_bytes: u64,
     pub(crate) leader_priority: u8,
     pub(crate) leaders: LeaderPolicy,
+    /// The number of nodes, and of replicas per partition, if there is a placement table.
+    pub(crate) placed: Option<(u64, usize)>,
 }
 
 impl Setup {
@@ -44,7 +47,13 @@ impl Setup {
             log_retained_bytes: u64::MAX,
             leader_priority: 0,
             leaders: LeaderPolicy::Manual,
+            placed: None,
         }
+    }
+
+    fn table(self) -> Option<Table> {
+        let (size, replicas) = self.placed?;
+        Some(Table::fixed((1..=size).map(NodeId), (1..=self.partitions).map(GroupId), replicas))
     }
 }
 
@@ -122,10 +131,14 @@ fn empty_group(setup: Setup, id: u64, group: GroupId, members: Membership) -> Gr
 }
 
 impl Host {
-    /// A node with an empty disk, whose groups have these `members`.
+    /// A node with an empty disk, whose groups have these `members` unless a placement table names their holders.
     pub(crate) fn start(setup: Setup, id: u64, members: impl Fn(GroupId) -> Membership, now: Instant) -> Self {
-        let groups = || (0..=setup.partitions).map(GroupId);
-        let start = |group| empty_group(setup, id, group, members(group));
+        let table = setup.table();
+        let holders = |group| table.as_ref().filter(|_| group != GroupId::META).map(|table| table.holders(group));
+        let is_held = |group: &GroupId| holders(*group).is_none_or(|holders| holders.contains(&NodeId(id)));
+        let groups = || (0..=setup.partitions).map(GroupId).filter(is_held);
+        let founders = |group| holders(group).map(|holders| membership(holders.iter().map(|node| node.0)));
+        let start = |group| empty_group(setup, id, group, founders(group).unwrap_or_else(|| members(group)));
         let config = NodeConfig {
             id: NodeId(id),
             seed: id << 32,
@@ -133,7 +146,7 @@ impl Host {
             apply_backlog_max: 1000,
             log_retained_bytes: setup.log_retained_bytes,
             version_max: setup.level,
-            placement: None,
+            placement: table.clone(),
             partitions: (setup.partitions > 0).then_some(PartitionConfig {
                 start: Revision(1),
                 window: WINDOW,

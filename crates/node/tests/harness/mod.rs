@@ -36,6 +36,8 @@ pub(crate) struct Cluster {
     pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
     /// Messages between the replicas of this group are lost.
     pub(crate) deaf: Option<GroupId>,
+    /// Messages that match are lost.
+    pub(crate) loses: Box<dyn FnMut(&PeerMessage) -> bool>,
     /// Steps of leases that match wait in `held`.
     pub(crate) holds: fn(&LeaseStep) -> bool,
     held: Vec<Sent>,
@@ -88,6 +90,7 @@ impl Cluster {
             network: VecDeque::new(),
             cut: BTreeSet::new(),
             deaf: None,
+            loses: Box::new(|_| false),
             holds: |_| false,
             held: Vec::new(),
             steps: Vec::new(),
@@ -113,7 +116,7 @@ impl Cluster {
 
     /// Group 0 and the partitions.
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        (0..self.hosts[&NodeId(1)].stores.len() as u64).map(GroupId)
+        self.hosts.values().flat_map(|host| host.stores.keys().copied()).collect::<BTreeSet<_>>().into_iter()
     }
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = GroupId> + use<> {
@@ -158,7 +161,7 @@ impl Cluster {
     pub(crate) fn deliver_one(&mut self) -> bool {
         let Some((from, to, message)) = self.network.pop_front() else { return false };
         let is_unheard = matches!(&message, PeerMessage::Group(message) if Some(message.group) == self.deaf);
-        if is_unheard || self.cut.contains(&(from, to)) {
+        if is_unheard || self.cut.contains(&(from, to)) || (self.loses)(&message) {
             return true;
         }
         if self.hosts[&to].frozen {
@@ -224,7 +227,7 @@ impl Cluster {
 
     /// Who leads a group, once somebody does.
     pub(crate) fn elected(&mut self, group: GroupId) -> NodeId {
-        let leads = |host: &Host| host.node.status(group).unwrap().role == kernel::Role::Leader;
+        let leads = |host: &Host| host.node.status(group).is_some_and(|status| status.role == kernel::Role::Leader);
         self.run_until("an election", |cluster| cluster.hosts.values().any(leads));
         self.hosts.iter().find(|(_, host)| leads(host)).map(|(id, _)| *id).unwrap()
     }

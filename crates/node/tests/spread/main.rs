@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
+mod absent;
 mod chaos;
 #[path = "../harness/mod.rs"]
 mod harness;

@@ -12,8 +12,9 @@ pub(crate) use crate::harness::{Answer, Cluster};
 use crate::harness::{Host, Setup};
 
 impl Host {
-    fn applied(&self, group: GroupId) -> Index {
-        self.node.status(group).unwrap().applied
+    /// `None` without a replica.
+    fn applied(&self, group: GroupId) -> Option<Index> {
+        self.node.status(group).map(|status| status.applied)
     }
 }
 
@@ -88,12 +89,13 @@ impl Cluster {
 
     /// How far a node has applied group 0.
     pub(crate) fn home_applied(&self, on: NodeId) -> Index {
-        self.hosts[&on].applied(GroupId::META)
+        self.hosts[&on].applied(GroupId::META).unwrap()
     }
 
-    /// How many transactions a partition remembers.
+    /// How many transactions a partition remembers, on the node that has applied most.
     pub(crate) fn remembered(&self, partition: GroupId) -> usize {
-        mvcc::txn_records(&*self.hosts[&NodeId(1)].stores[&partition].engine.view()).unwrap().records.len()
+        let host = self.hosts.values().max_by_key(|host| host.applied(partition)).unwrap();
+        mvcc::txn_records(&*host.stores[&partition].engine.view()).unwrap().records.len()
     }
 
     /// All keys of all partitions.

@@ -26,7 +26,7 @@ pub(super) struct Copies {
     numbers: BTreeMap<LeaseId, u64>,
     /// The partition has applied ends up to at least this number. The exact value is unknown after a restart.
     ended: u64,
-    /// An end was applied since [`Copies::clear_new_ends`].
+    /// An end was applied since [`Copies::take_new_ends`].
     has_new_ends: bool,
     wanted: BTreeMap<LeaseInstance, Waiters>,
 }
@@ -70,13 +70,9 @@ impl Copies {
         self.ended >= copy.instance && self.numbers.get(&copy.id).is_none_or(|number| *number > copy.instance)
     }
 
-    /// Whether an end was applied since [`Copies::clear_new_ends`].
-    pub(super) fn has_new_ends(&self) -> bool {
-        self.has_new_ends
-    }
-
-    pub(super) fn clear_new_ends(&mut self) {
-        self.has_new_ends = false;
+    /// Whether an end was applied since the last call.
+    pub(super) fn take_new_ends(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_ends)
     }
 
     /// Takes a client that waits for a copy with this number.

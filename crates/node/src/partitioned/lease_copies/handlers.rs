@@ -1,12 +1,16 @@
 //! Drives lease copies: proposes their steps in group 0 and in the partitions, and responds to the waiting requests.
 
+use std::collections::BTreeMap;
+
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant};
+use base::{GroupId, Instant, NodeId};
 use mvcc::{Command, Lease, LeaseChange, LeaseInstance, LeaseStep};
 
 use super::LeaseCopies;
+use super::copies::Copies;
 use super::propagation::Propagation;
 use super::registry::Notes;
+use super::remote_ends::RemoteEnds;
 use crate::lease::{LeaseRequest, Leases};
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
 use crate::partitioned::transactions::Transactions;
@@ -21,6 +25,7 @@ impl LeaseCopies {
     pub(crate) fn load(&mut self, group: GroupId, leases: &[Lease]) {
         if let Some(copies) = self.partitions.get_mut(&group) {
             copies.load(leases);
+            self.queries.on_new_ends(group);
         } else if group == GroupId::META {
             self.registry.load(leases);
             // Makes `follow_leadership` restart the propagation from these rows.
@@ -32,6 +37,9 @@ impl LeaseCopies {
     pub(crate) fn change(&mut self, group: GroupId, change: &LeaseChange) {
         if let Some(copies) = self.partitions.get_mut(&group) {
             copies.change(change);
+            if matches!(change, LeaseChange::Ended(_)) {
+                self.queries.on_new_ends(group);
+            }
         } else if group == GroupId::META {
             self.registry.change(change);
             if let LeaseChange::Closing(lease) = change
@@ -42,7 +50,17 @@ impl LeaseCopies {
         }
     }
 
-    /// Whether this group is a partition, and so can hold copies.
+    /// The leader of group 0 waits for the end of these copies in a partition that this node holds.
+    pub(crate) fn on_query(&mut self, now: Instant, from: NodeId, partition: GroupId, copies: Vec<LeaseInstance>) {
+        self.queries.arrive(now, from, partition, copies);
+    }
+
+    /// A holder of an absent partition has applied the end of these copies.
+    pub(crate) fn on_ended(&mut self, partition: GroupId, copies: &[LeaseInstance]) {
+        self.remote_ends.on_ended(partition, copies);
+    }
+
+    /// Whether this group is a partition that this node holds.
     pub(crate) fn has(&self, partition: GroupId) -> bool {
         self.partitions.contains_key(&partition)
     }
@@ -85,6 +103,7 @@ impl LeaseCopies {
             self.serve_requests(turn, leases);
             self.propagate_ends(turn, transactions, oracle);
             self.remove_ended(turn);
+            self.queries.respond(turn, &self.partitions);
             self.make_copies(turn, leases, transactions, oracle);
         }
     }
@@ -93,7 +112,7 @@ impl LeaseCopies {
     fn follow_leadership(&mut self, turn: &Turn, leases: &mut Leases) {
         let ballot = turn.groups.get(GroupId::META).and_then(|meta| meta.leading());
         if self.ballot != ballot {
-            (self.ballot, self.propagation) = (ballot, Propagation::default());
+            (self.ballot, self.propagation, self.remote_ends) = (ballot, Propagation::default(), RemoteEnds::default());
             leases.resume(self.registry.take_all());
             if ballot.is_some() {
                 self.registry.closing().for_each(|lease| self.propagation.begin(lease));
@@ -136,20 +155,31 @@ impl LeaseCopies {
 
     /// On the leader of group 0: ends closing leases in their partitions.
     fn propagate_ends(&mut self, turn: &mut Turn, transactions: &mut Transactions, oracle: &mut OracleDriver) {
+        let Self { propagation, partitions, remote_ends, .. } = self;
+        let (now, timeout) = (turn.now, ELECTIONS_AWAITED * turn.peers.silence_max);
+        let absent = if propagation.has_joint_ends() { search_absent(turn) } else { Vec::new() };
         let leaderless = turn.groups.iter().filter(|group| group.replica.leader().is_none()).map(|group| group.id);
-        let timeout = ELECTIONS_AWAITED * turn.peers.silence_max;
-        if let Some(joint) = self.propagation.due_jointly(turn.now, &self.partitions, leaderless, timeout) {
+        let leaderless = leaderless.chain(absent.into_iter().filter(|group| !turn.hints.is_current(now, *group)));
+        let mut submitted: Vec<GroupId> = Vec::new();
+        let has_applied = |partition, copy: &_| has_applied_end(partitions, remote_ends, partition, copy);
+        if let Some(joint) = propagation.due_jointly(now, has_applied, leaderless, timeout) {
+            submitted.extend(joint.ends.keys());
             transactions.end_leases(turn, joint.deadline, joint.ends);
         }
-        for partition in self.propagation.partitions() {
-            // No client request can have noted a partition that this node does not have.
-            let Some(copies) = self.partitions.get_mut(&partition) else { continue };
-            let ends = self.propagation.due(turn.now, partition, copies);
-            copies.clear_new_ends();
+        for partition in propagation.partitions() {
+            let held = partitions.get_mut(&partition);
+            let has_new_ends = held.map_or_else(|| remote_ends.take_new_ends(partition), Copies::take_new_ends);
+            let has_applied = |copy: &_| has_applied_end(partitions, remote_ends, partition, copy);
+            let ends = propagation.due(now, partition, has_new_ends, has_applied);
             if !ends.is_empty() {
+                submitted.push(partition);
                 submit(turn, transactions, oracle, partition, LeaseStep::End(ends));
             }
         }
+        for partition in submitted.into_iter().filter(|partition| !partitions.contains_key(partition)) {
+            remote_ends.track(partition, propagation.in_flight(partition));
+        }
+        remote_ends.query(turn);
     }
 
     /// On the leader of group 0: removes the leases whose end all their partitions have applied.
@@ -199,10 +229,32 @@ impl LeaseCopies {
     }
 }
 
+/// Whether a partition has applied the end of a copy, as its local replica or the report of a holder shows.
+fn has_applied_end(
+    held: &BTreeMap<GroupId, Copies>,
+    remote: &RemoteEnds,
+    partition: GroupId,
+    copy: &LeaseInstance,
+) -> bool {
+    held.get(&partition).map_or_else(|| remote.has_applied_end(partition, copy), |copies| copies.has_applied_end(copy))
+}
+
+/// Returns the partitions that this node does not hold, and searches for their leaders.
+fn search_absent(turn: &mut Turn) -> Vec<GroupId> {
+    let listed = turn.config.placement.iter().flat_map(|table| table.partitions());
+    let absent: Vec<GroupId> = listed.filter(|partition| turn.is_absent(*partition)).collect();
+    if !absent.is_empty() {
+        turn.hints.search(turn.now);
+    }
+    absent
+}
+
 /// Submits a step to a partition, if its leader is reachable. There is no response: the state machine shows the result.
 fn submit(turn: &mut Turn, transactions: &mut Transactions, oracle: &mut OracleDriver, id: GroupId, step: LeaseStep) {
-    let Some(group) = turn.groups.get(id) else { return };
     let payload = Command::LeaseStep(step).encode();
+    let Some(group) = turn.groups.get(id) else {
+        return turn.send_to_leader(id, PeerMessage::Forward { id: NO_REPLY, group: id, payload });
+    };
     if group.leads() {
         transactions.admit_write(turn.now, oracle, id, Write::Internal(payload));
     } else if let Some(leader) = group.remote_leader(turn.config.id).filter(|node| turn.peers.is_connected(*node)) {

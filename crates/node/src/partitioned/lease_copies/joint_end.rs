@@ -10,8 +10,6 @@ use base::planted::{Defect, planted};
 use base::{GroupId, Instant, Threshold};
 use mvcc::{Lease, LeaseInstance};
 
-use super::copies::Copies;
-
 /// The timeout of the first attempt, which locks whole partitions. It doubles with each further attempt, up to the
 /// maximum.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,11 +41,15 @@ impl JointEnds {
         self.waiting.push_back(lease);
     }
 
+    /// The copies in a partition that the current transaction ends.
+    pub(super) fn in_flight(&self, partition: GroupId) -> impl Iterator<Item = LeaseInstance> {
+        self.sent.iter().flat_map(copies).filter(move |(at, _)| *at == partition).map(|(_, copy)| copy)
+    }
+
     /// Removes and returns the leases whose end all their partitions have applied.
-    pub(super) fn take_ended(&mut self, partitions: &BTreeMap<GroupId, Copies>) -> Vec<Lease> {
+    pub(super) fn take_ended(&mut self, has_applied_end: impl Fn(GroupId, &LeaseInstance) -> bool) -> Vec<Lease> {
         let has_ended = |lease: &mut Lease| {
-            let mut seen = copies(lease)
-                .map(|(partition, copy)| partitions.get(&partition).is_none_or(|has| has.has_applied_end(&copy)));
+            let mut seen = copies(lease).map(|(partition, copy)| has_applied_end(partition, &copy));
             if planted(Defect::RemovedTooSoon) { seen.any(|has| has) } else { seen.all(|has| has) }
         };
         self.sent.extract_if(.., has_ended).collect()

@@ -2,7 +2,7 @@
 //! the rows.
 //!
 //! Invariant: every message from here reports an irrevocable decision of group 0: a note, or the end of a lease. So it
-//! may be lost, delayed or repeated, and any node may send it. The local replica's state shows whether it was applied.
+//! may be lost, delayed or repeated, and any node may send it. The state of a replica shows whether it was applied.
 //!
 //! ```text
 //!  client's node ──EnsureCopy──► leader of group 0 ── note ──► number ──► client's node ── copy ──► partition
@@ -12,6 +12,7 @@
 //! - `registry`: the partitions noted for each lease in group 0, and the requests that wait on its leader.
 //! - `propagation`: delivers the end of a lease to its partitions.
 //! - `joint_end`: the transactions that end a lease in several partitions at one revision.
+//! - `remote_ends`: learns of applied ends from the holders of partitions that the leader of group 0 lacks.
 //! - `copies`: the copies in one partition, and the requests that wait for one.
 //! - `handlers`: drives all of these.
 
@@ -20,6 +21,7 @@ mod handlers;
 mod joint_end;
 mod propagation;
 mod registry;
+mod remote_ends;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,6 +30,7 @@ use base::{Ballot, GroupId, Instant};
 use copies::Copies;
 use propagation::Propagation;
 use registry::Registry;
+use remote_ends::{Queries, RemoteEnds};
 
 /// How long a step may stay unapplied before it is resent. It doubles each time.
 const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
@@ -65,6 +68,9 @@ pub(crate) struct LeaseCopies {
     propagation: Propagation,
     /// The ballot in which this node leads group 0. The registry's requests and the propagation belong to it.
     ballot: Option<Ballot>,
+    remote_ends: RemoteEnds,
+    queries: Queries,
+    /// The partitions that this node holds.
     partitions: BTreeMap<GroupId, Copies>,
     /// The partitions in which a request waits for a copy.
     awaited: BTreeSet<GroupId>,
@@ -78,12 +84,13 @@ impl LeaseCopies {
 
     /// Whether anything here waits for a timer or for more entries to be applied.
     pub(super) fn is_busy(&self) -> bool {
-        !(self.awaited.is_empty() && self.registry.is_idle() && self.propagation.is_idle())
+        !(self.awaited.is_empty() && self.registry.is_idle() && self.propagation.is_idle() && self.queries.is_empty())
     }
 
     /// A leader or a connection changed, so steps in flight may be lost. Makes them all due.
     pub(crate) fn resend(&mut self) {
         self.propagation.resend();
+        self.remote_ends.resend();
         for partition in &self.awaited {
             self.partitions.get_mut(partition).into_iter().for_each(Copies::resend);
         }

@@ -13,7 +13,6 @@ use base::{GroupId, Index, Instant, LeaseId};
 use mvcc::{Lease, LeaseInstance};
 
 use super::ResendTimer;
-use super::copies::Copies;
 use super::joint_end::{JointEnd, JointEnds};
 
 /// The ends on their way to one partition, by the numbers of the copies there.
@@ -54,6 +53,17 @@ impl Propagation {
         self.queues.keys().copied().collect()
     }
 
+    /// Whether leases wait for a transaction, or are in one.
+    pub(super) fn has_joint_ends(&self) -> bool {
+        !self.joint.is_empty()
+    }
+
+    /// The copies whose ends were submitted to a partition and are not known to be applied.
+    pub(super) fn in_flight(&self, partition: GroupId) -> BTreeSet<LeaseInstance> {
+        let separate = self.queues.get(&partition).into_iter().flat_map(|queue| &queue.sent);
+        separate.copied().chain(self.joint.in_flight(partition)).collect()
+    }
+
     /// Takes a lease that group 0 has decided to end.
     pub(super) fn begin(&mut self, lease: &Lease) {
         let closing = Closing { instance: lease.instance, missing: lease.noted.len() };
@@ -69,11 +79,11 @@ impl Propagation {
     pub(super) fn due_jointly(
         &mut self,
         now: Instant,
-        partitions: &BTreeMap<GroupId, Copies>,
+        has_applied_end: impl Fn(GroupId, &LeaseInstance) -> bool,
         leaderless: impl Iterator<Item = GroupId>,
         timeout: Duration,
     ) -> Option<JointEnd> {
-        for lease in self.joint.take_ended(partitions) {
+        for lease in self.joint.take_ended(has_applied_end) {
             self.closing.remove(&lease.id);
             self.complete.insert(LeaseInstance { id: lease.id, instance: lease.instance });
         }
@@ -91,13 +101,19 @@ impl Propagation {
         }
     }
 
-    /// The ends to bring to a partition now, `copies` being what it has.
-    pub(super) fn due(&mut self, now: Instant, partition: GroupId, copies: &Copies) -> Vec<LeaseInstance> {
+    /// The ends to submit to a partition now. `has_new_ends` means that it has applied some since the last call.
+    pub(super) fn due(
+        &mut self,
+        now: Instant,
+        partition: GroupId,
+        has_new_ends: bool,
+        has_applied_end: impl Fn(&LeaseInstance) -> bool,
+    ) -> Vec<LeaseInstance> {
         let Some(queue) = self.queues.get_mut(&partition) else { return Vec::new() };
         let mut seen = Vec::new();
-        if copies.has_new_ends() {
+        if has_new_ends {
             // What is left of the last entry, which may have been too much at once, goes with the next one.
-            seen.extend(queue.sent.extract_if(.., |end| copies.has_applied_end(end)));
+            seen.extend(queue.sent.extract_if(.., |end| has_applied_end(end)));
             queue.timer = ResendTimer::default();
         }
         let is_due = queue.sent.is_empty() || queue.timer.is_due(now);
@@ -105,7 +121,7 @@ impl Propagation {
             && queue.sent.len() < LEASE_BATCH_MAX
             && let Some(next) = queue.waiting.pop_first()
         {
-            if copies.has_applied_end(&next) { seen.push(next) } else { queue.sent.push(next) }
+            if has_applied_end(&next) { seen.push(next) } else { queue.sent.push(next) }
         }
         let due = if is_due { queue.sent.clone() } else { Vec::new() };
         if queue.sent.is_empty() {

@@ -75,8 +75,8 @@ pub(super) enum Action {
 #[derive(Debug, Default)]
 pub(super) struct Coordinators {
     running: BTreeMap<TxnId, Running>,
-    /// The timings and commit revisions of the most recent client transactions.
-    courses: BTreeMap<TxnId, (TxnCourse, Option<Revision>)>,
+    /// The most recent client transactions, with their timings and commit revisions.
+    courses: BTreeMap<TxnId, (Txn, TxnCourse, Option<Revision>)>,
     pub(super) counts: TxnCounts,
 }
 
@@ -89,15 +89,21 @@ impl Coordinators {
         self.running.contains_key(&id)
     }
 
+    /// A transaction that this node coordinates, or recently decided for a client.
+    pub(super) fn find(&self, id: TxnId) -> Option<&Txn> {
+        let decided = || self.courses.get(&id).map(|(txn, ..)| txn);
+        self.running.get(&id).map(|running| running.coordinator.txn()).or_else(decided)
+    }
+
     /// What a client's transaction took, so far if it is not decided.
     pub(super) fn course(&self, now: Instant, id: TxnId) -> Option<TxnCourse> {
         let running = || self.running.get(&id)?.client.as_ref().map(|client| client.course(now));
-        self.courses.get(&id).map(|(course, _)| *course).or_else(running)
+        self.courses.get(&id).map(|(_, course, _)| *course).or_else(running)
     }
 
     /// The client's transaction that was committed at a revision.
     pub(super) fn committed_at(&self, revision: Revision) -> Option<TxnId> {
-        self.courses.iter().find(|(_, (_, at))| *at == Some(revision)).map(|(id, _)| *id)
+        self.courses.iter().find(|(_, (.., at))| *at == Some(revision)).map(|(id, _)| *id)
     }
 
     /// Begins a client's transaction.
@@ -234,7 +240,7 @@ impl Coordinators {
                             Verdict::Decided(Outcome::Committed { revision, .. }) => Some(*revision),
                             _ => None,
                         };
-                        self.courses.insert(id, (client.course(now), revision));
+                        self.courses.insert(id, (running.coordinator.txn().clone(), client.course(now), revision));
                         if self.courses.len() > COURSES_MAX {
                             self.courses.pop_first();
                         }

@@ -15,14 +15,14 @@ use super::site::Site;
 use super::unapplied::Unapplied;
 use super::{Transactions, expect_readable};
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
-use crate::protocol::{Effect, PeerMessage, Response, Ticket, Transact, TxnPart};
+use crate::protocol::{Effect, HolderMessage, PeerMessage, Response, Ticket, Transact, TxnPart};
 use crate::revision_oracle::split_authorized;
 use crate::turn::Turn;
 
 impl Transactions {
     /// Accepts a client's transaction. It starts at the end of a turn in which the oracle is reachable.
     pub(crate) fn on_request(&mut self, turn: &mut Turn, ticket: Ticket, transact: Transact) {
-        if transact.parts.keys().any(|group| turn.load.refuses_writes(*group)) {
+        if transact.parts.keys().any(|group| turn.load.refuses_writes(*group) && !turn.is_absent(*group)) {
             return turn.reply(ticket, Response::Refused(Refusal::Overloaded));
         }
         self.parked.push_back(Client::new(Some(ticket), turn.now, turn.request_deadline(), transact));
@@ -42,11 +42,11 @@ impl Transactions {
     }
 
     fn begin(&mut self, turn: &mut Turn, client: Client) {
-        let partitions: Vec<GroupId> = self.sites.keys().copied().collect();
         let participants = client.transact.parts.keys().copied().collect::<Vec<_>>();
         let (id, protocol) = (self.new_id(), client.transact.protocol);
         let mut actions = Vec::new();
-        match Txn::new(id, self.newest, participants, protocol, &partitions) {
+        match Txn::new(id, self.newest, participants, protocol, &turn.all_partitions()) {
+            Ok(txn) if !locate(turn, &txn) => self.unlocated.push(client),
             Ok(txn) => self.coordinators.begin(turn.now, txn, client, &mut actions),
             Err(_) => actions.push(Action::Reply(client.ticket, Response::Refused(Refusal::TooLarge))),
         }
@@ -67,11 +67,21 @@ impl Transactions {
     /// Delivers a message, which may come from this node, to its coordinator or participant.
     fn receive(&mut self, turn: &mut Turn, from: NodeId, message: Message) {
         let group = match message {
-            Message::Answer(_, id, txn::Answer::Prepared(_)) if id.node == self.me && !self.coordinators.has(id) => {
-                self.orphans.insert(id, turn.now);
-                return;
+            Message::Answer(group, id, txn::Answer::Prepared(_))
+                if id.node == self.me && !self.coordinators.has(id) =>
+            {
+                // Recovery needs the record, so it runs where that is.
+                return match turn.is_absent(group) {
+                    true => turn.send(from, PeerMessage::Holder(HolderMessage::Abandoned(id))),
+                    false => self.on_abandoned(turn.now, id),
+                };
             }
             Message::Answer(group, id, answer) => {
+                if let txn::Answer::Prepared(vote) = &answer
+                    && turn.is_absent(group)
+                {
+                    self.newest = self.newest.max(vote.revision);
+                }
                 let mut actions = Vec::new();
                 self.coordinators.receive(turn.now, group, id, answer, &mut actions);
                 return self.run_actions(turn, actions);
@@ -81,7 +91,7 @@ impl Transactions {
         let Some(site) = self.sites.get_mut(&group) else { return };
         if let Message::Propose(_, Entry::Prepare(part)) = &message
             && site.leads()
-            && !site.is_finished(&part.txn)
+            && !site.is_finished(part.txn.id, part.txn.begin)
         {
             site.begin(turn.now, part.txn.id);
         }
@@ -166,9 +176,12 @@ impl Transactions {
         let prepared = kept.records.iter().filter_map(|record| Some(record.vote.as_ref()?.revision)).max();
         self.newest = self.newest.max(Revision(kept.floor.0 + 1)).max(prepared.unwrap_or_default());
         let waiting = site.participant.take_writes(|_| true);
+        let txns = kept.records.iter().map(|record| &record.txn).chain(kept.decisions.iter().map(|known| &known.txn));
+        let last_begin = txns.map(|txn| txn.begin).max();
         *site = Site::load(group, kept, now);
         self.active.insert(group);
         oracle.set_first_prepared(group, site.participant.first_prepared());
+        self.anticipate_floor(last_begin.unwrap_or_default());
         for write in waiting {
             oracle.release(&write);
             self.admit_write(now, oracle, group, write);
@@ -191,6 +204,7 @@ impl Transactions {
         self.active.insert(group);
         self.participant_effects.extend(effects.into_iter().map(|effect| (group, effect)));
         oracle.set_first_prepared(group, site.participant.first_prepared());
+        steps.iter().filter_map(|step| step.entry.txn()).for_each(|txn| self.anticipate_floor(txn.begin));
     }
 
     /// Starts parked transactions, and runs coordinators and participants until none has work left.
@@ -199,6 +213,9 @@ impl Transactions {
             let mut actions = Vec::new();
             self.coordinators.resend(turn.now, true, &mut actions);
             self.run_actions(turn, actions);
+        }
+        if std::mem::take(&mut self.must_locate) && turn.can_reach_oracle() {
+            std::mem::take(&mut self.unlocated).into_iter().for_each(|client| self.begin(turn, client));
         }
         while turn.can_reach_oracle()
             && let Some(client) = self.parked.pop_front()
@@ -228,7 +245,7 @@ impl Transactions {
     fn send(&mut self, turn: &mut Turn, to: To, message: Message) {
         let node = match to {
             To::Node(node) => Some(node),
-            To::Leader(group) => turn.groups.leader(group),
+            To::Leader(group) => turn.find_leader(group),
         };
         match node {
             Some(node) if node == self.me => self.receive(turn, node, message),
@@ -285,4 +302,18 @@ impl Transactions {
             self.withdraw(id, part);
         }
     }
+}
+
+/// Whether a transaction may start, as far as its absent partitions are concerned. Their leaders must have reported
+/// recently, so that it begins above their floors: one that does not is refused as late, and its outcome is unknown.
+/// An acceptor that is no participant is awaited only briefly, because three-phase commit must survive its loss.
+fn locate(turn: &mut Turn, txn: &Txn) -> bool {
+    let now = turn.now;
+    if !txn.participants().iter().chain(txn.acceptors()).any(|group| turn.is_absent(*group)) {
+        return true;
+    }
+    turn.hints.search(now);
+    let is_known = |group: &GroupId| !turn.is_absent(*group) || turn.hints.is_current(now, *group);
+    txn.participants().iter().all(is_known)
+        && (txn.acceptors().iter().all(is_known) || turn.hints.has_searched_for(now, turn.peers.heartbeat_interval))
 }

@@ -4,7 +4,8 @@
 //! - `site`: one partition on this node, with its locks and transaction records.
 //! - `coordinators`: the transactions that this node coordinates, for its clients or in place of another node.
 //! - `handlers`: drives both.
-//! - `recovery`: ends abandoned transactions, and deletes the records of finished ones.
+//! - `recovery`: ends abandoned transactions.
+//! - `forgetting`: deletes the records of finished ones.
 //! - `unapplied`: keeps repeated requests out of the log.
 //! - `view`, `counts`: reports and metrics for operators.
 //!
@@ -17,6 +18,7 @@
 
 mod coordinators;
 mod counts;
+mod forgetting;
 mod handlers;
 mod planted;
 mod recovery;
@@ -30,21 +32,30 @@ use base::{Fault, GroupId, Instant, NodeId, Revision};
 use txn::{Age, To, TxnId};
 
 use super::oracle_driver::Write;
+use crate::config::NodeConfig;
 use coordinators::{Client, Coordinators};
 pub use counts::TxnCounts;
+use forgetting::Expired;
 use site::Site;
 
 /// The coordinators and participants on a node.
 #[derive(Debug)]
 pub(crate) struct Transactions {
     me: NodeId,
+    /// Whether there is a placement table, under which a coordinator may hold none of the participants.
+    is_placed: bool,
+    /// The partitions that this node holds.
     sites: BTreeMap<GroupId, Site>,
     /// The partitions in which a request holds locks or waits for them.
     active: BTreeSet<GroupId>,
     coordinators: Coordinators,
     /// Transactions that start when the oracle is reachable. Nothing was sent yet, so they are certainly not applied.
     parked: VecDeque<Client>,
-    /// Transactions of this node that acquired locks after it had stopped coordinating them.
+    /// Transactions that start when the leaders of their absent partitions have reported. They are not applied either.
+    unlocated: Vec<Client>,
+    /// A report has arrived or time has passed, so some of those may be able to start.
+    must_locate: bool,
+    /// Transactions that acquired locks after their node had stopped coordinating them.
     orphans: BTreeMap<TxnId, Instant>,
     outbox: VecDeque<(To, txn::Message)>,
     /// Effects of participants that are yet to be carried out, each with its partition.
@@ -52,23 +63,34 @@ pub(crate) struct Transactions {
     /// The number of requests that had to wait for locks.
     waits: u64,
     next_number: u64,
-    /// The highest revision at which a transaction is known to have prepared.
+    /// The revision at which new transactions begin. It is at least the highest at which one is known to have prepared,
+    /// and above the floor of every partition that this node has heard from.
     newest: Revision,
     /// A leader or a connection changed, so messages in flight may be lost.
     must_resend: bool,
     /// When to look next for records that can be deleted.
     forget_at: Instant,
+    /// The transactions whose records are due for deletion in partitions that this node leads.
+    expired: BTreeMap<TxnId, Expired>,
 }
 
 impl Transactions {
     /// The node has never used a transaction number from `first_number` on.
-    pub(super) fn new(me: NodeId, partitions: impl Iterator<Item = GroupId>, first_number: u64, now: Instant) -> Self {
+    pub(super) fn new(
+        config: &NodeConfig,
+        partitions: impl Iterator<Item = GroupId>,
+        first_number: u64,
+        now: Instant,
+    ) -> Self {
         Self {
-            me,
+            me: config.id,
+            is_placed: config.placement.is_some(),
             sites: partitions.map(|group| (group, Site::new(group, now))).collect(),
             active: BTreeSet::new(),
             coordinators: Coordinators::default(),
             parked: VecDeque::new(),
+            unlocated: Vec::new(),
+            must_locate: false,
             orphans: BTreeMap::new(),
             outbox: VecDeque::new(),
             participant_effects: Vec::new(),
@@ -77,6 +99,25 @@ impl Transactions {
             newest: Revision(1),
             must_resend: false,
             forget_at: now,
+            expired: BTreeMap::new(),
+        }
+    }
+
+    pub(super) const fn newest(&self) -> Revision {
+        self.newest
+    }
+
+    /// A peer has reported the partitions that it leads, and its own `newest`.
+    pub(super) fn on_leaders(&mut self, newest: Revision) {
+        self.newest = self.newest.max(newest);
+        self.must_locate = true;
+    }
+
+    /// A partition here has a record of a transaction, whose `begin` becomes its floor when the record is deleted. A
+    /// coordinator without a replica does not see that happen, so the reports of this node anticipate it.
+    fn anticipate_floor(&mut self, begin: Revision) {
+        if self.is_placed {
+            self.newest = self.newest.max(Revision(begin.0.saturating_add(1)));
         }
     }
 
@@ -106,7 +147,8 @@ impl Transactions {
 
     /// Whether anything here has a deadline.
     pub(super) fn has_waiters(&self) -> bool {
-        !self.coordinators.is_empty() || !self.active.is_empty() || !self.orphans.is_empty() || !self.parked.is_empty()
+        let is_starting = !self.parked.is_empty() || !self.unlocated.is_empty();
+        is_starting || !self.coordinators.is_empty() || !self.active.is_empty() || !self.orphans.is_empty()
     }
 
     pub(super) fn waits_for_apply(&self) -> bool {

@@ -1,14 +1,12 @@
-//! Recovery on partition leaders: they end transactions that are abandoned or block older requests, and delete the
-//! records of those that have finished everywhere.
+//! Recovery on partition leaders: they end transactions that are abandoned or block older requests.
 //!
 //! Invariant: timers decide only when recovery starts, never the outcome of a transaction.
 
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant, Threshold};
-use mvcc::Command;
-use txn::{Entry, Progress, Txn, TxnId};
+use base::{GroupId, Instant};
+use txn::{Progress, Txn, TxnId};
 
 use super::Transactions;
 use super::coordinators::Action;
@@ -22,9 +20,6 @@ const TRUST_TIMEOUT: Duration = Duration::from_secs(12);
 const ABANDON_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long older requests wait before the transaction that blocks them is aborted. Most finish by then.
 const WOUND_DELAY: Duration = Duration::from_millis(40);
-/// How long an outcome is kept: longer than any message about the transaction can be in flight.
-const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
-const FORGET_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Transactions {
     /// Times out clients, resends what got no response, and runs recovery in the partitions that this node leads.
@@ -33,6 +28,10 @@ impl Transactions {
         while let Some(client) = self.parked.pop_front_if(|client| client.deadline <= now) {
             actions.push(Action::Reply(client.ticket, Response::TimedOut));
         }
+        for client in self.unlocated.extract_if(.., |client| client.deadline <= now) {
+            actions.push(Action::Reply(client.ticket, Response::TimedOut));
+        }
+        self.must_locate = true;
         self.coordinators.expire(now, &mut actions);
         self.coordinators.resend(now, false, &mut actions);
         // Recovery skips the transactions that this node still coordinates, so only peers are checked.
@@ -47,19 +46,24 @@ impl Transactions {
                 .into_iter()
                 .find_map(|group| turn.groups.get(group)?.replica.last_response(id.node))
                 .map(|last| last.max(turn.peers.last_response(id.node).unwrap_or(last)));
-            last.is_some_and(|last| now >= last + response_timeout) && !planted(Defect::DeafCoordinatorTrusted)
+            // A coordinator that follows this node in neither group is monitored by pings alone.
+            let is_pinged = turn.config.placement.is_some() && id.node != turn.config.id;
+            let misses_pings = || is_pinged && turn.peers.is_unresponsive(now, id.node, response_timeout);
+            last.map_or_else(misses_pings, |last| now >= last + response_timeout)
+                && !planted(Defect::DeafCoordinatorTrusted)
         };
         let abandoned_after = ABANDON_TIMEOUT.min(response_timeout);
-        let forgotten = self.recover(now, abandoned_after, is_connected, is_unresponsive, &mut actions);
+        self.recover(now, abandoned_after, is_connected, is_unresponsive, &mut actions);
         self.run_actions(turn, actions);
-        for (id, entry) in forgotten {
-            if let Some(group) = turn.groups.touch(id) {
-                group.propose(now, Command::Transaction(Box::new(entry)).encode());
-            }
-        }
+        self.forget(turn);
     }
 
-    /// Starts to end the transactions that need it. Returns the entries that delete old records.
+    /// A transaction has voted after its node had stopped coordinating it.
+    pub(crate) fn on_abandoned(&mut self, now: Instant, id: TxnId) {
+        self.orphans.insert(id, now);
+    }
+
+    /// Starts to end the transactions that need it.
     fn recover(
         &mut self,
         now: Instant,
@@ -67,7 +71,7 @@ impl Transactions {
         is_connected: impl Fn(TxnId, Instant) -> bool,
         is_unresponsive: impl Fn(GroupId, TxnId) -> bool,
         actions: &mut Vec<Action>,
-    ) -> Vec<(GroupId, Entry)> {
+    ) {
         let mut to_end = Vec::new();
         for group in &self.active {
             let site = self.sites.get_mut(group).filter(|site| site.leads());
@@ -100,49 +104,19 @@ impl Transactions {
             let by = self.new_id();
             self.coordinators.recover(now, &txn, by, actions);
         }
-        self.forget(now, actions)
     }
 
     /// Returns the open transactions that got their locks after their client and coordinator had timed out. Their
     /// leaders would keep waiting for the coordinator, because its node is alive.
     fn take_orphans(&mut self, now: Instant) -> Vec<Txn> {
         let (sites, mut found) = (&self.sites, Vec::new());
-        self.orphans.retain(|id, since| match sites.values().find_map(|site| site.known.records.get(id)) {
-            Some(record) => {
-                found.extend(matches!(record.progress, Progress::Open { .. }).then(|| record.txn.clone()));
-                false
-            }
-            // This node has not applied it yet.
-            None => now < *since + ABANDON_TIMEOUT,
+        self.orphans.retain(|id, since| {
+            let records = || sites.values().filter_map(|site| site.known.records.get(id));
+            let open = records().find(|record| matches!(record.progress, Progress::Open { .. }));
+            found.extend(open.map(|record| record.txn.clone()));
+            // Without a record, this node has not applied it yet.
+            records().next().is_none() && now < *since + ABANDON_TIMEOUT
         });
         found
-    }
-
-    fn forget(&mut self, now: Instant, actions: &mut Vec<Action>) -> Vec<(GroupId, Entry)> {
-        if now < self.forget_at {
-            return Vec::new();
-        }
-        self.forget_at = now + FORGET_INTERVAL;
-        let mut forgotten = Vec::new();
-        for group in self.sites.keys().copied().collect::<Vec<_>>() {
-            let site = self.sites.get_mut(&group).expect("listed above");
-            let old = site.take_old(now, OUTCOME_RETENTION);
-            if !site.leads() {
-                continue;
-            }
-            let (over, unfinished): (Vec<_>, Vec<_>) = old.into_iter().partition(|(txn, _)| {
-                txn.participants()
-                    .iter()
-                    .all(|participant| self.sites.get(participant).is_some_and(|site| site.is_finished(txn)))
-            });
-            for (txn, outcome) in unfinished {
-                let by = self.new_id();
-                self.coordinators.finish(now, &txn, by, outcome, actions);
-            }
-            for over in over.chunks(Threshold::ForgottenTransactions.cap(over.len()).max(1)) {
-                forgotten.push((group, Entry::Forget(over.iter().map(|(txn, _)| txn.id).collect())));
-            }
-        }
-        forgotten
     }
 }

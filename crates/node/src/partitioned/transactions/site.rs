@@ -123,10 +123,10 @@ impl Site {
     }
 
     /// Whether the transaction has finished in this partition, or is forgotten.
-    pub(super) fn is_finished(&self, txn: &Txn) -> bool {
-        match self.known.records.get(&txn.id) {
+    pub(super) fn is_finished(&self, id: TxnId, begin: Revision) -> bool {
+        match self.known.records.get(&id) {
             Some(record) => matches!(record.progress, Progress::Closed(_)),
-            None => txn.begin <= self.known.floor,
+            None => begin <= self.known.floor,
         }
     }
 

@@ -1,4 +1,6 @@
 //! Reports on cross-partition transactions for operators: their participants, their progress, and what waits for them.
+//!
+//! A report covers only the participants that this node holds. The host merges the reports of several nodes.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +65,9 @@ impl Site {
 
 impl Transactions {
     fn view(&self, now: Instant, id: TxnId) -> Option<TxnView> {
-        let txn = self.sites.values().find_map(|site| site.find(id))?.clone();
+        let is_elsewhere = |txn: &&Txn| !txn.participants().iter().any(|group| self.sites.contains_key(group));
+        let coordinated = || self.coordinators.find(id).filter(is_elsewhere);
+        let txn = self.sites.values().find_map(|site| site.find(id)).or_else(coordinated)?.clone();
         let parts = txn.participants().iter().filter_map(|group| Some(self.sites.get(group)?.view(*group, id)));
         let parts = parts.collect();
         let since = self.sites.values().filter_map(|site| site.since(id)).min();
