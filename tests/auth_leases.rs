@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 use crate::auth::{Admin, DENIED, sign_in, with};
 use crate::client::{Client, get_request, put_request};
 use crate::cluster::{Cluster, is_reference};
+use crate::remote_procedures::{ABSENT_REPLICAS, keys};
 use crate::run;
 
 /// A user at one member.
@@ -33,6 +34,22 @@ impl Session {
     async fn revoke(&self, id: i64) -> Result<(), Status> {
         let request = with(&self.token, pb::LeaseRevokeRequest { id });
         LeaseClient::new(self.client.channel()).lease_revoke(request).await.map(drop)
+    }
+
+    async fn renew(&self, id: i64) -> Result<(), Status> {
+        let requests = with(&self.token, tokio_stream::once(pb::LeaseKeepAliveRequest { id }));
+        let response = self.client.leases().lease_keep_alive(requests).await?.into_inner().message().await?;
+        assert!(response.is_some_and(|response| response.ttl > 0));
+        Ok(())
+    }
+
+    async fn attached(&self, id: i64) -> Result<Vec<bytes::Bytes>, Status> {
+        let request = with(&self.token, pb::LeaseTimeToLiveRequest { id, keys: true });
+        Ok(self.client.leases().lease_time_to_live(request).await?.into_inner().keys)
+    }
+
+    async fn list(&self) -> Result<(), Status> {
+        self.client.leases().lease_leases(with(&self.token, pb::LeaseLeasesRequest {})).await.map(drop)
     }
 
     async fn sees(&self, key: &str) -> bool {
@@ -67,32 +84,74 @@ fn a_restricted_user_never_deletes_another_users_key_through_a_lease() {
             assert!(root.sees(&key).await);
         }
 
-        // Exactly one of two concurrent requests succeeds. Root begins later from round to round.
-        for round in 0..24 {
-            let (lease, own, key) = (alice.grant().await, format!("a{round}/own"), format!("racing{round}/key"));
-            alice.attach(&own, lease).await.expect("a put");
-            let attach = async {
-                for _ in 0..round % 8 {
-                    assert!(root.sees("lagging0/key").await);
-                }
-                root.attach(&key, lease).await
-            };
-            match tokio::join!(alice.revoke(lease), attach) {
-                (Ok(()), Err(status)) if status.code() == Code::NotFound => assert!(!root.sees(&own).await),
-                (Err(status), Ok(())) if status.message() == DENIED => {
-                    assert!(root.sees(&key).await && root.sees(&own).await);
-                    root.attach(&own, lease).await.expect("the lease still accepts keys");
-                }
-                results => panic!("round {round}: revocation and put returned {results:?}"),
-            }
-        }
-
-        let lease = alice.grant().await;
-        for key in ["a1/x", "a2/x", "a3/x", "a4/x"] {
-            alice.attach(key, lease).await.expect("a put");
-        }
-        alice.revoke(lease).await.expect("all keys are hers");
-        assert!(!alice.sees("a1/x").await && !alice.sees("a4/x").await);
-        assert_eq!(alice.revoke(lease).await.expect_err("already revoked").code(), Code::NotFound);
+        race_revocations_with_attachments(&root, &alice).await;
     });
+}
+
+#[test]
+fn holders_check_the_keys_of_a_lease_for_members_without_replicas() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(3, &[&ABSENT_REPLICAS[..], &["--bcrypt-cost=4"]].concat()).await;
+        let mut admin = Admin::new(cluster.client(0).channel());
+        admin.add_user("alice", Some((Type::Readwrite, "a", "b"))).await;
+        admin.enable().await;
+        let (root, mut sessions) = (Session::new(cluster.client(0), "root").await, Vec::new());
+        for client in cluster.clients() {
+            sessions.push(Session::new(client, "alice").await);
+        }
+        // Each member lacks the partition of some of these keys.
+        for key in keys("foreign") {
+            let lease = root.grant().await;
+            sessions[0].attach("a/own", lease).await.expect("a put");
+            for alice in &sessions {
+                alice.renew(lease).await.expect("all keys are hers");
+                assert_eq!(alice.attached(lease).await.expect("all keys are hers"), ["a/own"]);
+                alice.list().await.expect("all keys are hers");
+            }
+            root.attach(&key, lease).await.expect("a put");
+            for alice in &sessions {
+                let (renewed, listed) = (alice.renew(lease).await, alice.list().await);
+                let (attached, revoked) = (alice.attach("a/key", lease).await, alice.revoke(lease).await);
+                for result in [renewed, listed, attached, revoked, alice.attached(lease).await.map(drop)] {
+                    assert_eq!(result.expect_err("root's key is attached").message(), DENIED);
+                }
+            }
+            assert!(root.sees(&key).await);
+            root.revoke(lease).await.expect("a revocation");
+        }
+        race_revocations_with_attachments(&root, &sessions[1]).await;
+    });
+}
+
+async fn race_revocations_with_attachments(root: &Session, alice: &Session) {
+    // Exactly one of two concurrent requests succeeds. Root begins later from round to round.
+    for round in 0..24 {
+        let (lease, own, key) = (alice.grant().await, format!("a{round}/own"), format!("racing{round}/key"));
+        alice.attach(&own, lease).await.expect("a put");
+        let attach = async {
+            for _ in 0..round % 8 {
+                assert!(!root.sees("delay").await);
+            }
+            root.attach(&key, lease).await
+        };
+        match tokio::join!(alice.revoke(lease), attach) {
+            (Ok(()), Err(status)) if status.code() == Code::NotFound => assert!(!root.sees(&own).await),
+            (Err(status), Ok(())) if status.message() == DENIED => {
+                assert!(root.sees(&key).await && root.sees(&own).await);
+                root.attach(&own, lease).await.expect("the lease still accepts keys");
+            }
+            results => panic!("round {round}: revocation and put returned {results:?}"),
+        }
+    }
+
+    let lease = alice.grant().await;
+    for key in ["a1/x", "a2/x", "a3/x", "a4/x"] {
+        alice.attach(key, lease).await.expect("a put");
+    }
+    alice.revoke(lease).await.expect("all keys are hers");
+    assert!(!alice.sees("a1/x").await && !alice.sees("a4/x").await);
+    assert_eq!(alice.revoke(lease).await.expect_err("already revoked").code(), Code::NotFound);
 }

@@ -253,7 +253,7 @@ fn a_fence_lets_only_the_present_holder_write() {
         let (other_key, other_token) =
             client.lock("fenced", client.grant(60).await.expect("a lease")).await.expect("it");
         assert!(other_token > token && other_key != key);
-        let before = client.get("doc").await.expect("a read");
+        let before = client.get("doc").await.expect("a read").kvs;
         let refusals = [
             kv.put(fenced(put_request("doc", "late"), &key, token)).await.map(drop),
             kv.txn(fenced(txn, &key, token)).await.map(drop),
@@ -271,7 +271,7 @@ fn a_fence_lets_only_the_present_holder_write() {
             assert_eq!(status.code(), Code::FailedPrecondition, "{status}");
             assert!(status.message().contains("fence does not hold"), "{status}");
         }
-        assert_eq!(client.get("doc").await.expect("a read"), before, "nothing was written");
+        assert_eq!(client.get("doc").await.expect("a read").kvs, before, "nothing was written");
         let malformed = kv.put(fenced(put_request("doc", "x"), "", 0)).await.expect_err("no fence");
         assert_eq!(malformed.code(), Code::InvalidArgument);
     });

@@ -10,22 +10,23 @@ use mvcc::{CompactResult, Outcome, OutcomeResult, Reject};
 use placement::Reach;
 
 use super::host::{Failure, Host, HostError};
+use super::partition_write::propose_step;
+use super::scatter::{current_revision, settle};
 
 /// Raises the floor of every partition. `payload` is the encoded compaction.
 pub(super) async fn compact<H: Host>(host: &H, floor: Revision, payload: Bytes) -> Result<Outcome, H::Error> {
     let partitions = host.routing().groups(Reach::All);
-    let revision = host.read_barrier(partitions.clone()).await?;
+    let revision = current_revision(host, partitions.clone()).await?;
     let rejected = |reject| Ok(Outcome { revision, result: OutcomeResult::Rejected(reject) });
     if floor > revision {
         return rejected(Reject::FutureRevision);
     }
-    for &partition in &partitions {
-        let state = host.view(partition).and_then(|view| mvcc::state(&*view)).map_err(Failure::Fault)?;
-        if floor <= state.compacted {
-            return rejected(Reject::Compacted);
-        }
+    // A partition may compact only revisions at which no transaction is open.
+    if settle(host, &partitions).await?.is_some_and(|highest| floor <= highest) {
+        return rejected(Reject::Compacted);
     }
-    let proposals: Vec<_> = partitions.into_iter().map(|partition| host.propose(partition, payload.clone())).collect();
+    let propose = |partition| propose_step(host, partition, payload.clone());
+    let proposals: Vec<_> = partitions.into_iter().map(propose).collect();
     let (mut may_be_applied, mut first_error) = (false, None);
     for result in join_all(proposals).await {
         let error = match result.map(|outcome| outcome.result) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::{Fault, GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, Outcome, RangeRequest, Reject, View};
+use mvcc::{Auth, Command, Outcome, ReadError, Reject, View};
 
 use crate::remote::{CallError, Caller};
 use crate::routing::Routing;
@@ -23,6 +23,15 @@ pub enum Failure {
     Rejected(Reject),
     /// A local store cannot be read, or a partition returned a result that cannot be decoded.
     Fault(Fault),
+}
+
+impl From<ReadError> for Failure {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Reject(reject) => Self::Rejected(reject),
+            ReadError::Fault(fault) => Self::Fault(fault),
+        }
+    }
 }
 
 /// The error type of a [`Host`].
@@ -51,11 +60,14 @@ pub trait Host {
     /// The partition rules as the local replica of group 0 has them.
     fn routing(&self) -> Arc<Routing>;
 
-    /// The current state of the local replica of a group.
+    /// The users and roles as the local replica of group 0 has them.
+    fn auth(&self) -> Arc<Auth>;
+
+    /// The current state of the local replica of a group. It must fail if this member has none.
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault>;
 
-    /// The highest revision up to which all local partitions are known to be complete.
-    fn complete_to(&self) -> Revision;
+    /// A lower bound of the current revision, from the local state alone.
+    fn known_revision(&self) -> Revision;
 
     /// Whether the host uses the revision of a write to wait for other members, so that a lower bound will not do.
     fn needs_exact_revision(&self) -> bool;
@@ -63,10 +75,13 @@ pub trait Host {
     /// Checks the size limit and the quota before each attempt at a client's write.
     fn admit(&self, command: &Command, payload: &Bytes) -> Result<(), Self::Error>;
 
+    /// Checks the quota for a transaction with these [`Command::space_bytes`], as a holder of one of its partitions.
+    fn admit_bytes(&self, space_bytes: u64) -> Result<(), Self::Error>;
+
     /// The means to call holders, or `None` if no partition can be remote on this member.
     fn caller(&self) -> Option<&Self::Caller>;
 
-    /// Checks that this member may send a client's write to a holder. The holder checks its own quota.
+    /// Checks that this member may send a client's write to holders, each of which checks its own quota.
     fn admit_remote(&self, payload: &Bytes) -> Result<(), Self::Error>;
 
     /// Records that a holder has applied a write of this member's client, so that later reads here include it.
@@ -86,18 +101,17 @@ pub trait Host {
     fn catch_up(&self) -> impl Future<Output = Result<(), Self::Error>>;
 
     /// Returns a revision that covers every write acknowledged before the call, once the local replicas of these
-    /// partitions are complete up to it.
+    /// partitions, if any, are complete up to it.
     fn read_barrier(&self, partitions: Vec<GroupId>) -> impl Future<Output = Result<Revision, Self::Error>>;
 
     /// Sends a lease request to the leader of group 0. Returns whether the response was [`crate::Response::Done`].
     fn lease(&self, lease: LeaseId, request: LeaseAsk) -> impl Future<Output = Result<bool, Self::Error>>;
 
-    /// Counts keys in all partitions at a revision that a read barrier returned. Returns `None` if it was compacted.
-    fn count_keys(
+    /// Runs a read that may be slow.
+    fn run_read<T: Send + 'static>(
         &self,
-        request: RangeRequest,
-        revision: Revision,
-    ) -> impl Future<Output = Result<Option<i64>, Self::Error>>;
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Self::Error>>;
 
     /// Waits for the given time.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;

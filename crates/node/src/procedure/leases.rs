@@ -1,96 +1,127 @@
-//! Leases whose keys are in partitions.
+//! Requests about the keys of a lease. The lease is stored in group 0, and notes the partitions that may have its keys.
 //!
-//! A lease is stored in group 0. A partition needs a copy of it before it attaches a key, and a revocation is complete
-//! only when every partition has deleted the lease's keys.
+//! Invariant: a result covers every noted partition. One that no holder serves fails the request, and never counts as
+//! having no keys.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use base::{GroupId, LeaseId};
+use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Lease, Need, Outcome, OutcomeResult, Reject};
+use futures_util::future::{join, join_all};
+use mvcc::{
+    Auth, Command, Identity, Lease, LeaseInstance, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right, Span,
+};
+use placement::Reach;
 
 use super::host::{Failure, Host};
+use super::partition_write::propose_step;
+use super::query::{LeaseNeed, Query, Response};
+use super::scatter::{by_holder, current_revision, execute, scatter};
 use crate::LeaseAsk;
 
-/// Attempts at a write when only some of its leases exist.
-const ATTEMPTS_WITH_MISSING_LEASE: usize = 3;
-/// Attempts at a write when all its leases exist: revocations may seal them repeatedly.
-const ATTEMPTS_MAX: usize = 16;
-/// How long a write leaves a sealed lease alone. Without it, a stream of writes could keep a lease from being revoked.
-const SEAL_BACKOFF: Duration = Duration::from_millis(100);
-
-const NOT_FOUND: OutcomeResult = OutcomeResult::Rejected(Reject::LeaseNotFound);
-
-/// The copies of leases that a command needs, whichever of its branches runs.
-pub(super) struct LeaseCopies(BTreeSet<(LeaseId, GroupId)>);
-
-impl LeaseCopies {
-    /// Collects them from the needs of the command in each of its partitions.
-    pub(super) fn of(parts: impl IntoIterator<Item = (GroupId, Vec<Need>)>) -> Self {
-        let copy = |group, need| if let Need::Attached(_, lease) = need { Some((lease, group)) } else { None };
-        let of_part =
-            |(group, needs): (GroupId, Vec<Need>)| needs.into_iter().filter_map(move |need| copy(group, need));
-        Self(parts.into_iter().flat_map(of_part).collect())
-    }
-
-    /// Makes the missing copies and runs `attempt`, again if a partition has ended or sealed a copy in the meantime.
-    ///
-    /// The write is attempted even if a lease does not exist, because the branch that runs may not use it.
-    pub(super) async fn write<H: Host, F: Future<Output = Result<Outcome, H::Error>>>(
-        &self,
-        host: &H,
-        attempt: impl Fn() -> F,
-    ) -> Result<Outcome, H::Error> {
-        for &(lease, partition) in &self.0 {
-            if local_copy(host, lease, partition)?.is_none() {
-                host.lease(lease, LeaseAsk::EnsureCopy { partition, newer_than: 0 }).await?;
-            }
-        }
-        let (mut attempts, mut is_last) = (0, self.0.is_empty());
-        loop {
-            let outcome = attempt().await?;
-            attempts += 1;
-            if outcome.result != NOT_FOUND || is_last {
-                return Ok(outcome);
-            }
-            if attempts >= ATTEMPTS_MAX {
-                return Err(Failure::Contention.into());
-            }
-            let existing = Box::pin(self.renew(host)).await?;
-            is_last = existing == 0 || (existing < self.0.len() && attempts + 1 >= ATTEMPTS_WITH_MISSING_LEASE);
-        }
-    }
-
-    /// Makes all copies again, replacing the sealed ones. Returns how many of them belong to a lease that exists.
-    async fn renew<H: Host>(&self, host: &H) -> Result<usize, H::Error> {
-        let partitions: BTreeSet<GroupId> = self.0.iter().map(|(_, partition)| *partition).collect();
-        host.read_barrier(partitions.into_iter().collect()).await?;
-        let mut sealed = Vec::new();
-        for &(lease, partition) in &self.0 {
-            sealed.push(local_copy(host, lease, partition)?.filter(|copy| copy.is_sealed).map(|copy| copy.instance));
-        }
-        if sealed.iter().any(Option::is_some) {
-            host.sleep(SEAL_BACKOFF).await;
-        }
-        let mut existing = 0;
-        for (&(lease, partition), sealed) in self.0.iter().zip(sealed) {
-            let request = LeaseAsk::EnsureCopy { partition, newer_than: sealed.unwrap_or(0) };
-            existing += usize::from(host.lease(lease, request).await?);
-        }
-        Ok(existing)
-    }
+/// The keys of a lease.
+#[derive(Debug, PartialEq, Eq)]
+pub enum AttachedKeys {
+    /// All of them, in order.
+    Found(Vec<Bytes>),
+    /// They exceed the size limit.
+    TooLarge,
+    /// The lease does not exist, or has ended.
+    NoLease,
 }
 
-fn local_copy(host: &impl Host, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, Failure> {
-    host.view(partition).and_then(|view| mvcc::lease(&*view, lease)).map_err(Failure::Fault)
+/// Whether a user has a right for all keys, so that it does not matter which are attached to a lease.
+#[must_use]
+pub fn may_access_all_keys(auth: &Auth, identity: &Identity, right: Right) -> bool {
+    // A single zero byte is the smallest key.
+    auth.user(&identity.user).is_some_and(|user| auth.may(user, right, &Span::From(Bytes::from_static(b"\0"))))
+}
+
+/// Checks those of `needs` that concern the keys of leases, against every key that was attached before the call. The
+/// holders make the check, so no key crosses the network. The caller checks the other needs.
+///
+/// # Errors
+/// [`Reject::PermissionDenied`]; [`Reject::OldAuthRevision`] if users or roles have changed since `identity` was
+/// determined; or the first error of the host.
+pub async fn authorize_leases<H: Host>(host: &H, identity: &Identity, needs: &[Need]) -> Result<(), H::Error> {
+    let auth = host.auth();
+    let mut needs: Vec<_> = needs.iter().filter_map(LeaseNeed::of).collect();
+    needs.retain(|need| !may_access_all_keys(&auth, identity, need.right));
+    needs.dedup();
+    if needs.is_empty() {
+        return Ok(());
+    }
+    host.catch_up().await?;
+    let mut partitions = BTreeSet::new();
+    for need in &needs {
+        partitions.extend(match need.lease {
+            Some(id) => stored_lease(host, id)?.as_ref().map(noted).unwrap_or_default(),
+            None => host.routing().groups(Reach::All),
+        });
+    }
+    let partitions: Vec<_> = partitions.into_iter().collect();
+    execute(host, &partitions, &Query::Authorize { identity: identity.clone(), needs }).await
+}
+
+/// Seals all copies of a lease, so that they accept no more keys.
+///
+/// # Errors
+/// The first error of the host, or a [`Failure`].
+pub async fn seal<H: Host>(host: &H, lease: &Lease) -> Result<(), H::Error> {
+    let mut seals = Vec::new();
+    for &(partition, instance) in &lease.noted {
+        let seal = Command::LeaseStep(LeaseStep::Seal(LeaseInstance { id: lease.id, instance }));
+        seals.push(propose_step(host, partition, seal.encode()));
+    }
+    for outcome in join_all(seals).await {
+        if let OutcomeResult::Rejected(reject) = outcome?.result {
+            return Err(Failure::Rejected(reject).into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns the current revision, and the keys of a lease if they take at most `bytes_max`.
+///
+/// # Errors
+/// The first error of the host, or a [`Failure`].
+pub async fn attached_keys<H: Host>(
+    host: &H,
+    lease: LeaseId,
+    mut bytes_max: usize,
+) -> Result<(Revision, AttachedKeys), H::Error> {
+    let (revision, caught_up) = join(current_revision(host, Vec::new()), host.catch_up()).await;
+    let revision = caught_up.and(revision)?;
+    let Some(found) = stored_lease(host, lease)? else { return Ok((revision, AttachedKeys::NoLease)) };
+    let expect = |response| if let Response::Attached(keys) = response { Some(keys) } else { None };
+    let mut all = Vec::new();
+    // One holder after the other, because each may send as much as the limit allows.
+    for partitions in by_holder(host, noted(&found)).await? {
+        for keys in scatter(host, &partitions, &Query::Attached { lease, bytes_max }, expect).await? {
+            let rest = keys.as_ref().and_then(|keys| bytes_max.checked_sub(keys.iter().map(Bytes::len).sum()));
+            let (Some(keys), Some(rest)) = (keys, rest) else { return Ok((revision, AttachedKeys::TooLarge)) };
+            all.extend(keys);
+            bytes_max = rest;
+        }
+    }
+    all.sort_unstable();
+    let is_open = stored_lease(host, lease)?.is_some_and(|now| now.instance == found.instance && !now.is_closing);
+    Ok((revision, if is_open { AttachedKeys::Found(all) } else { AttachedKeys::NoLease }))
 }
 
 /// Revokes a lease, and waits until its keys are deleted. "Not found" implies that too, so it waits as well.
 pub(super) async fn revoke<H: Host>(host: &H, lease: LeaseId, payload: Bytes) -> Result<Outcome, H::Error> {
     let outcome = host.propose(GroupId::META, payload).await?;
-    if outcome.result == OutcomeResult::LeaseRevoke || outcome.result == NOT_FOUND {
+    if matches!(outcome.result, OutcomeResult::LeaseRevoke | OutcomeResult::Rejected(Reject::LeaseNotFound)) {
         host.lease(lease, LeaseAsk::WaitUntilEnded).await.map_err(|_| Failure::Incomplete)?;
     }
     Ok(outcome)
+}
+
+fn stored_lease(host: &impl Host, id: LeaseId) -> Result<Option<Lease>, Failure> {
+    host.view(GroupId::META).and_then(|view| mvcc::lease(&*view, id)).map_err(Failure::Fault)
+}
+
+fn noted(lease: &Lease) -> Vec<GroupId> {
+    lease.noted.iter().map(|(partition, _)| *partition).collect()
 }

@@ -8,24 +8,37 @@
 //! |---|---|
 //! | `write` | routes a write, proposes it, and retries it if it was routed by outdated rules |
 //! | `partition_write` | writes to one partition, through the local replica or a holder |
-//! | `leases` | copies leases to the partitions of a write; waits for the keys of a revoked lease to be deleted |
+//! | `lease_copies` | copies leases to the partitions of a write |
+//! | `leases` | checks permissions for the keys of a lease, lists them, and waits for their deletion |
 //! | `compaction` | compacts every partition |
 //! | `rules` | adds a partition rule |
+//! | `query`, `scatter`, `holder` | repeatable steps: their messages, the calls to holders, and their execution there |
 //!
 //! Invariant: a write is proposed again only after the state machine has rejected it. An error from the host always
-//! ends the procedure, because the write may have been applied.
+//! ends the procedure, because the write may have been applied. Only `holder`, `lease_copies` and `partition_write` use
+//! the local replica of a partition; every other step goes through them.
 
 mod compaction;
+mod holder;
 mod host;
+mod lease_copies;
 mod leases;
 mod partition_write;
+mod query;
 mod rules;
+mod scatter;
 mod write;
 
 #[cfg(test)]
+mod remote_tests;
+#[cfg(test)]
+mod test_cluster;
+#[cfg(test)]
 mod tests;
 
+pub use holder::serve_query;
 pub use host::{Decision, Failure, Host, HostError};
+pub use leases::{AttachedKeys, attached_keys, authorize_leases, may_access_all_keys, seal};
 pub use partition_write::serve_write;
 pub use rules::{RuleRefusal, add_rule};
 pub use write::write;

@@ -8,10 +8,10 @@
 use base::planted::planted;
 use base::{Defect, GroupId, Index};
 use bytes::Bytes;
-use mvcc::{Command, Outcome, OutcomeResult};
+use mvcc::{Command, LeaseStep, Outcome, OutcomeResult, RuleStep};
 
 use super::host::Host;
-use super::leases::LeaseCopies;
+use super::lease_copies::LeaseCopies;
 use crate::remote::{CallError, CallFailure, Caller, HolderError, Served, Service, call_holder};
 use crate::revision_oracle::{authorized_at, split_authorized};
 
@@ -22,14 +22,30 @@ use crate::revision_oracle::{authorized_at, split_authorized};
 /// The first error of the host, or [`HolderError::Invalid`] for a malformed call.
 pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
     let (authorized, payload) = split_authorized(&body);
-    // In the log, a malformed command would stop every replica.
-    let (&[partition], Some(_), Ok(command @ (Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_)))) =
-        (partitions, authorized, Command::decode(payload.clone()))
-    else {
-        return Err(CallError::Holder(HolderError::Invalid("sinew: malformed remote write".to_owned())).into());
+    let outcome = match (partitions, authorized, Command::decode(payload.clone())) {
+        (&[partition], Some(_), Ok(command @ (Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_)))) => {
+            host.admit(&command, &payload)?;
+            propose(host, partition, &command, body).await?
+        }
+        (
+            &[partition],
+            None,
+            Ok(Command::Compact(_) | Command::Rule(RuleStep::Add { .. }) | Command::LeaseStep(LeaseStep::Seal(_))),
+        ) => host.propose(partition, body).await?,
+        // In the log, a malformed command would stop every replica.
+        _ => return Err(CallError::Holder(HolderError::Invalid("sinew: malformed remote write".to_owned())).into()),
     };
-    host.admit(&command, &payload)?;
-    Ok(propose(host, partition, &command, body).await?.encode())
+    Ok(outcome.encode())
+}
+
+/// Proposes a step of a procedure: a compaction, a step in adding a rule, or the seal of a lease. Group 0 is local.
+pub(super) async fn propose_step<H: Host>(host: &H, group: GroupId, payload: Bytes) -> Result<Outcome, H::Error> {
+    if let Some(caller) = host.caller()
+        && let Some(outcome) = write_remote(caller, group, payload.clone()).await?
+    {
+        return Ok(outcome);
+    }
+    host.propose(group, payload).await
 }
 
 /// Writes to a partition. `payload` is the encoded command, authorized at index `authorized` of group 0.
@@ -72,5 +88,6 @@ async fn write_remote(caller: &impl Caller, partition: GroupId, body: Bytes) -> 
 
 async fn propose<H: Host>(host: &H, partition: GroupId, command: &Command, marked: Bytes) -> Result<Outcome, H::Error> {
     let copies = LeaseCopies::of([(partition, command.needs())]);
-    copies.write(host, || host.propose(partition, marked.clone())).await
+    copies.make(host).await?;
+    copies.write(|| host.propose(partition, marked.clone()), || copies.renew(host)).await
 }

@@ -12,10 +12,13 @@ use std::time::Duration;
 use base::planted::planted;
 use base::{Defect, GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{AddedRules, Command, OutcomeResult, RangeRequest, RuleFate, RuleStep};
+use mvcc::{AddedRules, Command, OutcomeResult, RuleFate, RuleStep};
 use placement::{BadRules, Reach, Rule};
 
 use super::host::{Failure, Host};
+use super::partition_write::propose_step;
+use super::query::{Query, Response};
+use super::scatter::{scatter, settle};
 use crate::routing::Routing;
 
 /// How often a rejected write checks whether the rule has been decided.
@@ -24,8 +27,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLLS_BEFORE_DECIDING: u32 = 50;
 /// After this many checks the write fails.
 const POLLS_MAX: u32 = 250;
-/// How often compactions may overtake a count of keys.
-const COUNT_ATTEMPTS: usize = 8;
 
 /// Why a rule was not added.
 #[derive(Debug, PartialEq, Eq)]
@@ -105,14 +106,14 @@ async fn decide_proposed_rule<H: Host>(host: &H) -> Result<(), H::Error> {
     }
     // No new write under the prefix can start. A transaction that has started may still get a later revision, but it
     // has finished once this barrier has passed.
-    host.read_barrier(partitions).await?;
+    settle(host, &partitions).await?;
     let (revision, keys) = count_keys(host, &rule.prefix).await?;
     propose(host, GroupId::META, RuleStep::Decide { number, since: (keys == 0).then_some(revision) }).await?;
     host.catch_up().await
 }
 
 async fn propose<H: Host>(host: &H, group: GroupId, step: RuleStep) -> Result<(), H::Error> {
-    match host.propose(group, Command::Rule(step).encode()).await?.result {
+    match propose_step(host, group, Command::Rule(step).encode()).await?.result {
         OutcomeResult::Rejected(reject) => Err(Failure::Rejected(reject).into()),
         _ => Ok(()),
     }
@@ -122,17 +123,14 @@ fn added_rules(host: &impl Host) -> Result<AddedRules, Failure> {
     host.view(GroupId::META).and_then(|view| AddedRules::load(&*view)).map_err(Failure::Fault)
 }
 
-/// Returns the current revision, and the number of keys with this prefix at that revision.
+/// Counts the keys with this prefix, each holder at its current revision. Returns the highest of those revisions too.
+/// Once no write under the prefix can appear, a partition without such keys has none at that revision either.
 async fn count_keys<H: Host>(host: &H, prefix: &Bytes) -> Result<(Revision, i64), H::Error> {
-    // A single zero byte is the smallest key.
-    let key = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix.clone() };
-    let range_end = mvcc::end_of_prefix(prefix);
-    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    for _ in 0..COUNT_ATTEMPTS {
-        let revision = host.read_barrier(host.routing().groups(Reach::All)).await?;
-        if let Some(keys) = host.count_keys(request.clone(), revision).await? {
-            return Ok((revision, keys));
-        }
+    let expect = |response| if let Response::KeyCount(at, keys) = response { Some((at, keys)) } else { None };
+    let partitions = host.routing().groups(Reach::All);
+    let (mut revision, mut total) = (Revision(0), 0_i64);
+    for (at, keys) in scatter(host, &partitions, &Query::CountKeys(prefix.clone()), expect).await? {
+        (revision, total) = (revision.max(at), total.saturating_add(keys));
     }
-    Err(Failure::Contention.into())
+    Ok((revision, total))
 }

@@ -9,8 +9,8 @@ use base::{Fault, GroupId, Index, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use mvcc::{
-    AddedRules, Command, Compact, CompactResult, Engine, LeaseRevoke, MemEngine, Outcome, OutcomeResult, Put,
-    PutResult, RangeRequest, Reject, View,
+    AddedRules, Auth, Command, Compact, CompactResult, Engine, LeaseRevoke, MemEngine, Outcome, OutcomeResult, Put,
+    PutResult, Reject, View,
 };
 use placement::{PartitionCount, PartitionMap};
 
@@ -22,7 +22,7 @@ use crate::routing::Routing;
 use crate::{LeaseAsk, TxnPart};
 
 #[derive(Debug, PartialEq, Eq)]
-enum Error {
+pub(super) enum Error {
     NotApplied,
     Unknown,
     Procedure(Failure),
@@ -36,7 +36,11 @@ impl From<Failure> for Error {
 
 impl From<CallError> for Error {
     fn from(error: CallError) -> Self {
-        if error.is_unknown() { Self::Unknown } else { Self::NotApplied }
+        match error {
+            CallError::Holder(HolderError::Rejected(reject)) => Failure::Rejected(reject).into(),
+            _ if error.is_unknown() => Self::Unknown,
+            _ => Self::NotApplied,
+        }
     }
 }
 
@@ -68,11 +72,15 @@ impl Host for Scripted {
         Arc::new(Routing::new(&map, &AddedRules::default()).unwrap())
     }
 
+    fn auth(&self) -> Arc<Auth> {
+        Arc::default()
+    }
+
     fn view(&self, _: GroupId) -> Result<Box<dyn View>, Fault> {
         Ok(MemEngine::default().view())
     }
 
-    fn complete_to(&self) -> Revision {
+    fn known_revision(&self) -> Revision {
         Revision(1)
     }
 
@@ -82,6 +90,10 @@ impl Host for Scripted {
 
     fn admit(&self, _: &Command, _: &Bytes) -> Result<(), Error> {
         self.admitted.set(self.admitted.get() + 1);
+        Ok(())
+    }
+
+    fn admit_bytes(&self, _: u64) -> Result<(), Error> {
         Ok(())
     }
 
@@ -118,8 +130,8 @@ impl Host for Scripted {
         self.lease_exists.ok_or(Error::NotApplied)
     }
 
-    async fn count_keys(&self, _: RangeRequest, _: Revision) -> Result<Option<i64>, Error> {
-        Ok(Some(0))
+    async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        Ok(read())
     }
 
     async fn sleep(&self, _: Duration) {}

@@ -6,13 +6,16 @@ use base::{Fault, GroupId, Index};
 use bytes::Bytes;
 use futures_util::future::join;
 use mvcc::cross_partition::{Evaluation, Part, build_response, split};
-use mvcc::{Command, Identity, LeaseInstance, LeaseRevoke, LeaseStep, Outcome, OutcomeResult, Reject};
+use mvcc::{Command, Identity, LeaseInstance, LeaseRevoke, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right};
 
 use super::compaction::compact;
 use super::host::{Failure, Host};
-use super::leases::{LeaseCopies, revoke};
+use super::lease_copies::LeaseCopies;
+use super::leases::revoke;
 use super::partition_write::write_partition;
+use super::query::{Query, Response};
 use super::rules::RuleWait;
+use super::scatter::{current_revision, execute, scatter};
 use crate::TxnPart;
 use crate::revision_oracle::authorized_at;
 use crate::routing::{self, Route, Routing};
@@ -37,9 +40,11 @@ pub async fn write<H: Host>(
             Some(identity) => command.encode_by(Some(identity)),
             None => command.encode_routed(routing.known()),
         };
-        // A write to one partition is admitted by the member that proposes it.
-        if !matches!(route, Route::Group(group) if group != GroupId::META) {
-            host.admit(command, &payload)?;
+        match route {
+            Route::Group(GroupId::META) | Route::EveryPartition { .. } => host.admit(command, &payload)?,
+            Route::CrossPartition => host.admit_remote(&payload)?,
+            // It is admitted by the member that proposes it.
+            Route::Group(_) => {}
         }
         // The rarer routes are boxed to keep the future of a put small.
         let outcome = match route {
@@ -70,14 +75,14 @@ async fn write_metadata<H: Host>(
                 return Ok(outcome);
             }
             // Read the revision afterwards, so that it covers the deletion of the lease's keys.
-            match host.read_barrier(any_partition).await {
+            match current_revision(host, any_partition).await {
                 Err(_) if host.needs_exact_revision() => return Err(Failure::Incomplete.into()),
                 revision => (revision, outcome),
             }
         }
         _ => {
             let (revision, outcome) =
-                join(host.read_barrier(any_partition), host.propose(GroupId::META, payload)).await;
+                join(current_revision(host, any_partition), host.propose(GroupId::META, payload)).await;
             (revision, outcome?)
         }
     };
@@ -85,7 +90,7 @@ async fn write_metadata<H: Host>(
         return Ok(outcome);
     }
     // The command is applied, so a failed barrier must not turn into an error.
-    Ok(Outcome { revision: revision.unwrap_or_else(|_| host.complete_to()), ..outcome })
+    Ok(Outcome { revision: revision.unwrap_or_else(|_| host.known_revision()), ..outcome })
 }
 
 /// Executes a command whose keys are in several partitions: atomically, at one revision.
@@ -97,8 +102,20 @@ async fn transact<H: Host>(
 ) -> Result<Outcome, H::Error> {
     let parts = split(command, &|span, revision| routing.groups(routing.reach_of(span, revision)));
     let parts: BTreeMap<_, _> = parts.into_iter().map(|(group, part)| (group, part.routed(routing.known()))).collect();
-    let copies = LeaseCopies::of(parts.iter().map(|(group, part)| (*group, part.needs())));
-    copies.write(host, || transact_once(host, command, &parts, authorized)).await
+    let needs: Vec<_> = parts.iter().map(|(group, part)| (*group, part.needs())).collect();
+    let is_write = |need: &Need| matches!(need, Need::Keys(Right::Write, _));
+    let written: Vec<_> = needs.iter().filter(|(_, needs)| needs.iter().any(is_write)).map(|(id, _)| *id).collect();
+    let (space_bytes, copies) = (command.space_bytes(), LeaseCopies::of(needs));
+    // Only puts need disk space or leases.
+    if space_bytes > 0 {
+        execute(host, &written, &Query::Prepare { space_bytes, copies: copies.clone() }).await?;
+    }
+    copies.write(|| transact_once(host, command, &parts, authorized), || renew_at_holders(host, &copies)).await
+}
+
+async fn renew_at_holders<H: Host>(host: &H, copies: &LeaseCopies) -> Result<usize, H::Error> {
+    let expect = |response| if let Response::Renewed(existing) = response { Some(existing) } else { None };
+    Ok(scatter(host, &copies.partitions(), &Query::RenewCopies(copies.clone()), expect).await?.into_iter().sum())
 }
 
 async fn transact_once<H: Host>(

@@ -4,15 +4,17 @@
 //! request: before a member refuses, it catches up and checks again. Every member checks a write again when applying
 //! it; a partition refuses it if users have changed since (`node::revision_oracle::auth`). A read is returned only if
 //! users and roles did not change while it ran, or still allow it.
+//!
+//! The keys of a lease are checked where they are stored: by holders, unless all partitions are local.
 
 use std::sync::{Arc, LazyLock};
 
 use http::{Extensions, HeaderMap};
-use mvcc::{Command, Identity, Need, Reject, Right, Span};
+use mvcc::{Command, Identity, Need, Reject, Right, Span, View};
 use placement::Reach;
 
 use super::context::Sender;
-use super::{Context, NodeClient, OnLearner};
+use super::{Context, NodeClient, OnLearner, Partitioned};
 use crate::access::audit::{self, Entry};
 use crate::access::caller::{Caller, FromMember};
 use crate::access::{Access, rules};
@@ -22,6 +24,8 @@ use crate::store::Stores;
 
 /// The audit log truncates the user name of an authentication attempt to this many characters.
 const NAME_CHARS_MAX: usize = 256;
+/// How often changes of users or roles may overtake a check by holders.
+const LEASE_CHECK_ATTEMPTS_MAX: usize = 8;
 
 static ANONYMOUS: LazyLock<Caller> = LazyLock::new(Caller::default);
 
@@ -35,13 +39,19 @@ pub(crate) struct Verdict {
 /// Checks permissions, and writes the audit log.
 pub(crate) struct Authorizer {
     node: Arc<NodeClient>,
+    partitioned: Arc<Partitioned>,
     access: Arc<Access>,
     stores: Arc<Stores>,
 }
 
 impl Authorizer {
-    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>) -> Self {
-        Self { node: Arc::clone(node), access: Arc::clone(&state.access), stores: Arc::clone(&state.stores) }
+    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>, partitioned: &Arc<Partitioned>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            partitioned: Arc::clone(partitioned),
+            access: Arc::clone(&state.access),
+            stores: Arc::clone(&state.stores),
+        }
     }
 
     /// The context of a client's request, with default options.
@@ -128,18 +138,38 @@ impl Authorizer {
         }
     }
 
-    /// Checks `needs` against the local state; returns that state's generation and the caller's identity.
+    /// [`Self::confirm`] for a verdict about the keys of leases.
+    pub(super) async fn confirm_leases(&self, context: &Context, verdict: &Verdict) -> Result<(), Error> {
+        match &verdict.needs {
+            Some(_) if verdict.generation == self.generation() => Ok(()),
+            Some(needs) => self.check_fresh(context, needs).await.map(drop),
+            None => self.confirm(context, verdict),
+        }
+    }
+
+    /// Checks `needs` against the local state; returns that state's generation and the caller's identity. A check of
+    /// the keys of a lease fails if this member lacks a partition.
     pub(crate) fn check(&self, context: &Context, needs: &[Need]) -> Result<(u64, Option<Identity>), Error> {
+        self.check_in(context, needs, || match needs.iter().any(is_about_leases) {
+            // The keys of a lease may be in any partition.
+            true => Ok(self.stores.latest(Reach::All)?),
+            false => Ok(self.stores.cluster()),
+        })
+    }
+
+    /// Checks `needs`, considering only those keys of leases that `view` has.
+    fn check_in(
+        &self,
+        context: &Context,
+        needs: &[Need],
+        view: impl FnOnce() -> Result<Box<dyn View>, Error>,
+    ) -> Result<(u64, Option<Identity>), Error> {
         let access = &self.access;
         let (generation, auth) = access.state.get();
         let Some(caller) = self.caller(context).filter(|_| auth.is_enabled()) else { return Ok((generation, None)) };
         let identity = access.identify(&auth, caller)?;
         if !needs.is_empty() {
-            // The keys of a lease may be in any partition.
-            let about_leases = |need: &Need| matches!(need, Need::Attached(..) | Need::AllAttached(_));
-            let stores = &self.stores;
-            let view = if needs.iter().any(about_leases) { stores.latest(Reach::All)? } else { stores.cluster() };
-            auth.check(identity.as_ref(), needs, &*view)?;
+            auth.check(identity.as_ref(), needs, &*view()?)?;
         }
         Ok((generation, identity))
     }
@@ -161,9 +191,38 @@ impl Authorizer {
         context: &Context,
         needs: &[Need],
     ) -> Result<(u64, Option<Identity>), Error> {
-        match self.check(context, needs) {
+        if needs.iter().any(is_about_leases) && self.partitioned.may_be_remote() {
+            // Boxed to keep the futures of other requests small.
+            return Box::pin(self.check_at_holders(context, needs)).await;
+        }
+        self.retry_if_refused(context, || self.check(context, needs)).await
+    }
+
+    /// Like [`Self::check_fresh`] in a partitioned cluster, and covers every key that was attached to a lease before
+    /// the call. Fails if no holder of one of the lease's partitions responds.
+    pub(super) async fn check_at_holders(
+        &self,
+        context: &Context,
+        needs: &[Need],
+    ) -> Result<(u64, Option<Identity>), Error> {
+        for _ in 0..LEASE_CHECK_ATTEMPTS_MAX {
+            // Group 0 has no keys, so this checks everything else.
+            let check = || self.check_in(context, needs, || Ok(self.stores.cluster()));
+            let (generation, identity) = self.retry_if_refused(context, check).await?;
+            let Some(identity) = identity else { return Ok((generation, None)) };
+            match self.partitioned.authorize_leases(&identity, needs).await {
+                Err(Error::Rejected(Reject::OldAuthRevision)) => self.node.read_point(OnLearner::Reject).await?,
+                result => return result.map(|()| (generation, Some(identity))),
+            }
+        }
+        Err(errors::overloaded())
+    }
+
+    /// Runs `check`, and again after catching up if it refuses.
+    async fn retry_if_refused<T>(&self, context: &Context, check: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        match check() {
             Err(refused) => match self.node.read_point(OnLearner::of(context.consistency)).await {
-                Ok(()) => self.check(context, needs),
+                Ok(()) => check(),
                 Err(_) => Err(refused),
             },
             allowed => allowed,
@@ -215,6 +274,11 @@ impl Authorizer {
             refused: refused.as_deref(),
         });
     }
+}
+
+/// Whether a need depends on the keys that are attached to leases.
+pub(super) const fn is_about_leases(need: &Need) -> bool {
+    matches!(need, Need::Attached(..) | Need::AllAttached(_))
 }
 
 /// Whether a request failed authentication or authorization.

@@ -6,10 +6,11 @@ use base::limits::ANSWER_BYTES_MAX;
 use base::{Fault, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
+use node::procedure::AttachedKeys;
 use node::{LeaseAsk, LeaseTimes};
 
 use super::lease_ids::LeaseIds;
-use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Shared, Views, Writer};
+use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Shared, Writer};
 use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::metrics::Metrics;
@@ -24,7 +25,7 @@ pub(crate) struct Leases {
     ids: Arc<LeaseIds>,
     ttl_min_s: i64,
     node: Arc<NodeClient>,
-    views: Arc<Views>,
+    partitioned: Arc<Partitioned>,
     authorizer: Arc<Authorizer>,
     writer: Arc<Writer>,
     blocking: Arc<BlockingReads>,
@@ -38,7 +39,7 @@ impl Leases {
         state: &MemberState,
         shared: &Shared,
         node: &Arc<NodeClient>,
-        views: &Arc<Views>,
+        partitioned: &Arc<Partitioned>,
         authorizer: &Arc<Authorizer>,
         writer: &Arc<Writer>,
     ) -> Self {
@@ -46,7 +47,7 @@ impl Leases {
             ids: Arc::clone(&shared.lease_ids),
             ttl_min_s: node::lease_ttl_min_s(config.election_timeout),
             node: Arc::clone(node),
-            views: Arc::clone(views),
+            partitioned: Arc::clone(partitioned),
             authorizer: Arc::clone(authorizer),
             writer: Arc::clone(writer),
             blocking: Arc::clone(&shared.blocking),
@@ -100,7 +101,7 @@ impl Leases {
         // A renewal keeps the lease's keys alive, so it counts as a write to them.
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Write, id)]).await?;
         let times = self.node.lease_times(id, LeaseAsk::KeepAlive).await?;
-        self.authorizer.confirm(context, &verdict)?;
+        self.authorizer.confirm_leases(context, &verdict).await?;
         Ok(times)
     }
 
@@ -115,28 +116,35 @@ impl Leases {
         context: &Context,
         id: LeaseId,
     ) -> Result<(Revision, Option<Vec<Bytes>>), Error> {
-        if let Layout::Partitioned(_) = self.stores.layout() {
-            // The lease itself is stored in group 0, which the view of the partitions does not cover.
-            self.node.read_point(OnLearner::Reject).await?;
-        }
-        let view = self.views.latest().await?;
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Read, id)]).await?;
-        let stores = Arc::clone(&self.stores);
-        let read = move |view: &dyn View| -> Result<_, Fault> {
-            let keys = match mvcc::lease(&*stores.cluster(), id)? {
-                Some(_) => Some(mvcc::attached(view, id, ANSWER_BYTES_MAX)?),
-                None => None,
-            };
-            Ok((mvcc::state(view)?.revision, keys))
+        let (revision, keys) = match self.stores.layout() {
+            Layout::Single => self.attached_in_group_zero(id).await?,
+            Layout::Partitioned(_) => self.partitioned.attached_keys(id).await?,
         };
-        let (revision, keys) = self.blocking.read(view, read).await??;
-        self.authorizer.confirm(context, &verdict)?;
-        let Some(keys) = keys else { return Ok((revision, None)) };
-        let keys = keys.ok_or_else(errors::response_too_large)?;
+        self.authorizer.confirm_leases(context, &verdict).await?;
+        let keys = match keys {
+            AttachedKeys::Found(keys) => keys,
+            AttachedKeys::TooLarge => return Err(errors::response_too_large()),
+            AttachedKeys::NoLease => return Ok((revision, None)),
+        };
         // The verdict was based on another view, in which the lease may have had other keys.
         let need = |key: &Bytes| Need::Keys(Right::Read, Span::Key(key.clone()));
         self.authorizer.check(context, &keys.iter().map(need).collect::<Vec<_>>())?;
         Ok((revision, Some(keys)))
+    }
+
+    async fn attached_in_group_zero(&self, id: LeaseId) -> Result<(Revision, AttachedKeys), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        let read = move |view: &dyn View| -> Result<_, Fault> {
+            let keys = match mvcc::lease(view, id)? {
+                Some(_) => {
+                    mvcc::attached(view, id, ANSWER_BYTES_MAX)?.map_or(AttachedKeys::TooLarge, AttachedKeys::Found)
+                }
+                None => AttachedKeys::NoLease,
+            };
+            Ok((mvcc::state(view)?.revision, keys))
+        };
+        Ok(self.blocking.read(ReadView::Meta, read).await??)
     }
 
     /// Lists all leases. As in etcd, this reads the local state without contacting the leader.
@@ -144,8 +152,8 @@ impl Leases {
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::AllAttached(Right::Read)]).await?;
         // There may be millions, so this is a large read.
         let leases = self.blocking.read(ReadView::Meta, mvcc::leases).await??;
-        let revision = self.stores.state()?.revision;
-        self.authorizer.confirm(context, &verdict)?;
+        let revision = self.stores.revision()?;
+        self.authorizer.confirm_leases(context, &verdict).await?;
         Ok((revision, leases))
     }
 }

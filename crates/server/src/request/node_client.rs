@@ -1,6 +1,5 @@
 //! Typed calls to the local node, one for each [`Request`], with admission control and the metrics of their failures.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::{GroupId, LeaseId, NodeId, Revision};
@@ -124,14 +123,6 @@ impl NodeClient {
             }
             other => Err(self.read_failure(other)),
         }
-    }
-
-    /// Waits until this member has applied everything that these partitions, if any, accepted before the call.
-    pub(super) async fn catch_up_with(&self, partitions: BTreeSet<GroupId>) -> Result<(), Error> {
-        if !partitions.is_empty() {
-            self.read_barrier(partitions.into_iter().collect(), OnLearner::Reject).await?;
-        }
-        Ok(())
     }
 
     /// Renews a lease or reads its time to live, at the leader; `None` if there is no such lease.

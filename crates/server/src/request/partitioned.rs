@@ -5,24 +5,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::limits::ANSWER_BYTES_MAX;
 use base::{Fault, GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, Outcome, RangeRequest, ReadError, Reject, View};
+use mvcc::{Auth, Command, Identity, Lease, Need, Outcome, View};
 use node::consistency::Ack;
-use node::procedure::{self, Decision, Host, RuleRefusal};
+use node::procedure::{self, AttachedKeys, Decision, Host, RuleRefusal};
 use node::routing::Routing;
 use node::{LeaseAsk, Transact, TxnPart};
-use placement::{Reach, Rule};
+use placement::Rule;
 use txn::CommitProtocol;
 
 use super::write_authorizer::Authorized;
 use super::write_limits::WriteLimits;
 use super::{BlockingReads, Context, NodeClient, OnLearner, Remote, Shared};
+use crate::access::state::AuthState;
 use crate::config::Config;
 use crate::errors::Error;
 use crate::shared::quota::Reserve;
 use crate::state::MemberState;
-use crate::store::{ReadView, Stores};
+use crate::store::{Layout, Stores};
 
 /// Runs the multi-step requests of a partitioned cluster.
 pub(crate) struct Partitioned {
@@ -32,6 +34,7 @@ pub(crate) struct Partitioned {
     remote: Arc<Remote>,
     blocking: Arc<BlockingReads>,
     stores: Arc<Stores>,
+    auth: Arc<AuthState>,
 }
 
 impl Partitioned {
@@ -49,6 +52,7 @@ impl Partitioned {
             remote: Arc::clone(remote),
             blocking: Arc::clone(&shared.blocking),
             stores: Arc::clone(&state.stores),
+            auth: Arc::clone(&state.access.state),
         }
     }
 
@@ -66,18 +70,46 @@ impl Partitioned {
 
     /// Executes a write that another member has validated, authorized and routed. Returns the encoded outcome.
     pub(super) async fn serve_write(&self, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error> {
-        let host = ServerHost { member: self, commit_protocol: self.commit_protocol, ack: Ack::Majority };
-        procedure::serve_write(&host, partitions, body).await
+        procedure::serve_write(&self.host(), partitions, body).await
+    }
+
+    /// Executes a repeatable step of another member's procedure. Returns the encoded response.
+    pub(super) async fn serve_query(&self, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error> {
+        procedure::serve_query(&self.host(), partitions, body).await
+    }
+
+    /// Whether the keys of a lease may be in partitions that are remote on this member.
+    pub(super) fn may_be_remote(&self) -> bool {
+        self.remote.is_enabled() && matches!(self.stores.layout(), Layout::Partitioned(_))
+    }
+
+    /// See [`procedure::authorize_leases`].
+    pub(super) async fn authorize_leases(&self, identity: &Identity, needs: &[Need]) -> Result<(), Error> {
+        procedure::authorize_leases(&self.host(), identity, needs).await
+    }
+
+    /// See [`procedure::seal`].
+    pub(super) async fn seal(&self, lease: &Lease) -> Result<(), Error> {
+        procedure::seal(&self.host(), lease).await
+    }
+
+    /// See [`procedure::attached_keys`].
+    pub(super) async fn attached_keys(&self, lease: LeaseId) -> Result<(Revision, AttachedKeys), Error> {
+        procedure::attached_keys(&self.host(), lease, ANSWER_BYTES_MAX).await
     }
 
     /// Adds a rule for a prefix that holds no key.
     pub(crate) async fn add_rule(&self, rule: &Rule) -> Result<(), Error> {
-        let host = ServerHost { member: self, commit_protocol: self.commit_protocol, ack: Ack::Majority };
-        procedure::add_rule(&host, rule).await?.map_err(|refusal| match refusal {
+        procedure::add_rule(&self.host(), rule).await?.map_err(|refusal| match refusal {
             RuleRefusal::Invalid(error) => Error::invalid(format!("sinew: {error}")),
             RuleRefusal::PrefixInUse(keys) => prefix_in_use(rule, keys),
             RuleRefusal::Concurrent => Error::conflict("sinew: another rule was added concurrently: retry"),
         })
+    }
+
+    /// A host with the default options.
+    const fn host(&self) -> ServerHost<'_> {
+        ServerHost { member: self, commit_protocol: self.commit_protocol, ack: Ack::Majority }
     }
 }
 
@@ -96,12 +128,16 @@ impl Host for ServerHost<'_> {
         self.member.stores.routing()
     }
 
+    fn auth(&self) -> Arc<Auth> {
+        self.member.auth.get().1
+    }
+
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
         Ok(self.member.stores.of(group)?.view())
     }
 
-    fn complete_to(&self) -> Revision {
-        self.member.stores.complete_to()
+    fn known_revision(&self) -> Revision {
+        self.member.stores.freshness(|freshness| freshness.newest().max(freshness.frontier().complete_to()))
     }
 
     fn needs_exact_revision(&self) -> bool {
@@ -110,6 +146,10 @@ impl Host for ServerHost<'_> {
 
     fn admit(&self, command: &Command, payload: &Bytes) -> Result<(), Error> {
         self.member.write_limits.check(command, payload.len())
+    }
+
+    fn admit_bytes(&self, space_bytes: u64) -> Result<(), Error> {
+        self.member.write_limits.check_quota(space_bytes)
     }
 
     fn caller(&self) -> Option<&Remote> {
@@ -148,13 +188,8 @@ impl Host for ServerHost<'_> {
         self.member.node.lease_step(lease, request)
     }
 
-    async fn count_keys(&self, request: RangeRequest, revision: Revision) -> Result<Option<i64>, Error> {
-        let view = match ReadView::at(&self.member.stores, Reach::All, revision) {
-            Err(ReadError::Reject(Reject::Compacted)) => return Ok(None),
-            view => view?,
-        };
-        let response = self.member.blocking.read(view, move |view| mvcc::range(view, &request)).await??;
-        Ok(Some(response.result.count))
+    async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        self.member.blocking.run(read).await
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> {

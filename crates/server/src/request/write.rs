@@ -54,7 +54,7 @@ impl Writer {
         Self {
             limits: Limits { txn_ops_max: config.max_txn_ops },
             write_limits: WriteLimits::new(config, state, Reserve::StateMachine),
-            write_authorizer: WriteAuthorizer::new(state, node, authorizer),
+            write_authorizer: WriteAuthorizer::new(state, authorizer, partitioned),
             node: Arc::clone(node),
             authorizer: Arc::clone(authorizer),
             acks: Arc::clone(acks),

@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use base::{Fault, GroupId, Instant, LeaseId, NodeId, Revision};
 use bytes::Bytes;
-use mvcc::{AddedRules, Command, Engine, Joined, MemEngine, Outcome, RangeRequest, ReadError, Reject, Space, View};
+use mvcc::{AddedRules, Auth, Command, Outcome, View};
 use node::procedure::{Decision, Failure, Host, HostError};
 use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
 use node::routing::Routing;
 use node::{LeaseAsk, Request, Response, TxnPart};
-use placement::{PartitionMap, Reach};
+use placement::PartitionMap;
 
 use super::remote_reads::ReadState;
-use crate::machine::{Machine, store};
+use crate::machine::Machine;
+use crate::stores::Stores;
 
 /// How long after the first attempt at a remote call another one may start.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -112,11 +113,11 @@ impl HostError for Error {
 
 /// The host of one procedure.
 pub(super) struct SimHost {
-    engine: Arc<MemEngine>,
+    pub(super) stores: Stores,
     founded: PartitionMap,
     locator: Rc<RefCell<Locator>>,
     /// Updated before each poll, like `now`.
-    pub(super) complete_to: Cell<Revision>,
+    pub(super) known_revision: Cell<Revision>,
     pub(super) now: Cell<Instant>,
     /// The remote writes acknowledged during the last poll.
     pub(super) acknowledged: RefCell<Vec<(GroupId, Revision)>>,
@@ -128,10 +129,10 @@ pub(super) struct SimHost {
 impl SimHost {
     pub(super) fn new(machine: &Machine, founded: PartitionMap, locator: Rc<RefCell<Locator>>) -> Self {
         Self {
-            engine: Arc::clone(&machine.engine),
+            stores: machine.stores(),
             founded,
             locator,
-            complete_to: Cell::default(),
+            known_revision: Cell::default(),
             now: Cell::default(),
             acknowledged: RefCell::default(),
             reads: ReadState::new(),
@@ -176,17 +177,22 @@ impl Host for SimHost {
     type Caller = Self;
 
     fn routing(&self) -> Arc<Routing> {
-        let added = AddedRules::load(&*store(&self.engine, GroupId::META).view());
+        let added = AddedRules::load(&*self.stores.view(GroupId::META));
         let routing = added.and_then(|added| Routing::new(&self.founded, &added));
         Arc::new(routing.expect("the engine in memory holds only valid rules"))
     }
 
-    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
-        Ok(store(&self.engine, group).view())
+    /// Simulated runs have no users.
+    fn auth(&self) -> Arc<Auth> {
+        Arc::default()
     }
 
-    fn complete_to(&self) -> Revision {
-        self.complete_to.get()
+    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
+        Ok(self.stores.view(group))
+    }
+
+    fn known_revision(&self) -> Revision {
+        self.known_revision.get()
     }
 
     fn needs_exact_revision(&self) -> bool {
@@ -195,6 +201,10 @@ impl Host for SimHost {
 
     /// Simulated members have no quota and no size limit.
     fn admit(&self, _: &Command, _: &Bytes) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn admit_bytes(&self, _: u64) -> Result<(), Error> {
         Ok(())
     }
 
@@ -249,15 +259,8 @@ impl Host for SimHost {
         }
     }
 
-    async fn count_keys(&self, request: RangeRequest, revision: Revision) -> Result<Option<i64>, Error> {
-        let spaces = self.routing().groups(Reach::All).into_iter().map(|group| Space::of(group).expect("few groups"));
-        let view = Joined::of_groups(self.engine.view(), spaces, revision);
-        match view.and_then(|view| mvcc::range(&view, &request)) {
-            Ok(response) => Ok(Some(response.result.count)),
-            Err(ReadError::Reject(Reject::Compacted)) => Ok(None),
-            Err(ReadError::Reject(reject)) => Err(Failure::Rejected(reject).into()),
-            Err(ReadError::Fault(fault)) => Err(Failure::Fault(fault).into()),
-        }
+    async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        Ok(read())
     }
 
     async fn sleep(&self, duration: Duration) {

@@ -17,6 +17,7 @@ use node::{Event, LeaseAsk, Request, Response, Ticket, Transact};
 use txn::CommitProtocol;
 
 use super::clients::{Call, Caller};
+use super::feeds::FeedResult;
 use super::procedure_host::{Completion, Error, Promise, SimHost, Step};
 use super::{SimEvent, World};
 use crate::counters::Counter;
@@ -32,6 +33,7 @@ pub(super) enum Finished {
     AddRule(Result<(), procedure::RuleRefusal>),
     Call(Reply),
     Read(ClientReply),
+    Feed(Box<FeedResult>),
 }
 
 struct Running {
@@ -99,7 +101,7 @@ impl World<'_> {
         self.locator(machine);
         let Some(running) = self.procedures.running.get_mut(&ticket) else { return };
         let Some(process) = &self.machines[machine].process else { return };
-        running.host.complete_to.set(process.freshness.frontier().complete_to());
+        running.host.known_revision.set(process.freshness.newest().max(process.freshness.frontier().complete_to()));
         running.host.now.set(self.machines[machine].clock.read(self.schedule.now()));
         let host = Rc::clone(&running.host);
         host.reads.swap(&mut self.machines[machine]);
@@ -125,6 +127,7 @@ impl World<'_> {
                 return;
             }
             Ok(Finished::Read(reply)) => reply,
+            Ok(Finished::Feed(result)) => return self.on_feed_result(machine, ticket, *result),
             Ok(Finished::Call(reply)) => return self.send_reply_to_call(ticket, &reply),
             Err(Error::Procedure(Failure::Fault(fault))) => {
                 return self.fail(FailureKind::Stopped, format!("request {ticket} fails: {fault}"));
@@ -188,7 +191,10 @@ impl World<'_> {
             }
             (Some(Request::Transact(txn)), Completion::Response(Response::Committed { revision, .. })) => {
                 self.counters.count(Counter::CrossPartitionWrites);
-                self.record_reported(machine, &txn.parts.keys().copied().collect::<Vec<_>>(), *revision);
+                let partitions: Vec<_> = txn.parts.keys().copied().collect();
+                let lacks_participant = !self.machines[machine].holds_all(&partitions);
+                self.counters.add(Counter::AbsentTransactions, u64::from(lacks_participant));
+                self.record_reported(machine, &partitions, *revision);
             }
             (Some(Request::ReadPartitions { groups }), Completion::Response(Response::ReadReadyAt(revision))) => {
                 let result = self.revisions.read(ticket, *revision);

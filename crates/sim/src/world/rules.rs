@@ -54,7 +54,7 @@ impl World<'_> {
             let routing = Routing::new(&self.config.map(), &added).map_err(|fault| fault.to_string())?;
             let request =
                 RangeRequest { key: FORKS.into(), range_end: prefix_end(FORKS).into(), ..RangeRequest::default() };
-            for group in routing.groups(Reach::All) {
+            for group in routing.groups(Reach::All).into_iter().filter(|group| machine.holds(*group)) {
                 let stored = mvcc::range(&*machine.view(group), &request).map_err(|error| error.to_string())?;
                 for pair in stored.result.kvs {
                     let routed = routing.map().partition_of(&pair.key).group();

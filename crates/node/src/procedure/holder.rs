@@ -1,0 +1,93 @@
+//! Executes a [`Query`] on the local replicas, for this member's own procedure or for another member's.
+//!
+//! Invariant: what a holder reports includes every write that was acknowledged before the query arrived.
+
+use base::limits::ANSWER_BYTES_MAX;
+use base::{GroupId, LeaseId, Revision};
+use bytes::Bytes;
+use mvcc::{Identity, Joined, RangeRequest, ReadError, Reject, View};
+
+use super::host::{Failure, Host};
+use super::query::{LeaseNeed, Query, Response};
+use crate::remote::{CallError, HolderError};
+
+/// How often compactions may overtake a view.
+const VIEW_ATTEMPTS: usize = 8;
+
+/// Serves a call of [`Service::Procedure`](crate::remote::Service::Procedure), and returns the body of the reply.
+///
+/// # Errors
+/// The first error of the host, a [`Failure`], or [`HolderError::Invalid`] for a malformed call.
+pub async fn serve_query<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
+    let malformed = |error| CallError::Holder(HolderError::Invalid(format!("sinew: malformed remote call: {error}")));
+    let query = Query::decode(body).map_err(malformed)?;
+    Ok(respond(host, partitions, &query).await?.encode())
+}
+
+/// This member must hold the partitions.
+pub(super) async fn respond<H: Host>(host: &H, partitions: &[GroupId], query: &Query) -> Result<Response, H::Error> {
+    match query {
+        Query::Settle => {
+            host.read_barrier(partitions.to_vec()).await?;
+            Ok(Response::Floor(mvcc::newest_state(&views(host, partitions)?).map_err(Failure::Fault)?.compacted))
+        }
+        Query::CountKeys(prefix) => count_keys(host, partitions, prefix).await,
+        Query::Prepare { space_bytes, copies } => {
+            host.admit_bytes(*space_bytes)?;
+            copies.within(partitions).make(host).await.map(|()| Response::Done)
+        }
+        Query::RenewCopies(copies) => copies.within(partitions).renew(host).await.map(Response::Renewed),
+        Query::Authorize { identity, needs } => authorize(host, partitions, identity, needs).await,
+        Query::Attached { lease, bytes_max } => attached(host, partitions, *lease, *bytes_max).await,
+    }
+}
+
+async fn count_keys<H: Host>(host: &H, partitions: &[GroupId], prefix: &Bytes) -> Result<Response, H::Error> {
+    // A single zero byte is the smallest key.
+    let key = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix.clone() };
+    let range_end = mvcc::end_of_prefix(prefix);
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let (revision, view) = latest(host, partitions).await?;
+    let response = host.run_read(move || mvcc::range(&view, &request)).await?.map_err(Failure::from)?;
+    Ok(Response::KeyCount(revision, response.result.count))
+}
+
+async fn authorize<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    identity: &Identity,
+    needs: &[LeaseNeed],
+) -> Result<Response, H::Error> {
+    // After the barrier, the users and roles here are at least as recent as those of the calling member.
+    let (_, view) = latest(host, partitions).await?;
+    let needs: Vec<_> = needs.iter().map(LeaseNeed::need).collect();
+    host.auth().check(Some(identity), &needs, &view).map_err(Failure::from)?;
+    Ok(Response::Done)
+}
+
+async fn attached<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    lease: LeaseId,
+    bytes_max: usize,
+) -> Result<Response, H::Error> {
+    let (_, view) = latest(host, partitions).await?;
+    let keys = host.run_read(move || mvcc::attached(&view, lease, bytes_max.min(ANSWER_BYTES_MAX))).await?;
+    Ok(Response::Attached(keys.map_err(Failure::Fault)?))
+}
+
+/// The current revision, and the partitions at that revision.
+async fn latest<H: Host>(host: &H, partitions: &[GroupId]) -> Result<(Revision, Joined), H::Error> {
+    for _ in 0..VIEW_ATTEMPTS {
+        let revision = host.read_barrier(partitions.to_vec()).await?;
+        match Joined::new(views(host, partitions)?, revision) {
+            Err(ReadError::Reject(Reject::Compacted)) => {}
+            view => return Ok((revision, view.map_err(Failure::from)?)),
+        }
+    }
+    Err(Failure::Contention.into())
+}
+
+fn views(host: &impl Host, partitions: &[GroupId]) -> Result<Vec<Box<dyn View>>, Failure> {
+    partitions.iter().map(|partition| host.view(*partition).map_err(Failure::Fault)).collect()
+}

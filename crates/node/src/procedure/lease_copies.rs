@@ -1,0 +1,102 @@
+//! The copies of leases that a write needs. A lease is stored in group 0, and a partition needs a copy of it before it
+//! attaches a key.
+//!
+//! Invariant: a copy is checked and made by a member that holds its partition.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base::{GroupId, LeaseId};
+use mvcc::{Lease, Need, Outcome, OutcomeResult, Reject};
+
+use super::host::{Failure, Host};
+use crate::LeaseAsk;
+
+/// Attempts at a write when only some of its leases exist.
+const ATTEMPTS_WITH_MISSING_LEASE: usize = 3;
+/// Attempts at a write when all its leases exist: revocations may seal them repeatedly.
+const ATTEMPTS_MAX: usize = 16;
+/// How long a write leaves a sealed lease alone. Without it, a stream of writes could keep a lease from being revoked.
+const SEAL_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The copies of leases that a command needs, whichever of its branches runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct LeaseCopies(pub(super) BTreeSet<(LeaseId, GroupId)>);
+
+impl LeaseCopies {
+    /// Collects them from the needs of the command in each of its partitions.
+    pub(super) fn of(parts: impl IntoIterator<Item = (GroupId, Vec<Need>)>) -> Self {
+        let copy = |group, need| if let Need::Attached(_, lease) = need { Some((lease, group)) } else { None };
+        let of_part =
+            |(group, needs): (GroupId, Vec<Need>)| needs.into_iter().filter_map(move |need| copy(group, need));
+        Self(parts.into_iter().flat_map(of_part).collect())
+    }
+
+    /// The partitions that need a copy, in ascending order.
+    pub(super) fn partitions(&self) -> Vec<GroupId> {
+        self.0.iter().map(|(_, partition)| *partition).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// The copies in these partitions.
+    pub(super) fn within(&self, partitions: &[GroupId]) -> Self {
+        Self(self.0.iter().filter(|(_, partition)| partitions.contains(partition)).copied().collect())
+    }
+
+    /// Runs `attempt`, again after `renew` if a partition has ended or sealed a copy in the meantime. `renew` must run
+    /// [`Self::renew`] for all copies.
+    ///
+    /// The write is attempted even if a lease does not exist, because the branch that runs may not use it.
+    pub(super) async fn write<E, A, R>(&self, attempt: impl Fn() -> A, renew: impl Fn() -> R) -> Result<Outcome, E>
+    where
+        E: From<Failure>,
+        A: Future<Output = Result<Outcome, E>>,
+        R: Future<Output = Result<usize, E>>,
+    {
+        let (mut attempts, mut is_last) = (0, self.0.is_empty());
+        loop {
+            let outcome = attempt().await?;
+            attempts += 1;
+            if outcome.result != OutcomeResult::Rejected(Reject::LeaseNotFound) || is_last {
+                return Ok(outcome);
+            }
+            if attempts >= ATTEMPTS_MAX {
+                return Err(Failure::Contention.into());
+            }
+            let existing = Box::pin(renew()).await?;
+            is_last = existing == 0 || (existing < self.0.len() && attempts + 1 >= ATTEMPTS_WITH_MISSING_LEASE);
+        }
+    }
+
+    /// Makes the copies that the local replicas lack.
+    pub(super) async fn make<H: Host>(&self, host: &H) -> Result<(), H::Error> {
+        for &(lease, partition) in &self.0 {
+            if local_copy(host, lease, partition)?.is_none() {
+                host.lease(lease, LeaseAsk::EnsureCopy { partition, newer_than: 0 }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes all copies again through the local replicas, replacing the sealed ones. Returns how many of them belong to
+    /// a lease that exists.
+    pub(super) async fn renew<H: Host>(&self, host: &H) -> Result<usize, H::Error> {
+        host.read_barrier(self.partitions()).await?;
+        let mut sealed = Vec::new();
+        for &(lease, partition) in &self.0 {
+            sealed.push(local_copy(host, lease, partition)?.filter(|copy| copy.is_sealed).map(|copy| copy.instance));
+        }
+        if sealed.iter().any(Option::is_some) {
+            host.sleep(SEAL_BACKOFF).await;
+        }
+        let mut existing = 0;
+        for (&(lease, partition), sealed) in self.0.iter().zip(sealed) {
+            let request = LeaseAsk::EnsureCopy { partition, newer_than: sealed.unwrap_or(0) };
+            existing += usize::from(host.lease(lease, request).await?);
+        }
+        Ok(existing)
+    }
+}
+
+fn local_copy(host: &impl Host, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, Failure> {
+    host.view(partition).and_then(|view| mvcc::lease(&*view, lease)).map_err(Failure::Fault)
+}

@@ -1,0 +1,117 @@
+//! Sends a [`Query`] to one holder of each partition, which may be this member: concurrently, with one call per member.
+//!
+//! Invariant: the responses cover every partition exactly once, or the query fails. A query never changes a key, so its
+//! failure is never reported as an unknown outcome.
+
+use base::{GroupId, NodeId, Revision};
+use futures_util::future::join_all;
+use mvcc::State;
+
+use super::holder::respond;
+use super::host::Host;
+use super::query::{Query, Response};
+use crate::remote::{self, Call, CallError, Caller, HolderError, Retry, Service, Target};
+
+/// Returns what `expect` extracts from each response; it returns `None` for the response to another kind of query.
+/// `partitions` must be in ascending order.
+pub(super) async fn scatter<H: Host, T>(
+    host: &H,
+    partitions: &[GroupId],
+    query: &Query,
+    expect: fn(Response) -> Option<T>,
+) -> Result<Vec<T>, H::Error> {
+    let responses = match host.caller() {
+        _ if partitions.is_empty() => Vec::new(),
+        Some(caller) => call_holders(host, caller, partitions, query).await?,
+        None => vec![respond(host, partitions, query).await?],
+    };
+    let results: Option<Vec<T>> = responses.into_iter().map(expect).collect();
+    Ok(results.ok_or_else(|| internal("the response of a holder does not match its request".to_owned()))?)
+}
+
+/// [`scatter`] for a query that reports nothing.
+pub(super) async fn execute<H: Host>(host: &H, partitions: &[GroupId], query: &Query) -> Result<(), H::Error> {
+    scatter(host, partitions, query, |response| (response == Response::Done).then_some(())).await.map(drop)
+}
+
+/// Has a holder of each partition pass a read barrier. Returns the highest compaction floor among them.
+pub(super) async fn settle<H: Host>(host: &H, partitions: &[GroupId]) -> Result<Option<Revision>, H::Error> {
+    let expect = |response| if let Response::Floor(floor) = response { Some(floor) } else { None };
+    Ok(scatter(host, partitions, &Query::Settle, expect).await?.into_iter().max())
+}
+
+/// Groups partitions by the member that would serve them.
+pub(super) async fn by_holder<H: Host>(host: &H, partitions: Vec<GroupId>) -> Result<Vec<Vec<GroupId>>, H::Error> {
+    let Some(caller) = host.caller() else { return Ok(vec![partitions]) };
+    Ok(Retry::new(caller, Service::Procedure).assign(caller, &partitions).await?.into_values().collect())
+}
+
+/// The revision oracle's current revision. The same read barrier settles those of `partitions` that are not remote.
+pub(super) async fn current_revision<H: Host>(host: &H, mut partitions: Vec<GroupId>) -> Result<Revision, H::Error> {
+    if let Some(caller) = host.caller() {
+        caller.locator(|locator| partitions.retain(|partition| !locator.is_remote(*partition)));
+    }
+    Ok(host.read_barrier(partitions).await?.max(State::FRESH.revision))
+}
+
+/// Why an attempt failed.
+enum AttemptError<E> {
+    Local(E),
+    Remote(NodeId, CallError),
+}
+
+async fn call_holders<H: Host>(
+    host: &H,
+    caller: &H::Caller,
+    partitions: &[GroupId],
+    query: &Query,
+) -> Result<Vec<Response>, H::Error> {
+    let mut retry = Retry::new(caller, Service::Procedure);
+    let (mut missing, mut responses) = (partitions.to_vec(), Vec::new());
+    while !missing.is_empty() {
+        let targets = retry.assign(caller, &missing).await.map_err(not_applied)?;
+        let mut attempts = Vec::new();
+        for (target, partitions) in &targets {
+            attempts.push(attempt(host, caller, *target, partitions, query));
+        }
+        for (result, partitions) in join_all(attempts).await.into_iter().zip(targets.values()) {
+            match result {
+                Ok(response) => {
+                    missing.retain(|partition| !partitions.contains(partition));
+                    responses.push(response);
+                }
+                Err(AttemptError::Remote(holder, error)) => retry.failed(holder, error)?,
+                Err(AttemptError::Local(error)) => return Err(error),
+            }
+        }
+    }
+    Ok(responses)
+}
+
+async fn attempt<H: Host>(
+    host: &H,
+    caller: &H::Caller,
+    target: Target,
+    partitions: &[GroupId],
+    query: &Query,
+) -> Result<Response, AttemptError<H::Error>> {
+    let Target::Remote(holder) = target else {
+        return respond(host, partitions, query).await.map_err(AttemptError::Local);
+    };
+    let call = Call { service: Service::Procedure, partitions: partitions.to_vec(), body: query.encode() };
+    let malformed = |error| internal(format!("cannot decode the response of a holder: {error}"));
+    let response = remote::call(caller, holder, &call).await.and_then(|body| Response::decode(body).map_err(malformed));
+    response.map_err(|error| AttemptError::Remote(holder, error))
+}
+
+/// The client's request has not been applied, whatever became of the last call.
+fn not_applied(error: CallError) -> CallError {
+    if !error.is_unknown() {
+        return error;
+    }
+    CallError::Holder(HolderError::Unavailable("sinew: no member that holds the partition has responded".to_owned()))
+}
+
+const fn internal(message: String) -> CallError {
+    CallError::Holder(HolderError::Internal(message))
+}
