@@ -218,8 +218,15 @@ shown lock
 shown elect
 has "a lock around a command" "ctl/lock/" "$(raw lock ctl/lock env | grep ETCD_LOCK_KEY)"
 same "the lock is given back" "" "$(ctl get ctl/lock/ --prefix)"
-leader=$( (timeout -s INT 3 "$program" "${secured[@]}" --endpoints="$endpoints" elect ctl/elect me || true) | tail -n 1)
-same "elected" "me" "$leader"
+timeout -s INT 60 "$program" "${secured[@]}" --endpoints="$endpoints" elect ctl/elect me >"$work/elected" &
+candidate=$!
+until grep -qsx me "$work/elected" || ! kill -0 "$candidate" 2>/dev/null; do sleep 0.1; done
+kill -INT "$candidate" 2>/dev/null || true
+wait "$candidate" || true
+same "elected" "me" "$(tail -n 1 "$work/elected")"
+# On a busy etcd the session sometimes ends at once, and etcdctl then exits without resigning. Either way the key is
+# deleted exactly once, so that later revisions are comparable.
+raw del ctl/elect/ --prefix >/dev/null
 
 # Users and roles, whether they count in this cluster or not.
 shown user add
