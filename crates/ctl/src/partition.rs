@@ -106,17 +106,15 @@ fn list(listed: &ListPartitionsResponse) -> String {
     let mut out = format!("{:<10} {:<17} {:>10} {:>12}  missing replicas\n", "partition", "leader", "keys", "revision");
     for partition in &listed.partitions {
         let leader = if partition.leader == 0 { "none".to_owned() } else { format!("{:x}", partition.leader) };
+        let [leader, keys, revision] = [leader, partition.keys.to_string(), partition.revision.to_string()]
+            .map(|text| if partition.unreachable { "unknown".to_owned() } else { text });
         let missing = match &partition.missing[..] {
             _ if !partition.leader_answered => "unknown".to_owned(),
             [] => "none".to_owned(),
             members => members.iter().map(|member| format!("{member:x}")).collect::<Vec<_>>().join(", "),
         };
         // Writing to a `String` cannot fail.
-        let _ = writeln!(
-            out,
-            "{:<10} {leader:<17} {:>10} {:>12}  {missing}",
-            partition.number, partition.keys, partition.revision
-        );
+        let _ = writeln!(out, "{:<10} {leader:<17} {keys:>10} {revision:>12}  {missing}", partition.number);
     }
     let rules =
         if listed.rules.is_empty() { "keys with the same first part".to_owned() } else { listed.rules.join(", ") };
@@ -126,11 +124,12 @@ fn list(listed: &ListPartitionsResponse) -> String {
 
 fn list_json(listed: &ListPartitionsResponse) -> Value {
     let partitions = listed.partitions.iter().map(|partition| {
+        let is_known = !partition.unreachable;
         json!({
             "number": partition.number,
-            "leader": partition.leader,
-            "keys": partition.keys,
-            "revision": partition.revision,
+            "leader": is_known.then_some(partition.leader),
+            "keys": is_known.then_some(partition.keys),
+            "revision": is_known.then_some(partition.revision),
             "missing": partition.leader_answered.then_some(&partition.missing),
         })
     });
@@ -184,11 +183,17 @@ mod tests {
             revision: 77,
             missing,
             leader_answered: leader != 0,
+            unreachable: number == 4,
         };
         let listed = ListPartitionsResponse {
             member_id: 1,
             rules: vec!["users/=keys".to_owned()],
-            partitions: vec![partition(1, 0xab, vec![]), partition(2, 0, vec![]), partition(3, 0xab, vec![12, 13])],
+            partitions: vec![
+                partition(1, 0xab, vec![]),
+                partition(2, 0, vec![]),
+                partition(3, 0xab, vec![12, 13]),
+                partition(4, 0, vec![]),
+            ],
             clock: 0xab,
         };
         assert_eq!(
@@ -197,11 +202,12 @@ mod tests {
              1          ab                         3           77  none\n\
              2          none                       3           77  unknown\n\
              3          ab                         3           77  c, d\n\
+             4          unknown              unknown      unknown  unknown\n\
              together: users/=keys\n"
         );
         let place =
             |directory: &'static str| Location { partition: 2, rule: "=1".to_owned(), directory: directory.into() };
-        let located = LocateResponse { locations: vec![place("a/"), place("")] };
+        let located = LocateResponse { locations: vec![place("a/"), place("")], placement: Vec::new() };
         assert_eq!(
             show(&["a/1".into(), "b".into()], &located),
             "a/1: partition 2, with all of a/, by rule =1\nb: partition 2, by itself, by rule =1\n"

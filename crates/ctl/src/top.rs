@@ -1,7 +1,7 @@
 //! `sinew top`: the load on the cluster, by key prefix and by client.
 //!
-//! Each member reports the requests of its own clients (`sinew.v1.Insight`), so rates are summed. All members store the
-//! same data, so for sizes the largest estimate is used.
+//! Each member reports the requests of its own clients (`sinew.v1.Insight`), so rates are summed. Each member estimates
+//! the sizes of the whole store, so the largest estimate is used.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write};

@@ -1579,7 +1579,7 @@ pub struct Partition {
     /// The number of keys in the partition.
     #[prost(uint64, tag = "3")]
     pub keys: u64,
-    /// The revision of the partition's last write on the responding member.
+    /// The revision of the partition's last write on the responding member, or on a holder if that has no replica.
     #[prost(int64, tag = "4")]
     pub revision: i64,
     /// The members whose replicas are unresponsive or lagging, according to the leader.
@@ -1588,6 +1588,9 @@ pub struct Partition {
     /// Whether the leader responded. If not, missing replicas are unknown.
     #[prost(bool, tag = "6")]
     pub leader_answered: bool,
+    /// Whether no member with a replica responded. Then only the number is known.
+    #[prost(bool, tag = "7")]
+    pub unreachable: bool,
 }
 /// Requests a new rule.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1612,6 +1615,16 @@ pub struct LocateResponse {
     /// The locations.
     #[prost(message, repeated, tag = "1")]
     pub locations: ::prost::alloc::vec::Vec<Location>,
+    /// The holders of each partition, in ascending order of partitions; empty if every member holds all of them.
+    #[prost(message, repeated, tag = "2")]
+    pub placement: ::prost::alloc::vec::Vec<Holders>,
+}
+/// The members that have a replica of one partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Holders {
+    /// Their IDs.
+    #[prost(uint64, repeated, tag = "1")]
+    pub members: ::prost::alloc::vec::Vec<u64>,
 }
 /// The location of a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -13,6 +13,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
+use api::sinew::v1::Holders;
 use bytes::Bytes;
 use connect::client::AttemptError;
 use connect::server_error::ServerError;
@@ -47,6 +48,8 @@ pub(crate) async fn run(settings: &Settings, out: &mut dyn Write) -> Result<(), 
 struct Report {
     cluster: u64,
     members: Vec<MemberStatus>,
+    /// The holders of each partition; empty if every member holds all of them.
+    placement: Result<Vec<Holders>, String>,
     /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
@@ -92,14 +95,27 @@ impl Report {
                 Err(failure) => Err(reason(failure)),
             }
         };
-        let (statuses, read) = tokio::join!(statuses, read);
+        let (statuses, read, located) = tokio::join!(statuses, read, client.locate(Vec::new()));
+        let placement = match located {
+            Ok(located) => Ok(located.placement),
+            // Only a server without placement tables lacks the method, or restricts it to the root role.
+            Err(failure)
+                if matches!(
+                    failure.server_error(),
+                    Some(ServerError::Unimplemented | ServerError::PermissionDenied)
+                ) =>
+            {
+                Ok(Vec::new())
+            }
+            Err(failure) => Err(reason(failure)),
+        };
         let members = members
             .into_iter()
             .zip(urls)
             .zip(statuses)
             .map(|((member, url), status)| MemberStatus { member, url, status })
             .collect();
-        Ok(Self { cluster: known.header.map_or(0, |header| header.cluster_id), members, read })
+        Ok(Self { cluster: known.header.map_or(0, |header| header.cluster_id), members, placement, read })
     }
 
     /// Whether requests succeed, writes included.
@@ -132,10 +148,13 @@ impl Report {
         self.members.iter().filter(|entry| !entry.member.is_learner && entry.status.is_ok()).count()
     }
 
-    /// How many more voters may fail before the cluster stops.
+    /// How many more voters may fail before the cluster or one of its partitions stops.
     fn failures_left(&self) -> usize {
-        let quorum = self.voters() / 2 + 1;
-        self.voters_alive().saturating_sub(quorum)
+        let spare = |alive: usize, voters: usize| alive.saturating_sub(voters / 2 + 1);
+        let is_alive = |id: &&u64| self.members.iter().any(|entry| entry.member.id == **id && entry.status.is_ok());
+        let of_partition =
+            |holders: &Holders| spare(holders.members.iter().filter(is_alive).count(), holders.members.len());
+        self.placement.iter().flatten().map(of_partition).fold(spare(self.voters_alive(), self.voters()), usize::min)
     }
 
     fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
@@ -207,6 +226,9 @@ impl Report {
                 }
             }
         }
+        if let (Ok(_), Err(reason)) = (&self.read, &self.placement) {
+            lines.push(format!("the holders of the partitions are unknown, so fewer members may be spare: {reason}"));
+        }
         lines.extend(self.alarms().into_iter().map(|alarm| {
             let entry = self.members.iter().find(|entry| entry.member.id == alarm.member());
             alarm.advice(&self.name(alarm.member()), entry.and_then(|entry| entry.status.as_ref().ok()))
@@ -238,6 +260,9 @@ impl Report {
         let left = match (self.read.is_ok(), self.failures_left()) {
             (false, _) => "none".to_owned(),
             (true, 0) if self.voters() == 1 => "none: there is only one voter".to_owned(),
+            (true, 0) if self.placement.as_ref().is_ok_and(|holders| !holders.is_empty()) => {
+                "none: the next failed member may stop a partition".to_owned()
+            }
             (true, 0) => "none: the next failed member stops the cluster".to_owned(),
             (true, 1) => "1 member".to_owned(),
             (true, count) => format!("{count} members"),
@@ -386,7 +411,7 @@ mod tests {
 
     fn report(members: Vec<MemberStatus>, available: bool) -> Report {
         let read = if available { Ok(Duration::from_millis(2)) } else { Err("etcdserver: no leader".to_owned()) };
-        Report { cluster: 0xc, members, read }
+        Report { cluster: 0xc, members, placement: Ok(Vec::new()), read }
     }
 
     #[test]
@@ -422,6 +447,17 @@ Trouble         none
         assert_eq!([voters(1, 1), voters(2, 3), voters(3, 3), voters(5, 5), voters(4, 5)], [0, 0, 1, 2, 1]);
         let with_learner = report(vec![member(1, Some(9), false), member(2, Some(9), true)], true);
         assert_eq!((with_learner.voters(), with_learner.failures_left()), (1, 0));
+    }
+
+    #[test]
+    fn failures_left_is_limited_by_the_weakest_partition() {
+        let failures_left = |down, placement: &[&[u64]]| {
+            let members = (1..=7).map(|id| member(id, (id != down).then_some(9), false)).collect();
+            let placement = placement.iter().map(|members| Holders { members: members.to_vec() }).collect();
+            Report { placement: Ok(placement), ..report(members, true) }.failures_left()
+        };
+        assert_eq!([7, 4].map(|down| failures_left(down, &[&[1, 2, 3], &[2, 3, 4]])), [1, 0]);
+        assert_eq!(failures_left(7, &[&[1], &[2]]), 0);
     }
 
     #[test]

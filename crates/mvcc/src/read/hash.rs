@@ -42,7 +42,9 @@ pub fn hash(view: &dyn View, revision: Revision) -> Result<StateHash, ReadError>
     Ok(StateHash { hash, revision, current: state.revision, compacted: state.compacted })
 }
 
-fn hash_versions(view: &dyn View, floor: Revision, at: Revision) -> Result<u32, Fault> {
+/// Hashes the history from `floor` through `at`, at any cluster version. The caller must ensure that the store is
+/// complete up to `at`, and that its own floor is not above `floor`.
+pub fn hash_versions(view: &dyn View, floor: Revision, at: Revision) -> Result<u32, Fault> {
     // Seeded, so that the hash of an empty store is not 0, which would look like no hash.
     let mut hash = crc32c::crc32c(b"sinew");
     visit_versions(view, floor.0, at.0, &mut |version, row| {

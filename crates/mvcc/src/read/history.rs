@@ -33,6 +33,29 @@ pub fn revision_before_last(view: &dyn View, count: i64) -> Result<Option<Revisi
     Ok(None)
 }
 
+/// The newest revisions up to `through` that have events, at most `limit` of them, in descending order.
+///
+/// # Errors
+/// The store is corrupt.
+pub fn newest_revisions(view: &dyn View, through: Revision, limit: usize) -> Result<Vec<Revision>, Fault> {
+    let floor = state(view)?.compacted;
+    let mut revisions = Vec::new();
+    if through < floor {
+        return Ok(revisions);
+    }
+    let (from, to) = keys::event_bounds(floor.0, 0, through.0);
+    for row in view.scan(from, to).rev() {
+        let (revision, _) = keys::read_event(&row?.0)?;
+        if revisions.last() != Some(&revision) {
+            if revisions.len() == limit {
+                break;
+            }
+            revisions.push(revision);
+        }
+    }
+    Ok(revisions)
+}
+
 /// Selects the events to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventQuery {
@@ -66,6 +89,16 @@ pub struct EventPage {
 
 /// The events from `query.from` on. Starting at the floor is allowed, below it is [`Reject::Compacted`].
 pub fn events(view: &dyn View, query: &EventQuery, budget: EventBudget) -> Result<EventPage, ReadError> {
+    events_where(view, query, budget, |_| true)
+}
+
+/// Like [`events`], but only for the keys of the query that `is_wanted` accepts.
+pub fn events_where(
+    view: &dyn View,
+    query: &EventQuery,
+    budget: EventBudget,
+    is_wanted: impl Fn(&[u8]) -> bool,
+) -> Result<EventPage, ReadError> {
     let state = state(view)?;
     if query.from < state.compacted {
         return Err(Reject::Compacted.into());
@@ -90,7 +123,7 @@ pub fn events(view: &dyn View, query: &EventQuery, budget: EventBudget) -> Resul
         }
         seen += 1;
         let event = rows::read_event(&row)?;
-        if !query.span.contains(&event.key) {
+        if !query.span.contains(&event.key) || !is_wanted(&event.key) {
             continue;
         }
         let event = complete(view, revision, event, query.prev_kv, state.compacted)?;

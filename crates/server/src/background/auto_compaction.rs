@@ -15,7 +15,7 @@ use tracing::{debug, info};
 use crate::clock;
 use crate::config::AutoCompaction;
 use crate::errors::Error;
-use crate::request::{BlockingReads, Context, RequestPath, Views, Writer};
+use crate::request::{Context, Inspection, RequestPath, Writer};
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 use crate::store::{Layout, Stores};
@@ -84,8 +84,7 @@ impl AutoCompactor {
 pub(super) struct CompactionTask {
     me: NodeId,
     writer: Arc<Writer>,
-    views: Arc<Views>,
-    blocking: Arc<BlockingReads>,
+    inspection: Arc<Inspection>,
     stores: Arc<Stores>,
     node_status: Arc<NodeStatus>,
 }
@@ -95,8 +94,7 @@ impl CompactionTask {
         Self {
             me: state.member_list.me().id,
             writer: Arc::clone(&path.writer),
-            views: Arc::clone(&path.views),
-            blocking: Arc::clone(&path.blocking),
+            inspection: Arc::clone(&path.inspection),
             stores: Arc::clone(&state.stores),
             node_status: Arc::clone(&state.node_status),
         }
@@ -107,9 +105,9 @@ impl CompactionTask {
         let me = self.me;
         let mut compactor = AutoCompactor::new(policy, clock::now());
         loop {
-            // A fault of the engine is reported elsewhere, and stops the node.
-            if let Ok(state) = self.stores.state() {
-                let due = compactor.poll(clock::now(), state.revision);
+            // A fault of the engine is reported elsewhere, and stops the node. An outdated revision only retains more.
+            if let Ok(current) = self.inspection.revision().await {
+                let due = compactor.poll(clock::now(), current);
                 let is_leader = self.node_status.look(|status| status.leader == Some(me));
                 if let Some(due) = due.filter(|_| is_leader)
                     && let Some(revision) = self.without_gaps(policy, due).await
@@ -140,11 +138,7 @@ impl CompactionTask {
         let (AutoCompaction::Revisions(kept), Layout::Partitioned(_)) = (policy, self.stores.layout()) else {
             return Some(due);
         };
-        let counted = async {
-            let all = self.views.latest().await?;
-            let found = self.blocking.read(all, move |view| mvcc::revision_before_last(view, kept)).await?;
-            found.map_err(Error::from)
-        };
+        let counted = self.inspection.revision_before_last(kept);
         // Retried in the next iteration.
         counted.await.inspect_err(|status| debug!(%status, "cannot count revisions")).ok()?
     }

@@ -9,20 +9,24 @@
 //!
 //! etcd skips every member that has not reached the revision, since it may only lag. But a member that omitted entries
 //! looks the same, and is skipped forever. The applied index distinguishes the two cases.
+//!
+//! With a placement table, the same rules apply to each partition and its holders separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest, StatusResponse};
-use base::{Index, NodeId, Revision};
+use base::{GroupId, Index, NodeId, Revision};
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, Reject};
+use node::remote::inspect::ReplicaHashes;
+use placement::Table;
 use tokio::sync::watch;
 use tracing::{debug, error, warn};
 
 use crate::errors::Error;
 use crate::metrics::Metrics;
-use crate::request::{Context, NodeClient, OnLearner, Peers, Reader, RequestPath, Writer};
+use crate::request::{Context, Inspection, NodeClient, OnLearner, Peers, RequestPath, Writer};
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
@@ -78,7 +82,7 @@ struct Mismatch {
 }
 
 impl Mismatch {
-    /// Chooses the action for the `replies` received at `now`, in a cluster of size `members`.
+    /// Chooses the action for the `replies` received at `now`, if `members` hold the compared data.
     fn step(&mut self, now: Instant, replies: &BTreeMap<NodeId, HashReply>, members: usize) -> ComparisonStep {
         match evaluate(replies, Some(members)) {
             // The members that differ may be among the members that were not compared this time.
@@ -115,7 +119,7 @@ impl Mismatch {
 /// The task that compares the members' data.
 pub(super) struct Comparer {
     node: Arc<NodeClient>,
-    reader: Arc<Reader>,
+    inspection: Arc<Inspection>,
     writer: Arc<Writer>,
     peers: Arc<Peers>,
     stores: Arc<Stores>,
@@ -129,7 +133,7 @@ impl Comparer {
     pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
             node: Arc::clone(&path.node),
-            reader: Arc::clone(&path.reader),
+            inspection: Arc::clone(&path.inspection),
             writer: Arc::clone(&path.writer),
             peers: Arc::clone(&path.peers),
             stores: Arc::clone(&state.stores),
@@ -143,21 +147,29 @@ impl Comparer {
     /// Compares every `interval`, while this member leads, until `stop` changes.
     pub(super) async fn run(self, interval: Duration, mut stop: watch::Receiver<bool>) {
         let me = self.member_list.me().id;
-        let mut mismatch = Mismatch::default();
+        let mut mismatches = BTreeMap::<Option<GroupId>, Mismatch>::new();
         loop {
+            let pause = mismatches.values().map(|mismatch| mismatch.pause(interval)).min().unwrap_or(interval);
             tokio::select! {
-                () = tokio::time::sleep(mismatch.pause(interval)) => {}
+                () = tokio::time::sleep(pause) => {}
                 _ = stop.changed() => return,
             }
             if self.node_status.look(|status| status.leader != Some(me)) {
-                mismatch = Mismatch::default();
+                mismatches.clear();
                 continue;
             }
-            match self.request_hashes(me).await {
-                Ok((revision, replies)) => {
-                    let was_known = mismatch.since.is_some();
-                    let step = mismatch.step(Instant::now(), &replies, self.member_list.members().len());
-                    self.act(step, was_known, &Comparison { revision, replies }).await;
+            let comparisons = match self.inspection.table() {
+                Some(table) => self.request_replica_hashes(table).await,
+                None => self.request_hashes(me).await.map(|whole| vec![whole]),
+            };
+            match comparisons {
+                Ok(comparisons) => {
+                    for comparison in comparisons {
+                        let mismatch = mismatches.entry(comparison.partition).or_default();
+                        let was_known = mismatch.since.is_some();
+                        let step = mismatch.step(Instant::now(), &comparison.replies, comparison.holders);
+                        self.act(step, was_known, &comparison).await;
+                    }
                     self.metrics.member_comparisons.add(1);
                 }
                 Err(status) => debug!(%status, "cannot compare the members' data"),
@@ -166,9 +178,9 @@ impl Comparer {
     }
 
     /// Requests every member's hash of the latest revision.
-    async fn request_hashes(&self, me: NodeId) -> Result<(Revision, BTreeMap<NodeId, HashReply>), Error> {
+    async fn request_hashes(&self, me: NodeId) -> Result<Comparison, Error> {
         self.node.read_point(OnLearner::Reject).await?;
-        let own = self.reader.hash(Revision(0)).await?;
+        let own = self.inspection.hash(Revision(0)).await?;
         let revision = own.revision;
         // Read after the revision was seen, so a member that has applied as much must have reached the revision.
         let reached_at = self.applied()?;
@@ -181,7 +193,23 @@ impl Comparer {
                 Err(_) => debug!(member = %member.name, "member did not respond in time and was not compared"),
             }
         }
-        Ok((revision, replies))
+        Ok(Comparison { partition: None, revision, replies, holders: self.member_list.members().len() })
+    }
+
+    /// Requests the hash of every replica of every partition.
+    async fn request_replica_hashes(&self, table: &Table) -> Result<Vec<Comparison>, Error> {
+        let ReplicaHashes { revision, floor, hashes, failures } = self.inspection.hash_replicas(table).await?;
+        for (member, error) in failures {
+            debug!(member = %format_args!("{:x}", member.0), reason = %Error::from(error), "member was not compared");
+        }
+        let reply = |(member, hash)| (member, HashReply::Hash { hash, compacted: floor });
+        let comparisons = hashes.into_iter().map(|(partition, hashes)| Comparison {
+            partition: Some(partition),
+            revision,
+            replies: hashes.into_iter().map(reply).collect(),
+            holders: table.holders(partition).len(),
+        });
+        Ok(comparisons.collect())
     }
 
     /// The applied index of this member's engine.
@@ -209,21 +237,23 @@ impl Comparer {
     }
 
     /// Raises the alarms that follow from a comparison.
-    async fn act(&self, step: ComparisonStep, was_known: bool, Comparison { revision, replies }: &Comparison) {
+    async fn act(&self, step: ComparisonStep, was_known: bool, comparison: &Comparison) {
+        let Comparison { revision, replies, .. } = comparison;
+        let partition = comparison.partition.map(|partition| partition.0);
         let raised = self.quota.alarms();
         let is_raised = |member| raised.contains(&Alarm { member, kind: AlarmKind::Corrupt });
         match step {
             ComparisonStep::Nothing => {}
             ComparisonStep::Wait if was_known => {}
             ComparisonStep::Wait => warn!(
-                %revision, said = ?replies,
+                partition, %revision, said = ?replies,
                 "members do not hold the same data; waiting for the remaining members to determine which are corrupt"
             ),
             ComparisonStep::Blame(wrong) => {
                 let mut all_raised = true;
                 for member in wrong.into_iter().filter(|member| !is_raised(*member)) {
                     error!(
-                        member = %format_args!("{:x}", member.0), %revision, said = ?replies,
+                        member = %format_args!("{:x}", member.0), partition, %revision, said = ?replies,
                         "this member's data differs from that of the majority; the cluster refuses requests until the \
                          member is replaced and the alarm is cleared with `sinew alarm disarm`"
                     );
@@ -238,7 +268,7 @@ impl Comparer {
             ComparisonStep::BlameCluster if raised.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => {}
             ComparisonStep::BlameCluster => {
                 error!(
-                    %revision, said = ?replies,
+                    partition, %revision, said = ?replies,
                     "members do not hold the same data, and no majority agrees, so it is unknown which are corrupt; \
                      the cluster refuses requests until they are replaced and the alarm is cleared with `sinew alarm \
                      disarm`"
@@ -259,10 +289,14 @@ impl Comparer {
     }
 }
 
-/// The responses of one comparison, for log messages.
+/// The responses of one comparison.
 struct Comparison {
+    /// `None` for the whole store.
+    partition: Option<GroupId>,
     revision: Revision,
     replies: BTreeMap<NodeId, HashReply>,
+    /// The number of members that hold the compared data.
+    holders: usize,
 }
 
 /// Finds the members that differ from a majority: of `out_of` members, or else of those that are comparable.

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::Instant;
+use base::{Fault, Instant};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -180,6 +180,9 @@ impl QuotaAdvisor {
     /// Samples the load, and warns at most once a day, until `stop` changes.
     pub(super) async fn run(self, kept: Option<AutoCompaction>, mut stop: watch::Receiver<bool>) {
         let Some(quota) = self.quota.quota_bytes else { return };
+        if self.stores.held().is_empty() {
+            return;
+        }
         let mut samples = Samples::default();
         let mut warned: Option<Instant> = None;
         loop {
@@ -188,9 +191,8 @@ impl QuotaAdvisor {
                 _ = stop.changed() => return,
             }
             // A fault of the engine is reported elsewhere, and stops the node.
-            let Ok(mvcc::State { revision, compacted, keys, .. }) = self.stores.state() else { continue };
-            let (at, command_bytes) = (clock::now(), self.metrics.command_bytes.get());
-            samples.add(Sample { at, revision, compacted, keys, command_bytes });
+            let Ok(sample @ Sample { at, .. }) = self.sample() else { continue };
+            samples.add(sample);
             if warned.is_some_and(|warned| at.since(warned) < DAY) {
                 continue;
             }
@@ -200,6 +202,15 @@ impl QuotaAdvisor {
                 warned = Some(at);
             }
         }
+    }
+
+    fn sample(&self) -> Result<Sample, Fault> {
+        let (mvcc::State { compacted, keys, .. }, revision) = (self.stores.held_state()?, self.stores.revision()?);
+        // Revisions also count the changes to partitions that are stored elsewhere.
+        let changes =
+            if self.stores.holds_all() { revision.0.unsigned_abs() } else { self.metrics.commands_applied.get() };
+        let command_bytes = self.metrics.command_bytes.get();
+        Ok(Sample { at: clock::now(), revision, compacted, keys, changes, command_bytes })
     }
 }
 

@@ -16,7 +16,7 @@ use super::snapshot::{STORAGE_VERSION, Snapshots};
 use crate::config::API_VERSION;
 use crate::errors::{self, Error};
 use crate::host::maintenance::Maintenance;
-use crate::request::{Authorizer, Context, NodeClient, OnLearner, Reader, RequestPath, Writer};
+use crate::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, Writer};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
@@ -40,16 +40,17 @@ fn is_version(text: &str) -> bool {
     matches!(parts.len(), 2 | 3) && parts.iter().all(is_number)
 }
 
-/// Lists the partitions that lack a leader or a replica. A problem that also affects group 0 concerns a whole member or
-/// the cluster, and is reported as such.
-fn partition_problems(status: &NodeStatus) -> Vec<String> {
+/// Lists the partitions held here that lack a leader or a replica. A problem that also affects group 0 concerns a whole
+/// member or the cluster, and is reported as such.
+fn partition_problems(status: &NodeStatus, holds_all: bool) -> Vec<String> {
     const NAMED_MAX: usize = 8;
     let (is_led, all) = (status.look(|status| status.leader.is_some()), status.leaders().len().saturating_sub(1));
+    let scope = if holds_all { "" } else { " held here" };
     let problems = [("no leader", status.leaderless()), ("a replica is missing", status.under_replicated_alone())];
     let messages = problems.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
         let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();
         let more = if groups.len() > NAMED_MAX { " and more" } else { "" };
-        format!("{what} in {} of {all} partitions: {}{more}", groups.len(), named.join(", "))
+        format!("{what} in {} of {all} partitions{scope}: {}{more}", groups.len(), named.join(", "))
     });
     messages.collect()
 }
@@ -65,7 +66,7 @@ pub(crate) struct MaintenanceService {
     me: NodeId,
     authorizer: Arc<Authorizer>,
     node: Arc<NodeClient>,
-    reader: Arc<Reader>,
+    inspection: Arc<Inspection>,
     writer: Arc<Writer>,
     snapshots: Snapshots,
     stores: Arc<Stores>,
@@ -81,7 +82,7 @@ impl MaintenanceService {
             me: state.member_list.me().id,
             authorizer: Arc::clone(&path.authorizer),
             node: Arc::clone(&path.node),
-            reader: Arc::clone(&path.reader),
+            inspection: Arc::clone(&path.inspection),
             writer: Arc::clone(&path.writer),
             snapshots: Snapshots::new(state, path),
             stores: Arc::clone(&state.stores),
@@ -116,12 +117,13 @@ impl MaintenanceService {
 #[tonic::async_trait]
 impl pb::maintenance_server::Maintenance for MaintenanceService {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        let header = self.headers.current()?;
+        let header = self.headers.at(self.inspection.revision().await?);
         let size = self.stores.stored_bytes();
         let leaderless = self.node_status.look(|status| status.leader.is_none());
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
         let alarms = self.quota.alarms().into_iter().map(alarm_text);
-        let errors = no_leader.into_iter().chain(partition_problems(&self.node_status)).chain(alarms).collect();
+        let problems = partition_problems(&self.node_status, self.stores.holds_all());
+        let errors = no_leader.into_iter().chain(problems).chain(alarms).collect();
         let is_learner = self.node_status.is_learner();
         Ok(Response::new(self.node_status.look(|status| pb::StatusResponse {
             header,
@@ -184,12 +186,12 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
     /// A hash of the latest state. etcd hashes the bytes of its database file, which is useless for comparing members,
     /// so no client can depend on the value.
     async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
-        let hash = self.reader.hash(Revision(0)).await?;
+        let hash = self.inspection.hash(Revision(0)).await?;
         Ok(Response::new(pb::HashResponse { header: self.headers.at(hash.current), hash: hash.hash }))
     }
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
-        let hash = self.reader.hash(Revision(request.into_inner().revision)).await?;
+        let hash = self.inspection.hash(Revision(request.into_inner().revision)).await?;
         Ok(Response::new(pb::HashKvResponse {
             header: self.headers.at(hash.current),
             hash: hash.hash,

@@ -65,6 +65,7 @@ impl MemberCalls {
             "/sinew.v1.Partitions/Transactions" => {
                 encode_response(partitions.transactions(decode_request(message)?).await)
             }
+            "/sinew.v1.Partitions/Resolve" => encode_response(partitions.resolve(decode_request(message)?).await),
             "/sinew.v1.Members/Clock" => {
                 encode_response(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() })))
             }

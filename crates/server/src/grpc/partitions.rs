@@ -5,25 +5,27 @@ use std::sync::Arc;
 
 use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
-use placement::{BadRule, Reach};
+use placement::{BadRule, Reach, Table};
 use tonic::{Request, Response, Status};
 
-use super::transactions;
+use super::transactions::Transactions;
 use crate::access::caller::FromMember;
 use crate::errors::Error;
-use crate::request::{NodeClient, Partitioned, Peers, RequestPath, run_to_completion};
+use crate::request::{FORWARDED, Partitioned, Peers, RequestPath, run_to_completion};
+use crate::shared::locator::SharedLocator;
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
-use crate::store::Stores;
+use crate::store::{StoreError, Stores};
 
 /// Serves `sinew.v1.Partitions`.
 #[derive(Clone)]
 pub(crate) struct PartitionsService {
-    node: Arc<NodeClient>,
+    transactions: Arc<Transactions>,
     partitioned: Arc<Partitioned>,
     peers: Arc<Peers>,
     stores: Arc<Stores>,
+    locator: Arc<SharedLocator>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
 }
@@ -31,28 +33,48 @@ pub(crate) struct PartitionsService {
 impl PartitionsService {
     pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
-            node: Arc::clone(&path.node),
+            transactions: Arc::new(Transactions::new(state, path)),
             partitioned: Arc::clone(&path.partitioned),
             peers: Arc::clone(&path.peers),
             stores: Arc::clone(&state.stores),
+            locator: Arc::clone(&state.locator),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
         }
     }
 
-    /// Fetches from other members the missing replicas of the partitions that they lead.
-    async fn query_leaders(&self, partitions: &mut [pb::Partition]) {
-        let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
-        let leaders: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
-        let responses: Vec<pb::ListPartitionsResponse> =
-            self.peers.call_each(leaders, "/sinew.v1.Partitions/List", &pb::ListPartitionsRequest {}).await;
-        for response in responses {
-            for (own, reported) in
-                partitions.iter_mut().zip(response.partitions).filter(|(_, reported)| reported.leader_answered)
-            {
-                (own.missing, own.leader_answered) = (reported.missing, true);
+    /// What this member's replica of a partition shows, if it has one.
+    fn describe(&self, group: GroupId, leader: NodeId) -> Result<pb::Partition, Error> {
+        let number = u32::try_from(group.0).unwrap_or(u32::MAX);
+        let store = match self.stores.of(group) {
+            Err(StoreError::NotHere(_)) => {
+                return Ok(pb::Partition { number, unreachable: true, ..Default::default() });
             }
+            store => store?,
+        };
+        let state = mvcc::state(&*store.view())?;
+        Ok(pb::Partition {
+            number,
+            leader: leader.0,
+            keys: state.keys,
+            revision: state.revision.0,
+            missing: self.node_status.missing_in(group).iter().map(|node| node.0).collect(),
+            leader_answered: leader == self.member_list.me().id,
+            unreachable: false,
+        })
+    }
+
+    /// Fetches the missing replicas of partitions from their leaders, and absent partitions from their holders.
+    async fn query_others(&self, partitions: &mut [pb::Partition]) {
+        let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
+        let mut members: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
+        if let Some(table) = self.locator.placement() {
+            let absent = partitions.iter().filter(|partition| partition.unreachable);
+            members.extend(absent.flat_map(|partition| table.holders(GroupId(partition.number.into()))));
         }
+        let responses: Vec<pb::ListPartitionsResponse> =
+            self.peers.call_each(members, "/sinew.v1.Partitions/List", &pb::ListPartitionsRequest {}).await;
+        complete(partitions, responses);
     }
 }
 
@@ -66,29 +88,18 @@ impl pb::partitions_server::Partitions for PartitionsService {
         let first = self.node_status.look(|status| status.leader);
         let leader = |group| {
             let known = leaders.iter().find(|(found, _)| *found == group);
-            known.map_or(first, |(_, leader)| *leader).unwrap_or_default().0
+            known.map_or(first, |(_, leader)| *leader).unwrap_or_default()
         };
-        let (stores, me) = (&self.stores, self.member_list.me().id);
-        let partition = |group| {
-            let state = mvcc::state(&*stores.of(group)?.view())?;
-            Ok(pb::Partition {
-                number: u32::try_from(group.0).unwrap_or(u32::MAX),
-                leader: leader(group),
-                keys: state.keys,
-                revision: state.revision.0,
-                missing: self.node_status.missing_in(group).iter().map(|node| node.0).collect(),
-                leader_answered: leader(group) == me.0,
-            })
-        };
-        let mut partitions = stores.groups(Reach::All).into_iter().map(partition).collect::<Result<Vec<_>, Error>>()?;
-        if request.extensions().get::<FromMember>().is_none() {
-            self.query_leaders(&mut partitions).await;
+        let described = self.stores.groups(Reach::All).into_iter().map(|group| self.describe(group, leader(group)));
+        let mut partitions = described.collect::<Result<Vec<_>, _>>()?;
+        if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(FORWARDED) {
+            self.query_others(&mut partitions).await;
         }
         Ok(Response::new(pb::ListPartitionsResponse {
-            member_id: me.0,
-            rules: stores.routing().map().rules().map(ToString::to_string).collect(),
+            member_id: self.member_list.me().id.0,
+            rules: self.stores.routing().map().rules().map(ToString::to_string).collect(),
             partitions,
-            clock: leader(GroupId::META),
+            clock: leader(GroupId::META).0,
         }))
     }
 
@@ -101,7 +112,8 @@ impl pb::partitions_server::Partitions for PartitionsService {
             directory: map.directory_of(key).map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
         };
         let locations = request.into_inner().keys.iter().map(locate).collect();
-        Ok(Response::new(pb::LocateResponse { locations }))
+        let placement = self.locator.placement().map(holders).unwrap_or_default();
+        Ok(Response::new(pb::LocateResponse { locations, placement }))
     }
 
     async fn add_rule(&self, request: Request<pb::AddRuleRequest>) -> Result<Response<pb::AddRuleResponse>, Status> {
@@ -118,17 +130,56 @@ impl pb::partitions_server::Partitions for PartitionsService {
         request: Request<pb::ListTransactionsRequest>,
     ) -> Result<Response<pb::ListTransactionsResponse>, Status> {
         let is_from_member = request.extensions().get::<FromMember>().is_some();
-        let peers = (!is_from_member).then_some(&*self.peers);
-        transactions::list(&self.node, &self.member_list, peers, request.into_inner()).await.map(Response::new)
+        let (transactions, request) = (&self.transactions, request.into_inner());
+        let response =
+            if is_from_member { transactions.list_local(&request).await } else { transactions.list(request).await };
+        Ok(Response::new(response?))
     }
 
     async fn resolve(&self, request: Request<pb::ResolveRequest>) -> Result<Response<pb::ResolveResponse>, Status> {
-        let id = request.into_inner().id;
-        match self.node.end_transaction(transactions::read_id(&id)?).await? {
-            true => Ok(Response::new(pb::ResolveResponse {})),
-            false => Err(Status::not_found(format!(
-                "sinew: no transaction {id} is known to this member: it never existed, or its record has expired"
-            ))),
+        let is_from_member = request.extensions().get::<FromMember>().is_some();
+        self.transactions.end(request.into_inner(), is_from_member).await?;
+        Ok(Response::new(pb::ResolveResponse {}))
+    }
+}
+
+fn holders(table: &Table) -> Vec<pb::Holders> {
+    let members = |partition| table.holders(partition).iter().map(|member| member.0).collect();
+    table.partitions().map(|partition| pb::Holders { members: members(partition) }).collect()
+}
+
+/// Adds what other members report. A partition that is not held here is described by its leader, or else by the most
+/// advanced replica, and stays unreachable if no holder has responded.
+fn complete(partitions: &mut [pb::Partition], responses: Vec<pb::ListPartitionsResponse>) {
+    let absent: Vec<bool> = partitions.iter().map(|partition| partition.unreachable).collect();
+    let rank = |partition: &pb::Partition| (!partition.unreachable, partition.leader_answered, partition.revision);
+    for response in responses {
+        for ((own, is_absent), reported) in partitions.iter_mut().zip(&absent).zip(response.partitions) {
+            if *is_absent && rank(&reported) > rank(own) {
+                *own = reported;
+            } else if !is_absent && reported.leader_answered {
+                (own.missing, own.leader_answered) = (reported.missing, true);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn absent_partitions_are_described_by_their_best_holder() {
+        let absent = || pb::Partition { unreachable: true, ..Default::default() };
+        let follower = |revision| pb::Partition { leader: 7, keys: 1, revision, ..Default::default() };
+        let leader = |revision| pb::Partition { missing: vec![9], leader_answered: true, ..follower(revision) };
+        let reports = [[absent(), follower(6), follower(4), absent()], [leader(5), leader(5), follower(3), absent()]];
+        for order in [[0, 1], [1, 0]] {
+            let response =
+                |at: usize| pb::ListPartitionsResponse { partitions: reports[at].to_vec(), ..Default::default() };
+            let mut partitions = [follower(2), absent(), absent(), absent()];
+            complete(&mut partitions, order.map(response).into());
+            assert_eq!(partitions, [leader(2), leader(5), follower(4), absent()]);
         }
     }
 }

@@ -1,4 +1,7 @@
 //! The health endpoints `/health`, `/livez` and `/readyz`.
+//!
+//! They describe group 0 and this member's replicas, so that the loss of one partition does not take the members that
+//! serve the others out of service. Only `/readyz?consistency=` needs every partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +11,13 @@ use http::{Response, StatusCode};
 use http_body_util::Full;
 use mvcc::AlarmKind;
 use node::consistency::Consistency;
-use placement::Reach;
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::{Query, json_response, text};
 use crate::errors::Error;
 use crate::metrics::Metrics;
-use crate::request::{NodeClient, OnLearner, RequestPath, Views};
+use crate::request::{NodeClient, OnLearner, Reader, RequestPath};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::shared::readiness::Readiness;
@@ -58,7 +60,7 @@ impl Check {
 /// Runs health checks.
 pub(super) struct Health {
     node: Arc<NodeClient>,
-    views: Arc<Views>,
+    reader: Arc<Reader>,
     stores: Arc<Stores>,
     quota: Arc<StorageQuota>,
     node_status: Arc<NodeStatus>,
@@ -70,7 +72,7 @@ impl Health {
     pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
             node: Arc::clone(&path.node),
-            views: Arc::clone(&path.views),
+            reader: Arc::clone(&path.reader),
             stores: Arc::clone(&state.stores),
             quota: Arc::clone(&state.quota),
             node_status: Arc::clone(&state.node_status),
@@ -175,7 +177,7 @@ impl Health {
             Check::DataCorruption if self.quota.is_corrupt() => Err(String::from("alarm CORRUPT is active")),
             // A damaged engine or log stops the node; while it runs, its own state can be read.
             Check::DataCorruption | Check::SerializableRead => {
-                self.stores.state().map(drop).map_err(|fault| fault.to_string())
+                self.stores.held_state().map(drop).map_err(|fault| fault.to_string())
             }
             Check::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, self.read()).await {
                 Ok(Ok(())) => match self.node_status.leaderless().len() {
@@ -202,12 +204,12 @@ impl Health {
         }
     }
 
-    /// A linearizable read. It covers all partitions only during startup, because it would wake the idle ones.
+    /// A linearizable read. It covers the local partitions only during startup, because it would wake the idle ones.
     async fn read(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
         let is_starting = !self.readiness.borrow().is_reached();
         if is_starting && let Layout::Partitioned(_) = self.stores.layout() {
-            self.node.read_barrier(self.stores.groups(Reach::All), OnLearner::Reject).await?;
+            self.node.read_barrier(self.stores.held(), OnLearner::Reject).await?;
         }
         Ok(())
     }
@@ -216,7 +218,7 @@ impl Health {
     async fn read_at(&self, level: Consistency) -> Result<(), Error> {
         // A snapshot read must name a revision; it is served locally whenever an eventual read is.
         let level = if level == Consistency::Snapshot { Consistency::Eventual } else { level };
-        self.views.wait_until_readable(level).await
+        self.reader.wait_until_readable(level).await
     }
 }
 

@@ -1,10 +1,13 @@
 //! The `/metrics` endpoint. Gauges are sampled here, on each scrape.
+//!
+//! A scrape never waits for another member, so keys, leaders and the compaction floor are those of the local replicas.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
+use placement::Reach;
 
 use super::text;
 use crate::metrics::{Gauges, Metrics};
@@ -48,7 +51,7 @@ impl Exporter {
 
     pub(super) fn serve(&self) -> Response<Full<Bytes>> {
         let me = self.member_list.me().id;
-        let state = self.stores.state();
+        let state = self.stores.held_state();
         let status = self.node_status.get();
         let leaders = self.node_status.leaders();
         let lacking = self.node_status.leaderless().len();
@@ -57,7 +60,8 @@ impl Exporter {
             is_learner: self.node_status.is_learner(),
             keys: state.as_ref().map_or(0, |state| state.keys),
             has_leader: status.leader.is_some(),
-            partitions: (!leaders.is_empty()).then(|| (leaders.len() - 1, lacking)),
+            partitions: (!leaders.is_empty()).then(|| (self.stores.groups(Reach::All).len(), lacking)),
+            held_partitions: self.stores.held().len(),
             under_replicated: self.node_status.under_replicated().len(),
             complete_revision: self.stores.complete_to().0,
             transactions: self.node_status.transactions(),
@@ -68,7 +72,7 @@ impl Exporter {
             pending_proposals: self.node.pending_proposals() as u64,
             db_size_bytes: self.stores.stored_bytes(),
             quota_bytes: self.quota.quota_for_etcd(),
-            revision: state.as_ref().map_or(0, |state| state.revision.0),
+            revision: self.stores.revision().map_or(0, |revision| revision.0),
             compacted_revision: state.as_ref().map_or(0, |state| state.compacted.0),
             watch: self.publisher.counts(),
             client_connections: self.clients.count(),

@@ -142,8 +142,9 @@ pub(crate) struct Gauges {
     pub(crate) is_learner: bool,
     pub(crate) keys: u64,
     pub(crate) has_leader: bool,
-    /// With several partitions: how many, and how many of them have no leader.
+    /// With several partitions: how many, and how many of those held here have no leader.
     pub(crate) partitions: Option<(usize, usize)>,
+    pub(crate) held_partitions: usize,
     pub(crate) under_replicated: usize,
     pub(crate) complete_revision: i64,
     pub(crate) transactions: Option<node::TxnCounts>,
@@ -198,7 +199,8 @@ impl Metrics {
         gauge(o, "etcd_server_has_leader", "Whether a leader is known.", u64::from(gauges.has_leader));
         if let Some((all, lacking)) = gauges.partitions {
             gauge(o, "sinew_partitions", "Number of partitions.", all);
-            gauge(o, "sinew_partitions_without_leader", "Partitions without a known leader.", lacking);
+            gauge(o, "sinew_partitions_held", "Partitions with a replica on this member.", gauges.held_partitions);
+            gauge(o, "sinew_partitions_without_leader", "Held partitions without a known leader.", lacking);
             let help = "Partitions led by this member that have an unresponsive or lagging replica.";
             gauge(o, "sinew_partitions_without_replica", help, gauges.under_replicated);
             let help = "The revision at which all partitions can be read on this member without a leader.";
@@ -227,7 +229,7 @@ impl Metrics {
         gauge(o, "etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the state in use.", gauges.db_size_bytes);
         gauge(o, "etcd_debugging_mvcc_current_revision", "Current revision.", gauges.revision);
         gauge(o, "etcd_debugging_mvcc_compact_revision", "Last compacted revision.", gauges.compacted_revision);
-        gauge(o, "etcd_debugging_mvcc_keys_total", "Number of keys.", gauges.keys);
+        gauge(o, "etcd_debugging_mvcc_keys_total", "Number of keys stored on this member.", gauges.keys);
         counter(o, "etcd_debugging_lease_granted_total", "Leases granted via this member.", &self.leases_granted);
         counter(o, "etcd_debugging_lease_revoked_total", "Leases revoked via this member.", &self.leases_revoked);
         counter(o, "etcd_debugging_lease_renewed_total", "Leases renewed via this member.", &self.leases_renewed);

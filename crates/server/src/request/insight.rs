@@ -1,4 +1,4 @@
-//! Reports this member's load: hot and large keys, and connected clients.
+//! Reports this member's load, which is its hot keys and connected clients, and what the whole store holds.
 //!
 //! Invariant: every report goes through [`Inspector::report`]. It reveals keys and clients, so `access::rules` requires
 //! the root role for the call.
@@ -8,24 +8,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::Fault;
 use bytes::Bytes;
-use mvcc::{RangeRequest, View};
-use node::consistency::Recency;
+use mvcc::Sampled;
 use parking_lot::Mutex;
-use placement::Reach;
 
-use super::{BlockingReads, Shared, Views};
+use super::{Inspection, Shared};
 use crate::errors::Error;
 use crate::shared::clients::{Caller, Clients};
 use crate::shared::hot_prefixes::{Heat, HotPrefixes, prefix_of};
 use crate::state::MemberState;
-use crate::store::Stores;
 use crate::watch::Publisher;
 
-/// The maximum number of keys, and of bytes, that are read to estimate the stored size.
-const SAMPLED_KEYS: usize = 4096;
-const SAMPLED_BYTES: u64 = 64 * 1024 * 1024;
 /// How long an estimate is cached.
 const ESTIMATE_TTL: Duration = Duration::from_secs(60);
 /// How many of the largest keys are remembered.
@@ -66,21 +59,17 @@ pub(crate) struct LastStored(Mutex<Option<(Instant, Arc<Stored>)>>);
 /// Reports this member's load.
 pub(crate) struct Inspector {
     last_stored: Arc<LastStored>,
-    views: Arc<Views>,
-    blocking: Arc<BlockingReads>,
-    stores: Arc<Stores>,
+    inspection: Arc<Inspection>,
     hot_prefixes: Arc<HotPrefixes>,
     clients: Arc<Clients>,
     publisher: Arc<Publisher>,
 }
 
 impl Inspector {
-    pub(super) fn new(state: &MemberState, shared: &Shared, views: &Arc<Views>) -> Self {
+    pub(super) fn new(state: &MemberState, shared: &Shared, inspection: &Arc<Inspection>) -> Self {
         Self {
             last_stored: Arc::clone(&shared.last_stored),
-            views: Arc::clone(views),
-            blocking: Arc::clone(&shared.blocking),
-            stores: Arc::clone(&state.stores),
+            inspection: Arc::clone(inspection),
             hot_prefixes: Arc::clone(&state.hot_prefixes),
             clients: Arc::clone(&state.clients),
             publisher: Arc::clone(&state.publisher),
@@ -111,51 +100,30 @@ impl Inspector {
             None => Vec::new(),
         };
         let candidates = [before, self.hot_prefixes.take_largest()].concat();
-        let read_view = self.views.open_all(Recency::SERIALIZABLE).await?;
-        let parts = self.stores.groups(Reach::All).len();
-        let stored = self.blocking.read(read_view, move |view| estimate(view, parts, candidates)).await?;
-        let stored = Arc::new(stored?);
+        let stored = Arc::new(estimate(self.inspection.sample(candidates).await?));
         *last() = Some((Instant::now(), Arc::clone(&stored)));
         Ok(stored)
     }
 }
 
-/// Estimates what is stored. `candidates` are keys that may be among the largest, if they still exist.
-fn estimate(view: &dyn View, parts: usize, candidates: Vec<Bytes>) -> Result<Stored, Fault> {
+/// Estimates what is stored. A key that represents none was not sampled, and only competes for the largest.
+fn estimate(sample: Vec<Sampled>) -> Stored {
     let mut stored = Stored::default();
     let mut largest = BTreeMap::new();
-    let sample = |view: &dyn View| mvcc::sample(view, SAMPLED_KEYS / parts, SAMPLED_BYTES / parts as u64);
-    let samples = match view.stores() {
-        [] => sample(view)?,
-        stores => stores.iter().map(|store| sample(&**store)).collect::<Result<Vec<_>, _>>()?.concat(),
-    };
-    for sampled in samples {
-        let size = Size { keys: sampled.stands_for, bytes: sampled.stands_for * sampled.bytes };
-        stored.keys_seen += 1;
-        for sum in [&mut stored.all, stored.prefixes.entry(prefix_of(&sampled.key).to_vec()).or_default()] {
-            sum.keys += size.keys;
-            sum.bytes += size.bytes;
+    for Sampled { key, bytes, stands_for } in sample {
+        if stands_for > 0 {
+            stored.keys_seen += 1;
+            for sum in [&mut stored.all, stored.prefixes.entry(prefix_of(&key).to_vec()).or_default()] {
+                sum.keys = sum.keys.saturating_add(stands_for);
+                sum.bytes = sum.bytes.saturating_add(stands_for.saturating_mul(bytes));
+            }
         }
-        largest.insert(sampled.key, sampled.bytes);
-    }
-    for key in candidates {
-        if let Some(bytes) = size_of(view, &key)? {
-            largest.insert(key, bytes);
-        }
+        largest.insert(key, bytes);
     }
     stored.largest = largest.into_iter().collect();
     stored.largest.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     stored.largest.truncate(LARGEST_KEYS);
-    Ok(stored)
-}
-
-fn size_of(view: &dyn View, key: &Bytes) -> Result<Option<u64>, Fault> {
-    let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    match mvcc::range(view, &request) {
-        Ok(found) => Ok(found.result.kvs.first().map(|kv| (kv.key.len() + kv.value.len()) as u64)),
-        Err(mvcc::ReadError::Fault(fault)) => Err(fault),
-        Err(error) => panic!("a read of {key:?} was rejected: {}", Error::from(error)),
-    }
+    stored
 }
 
 /// A measure by which prefixes are ranked.

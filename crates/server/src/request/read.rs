@@ -10,18 +10,18 @@ use base::Revision;
 use base::limits::ANSWER_BYTES_MAX;
 use bytes::Bytes;
 use mvcc::{
-    Chunk, EventBudget, EventPage, EventQuery, Need, OutcomeResult, RangeRequest, RangeResponse, RangeStream, Right,
-    SortOrder, SortTarget, Span, StateHash, Txn, TxnResult, View,
+    Chunk, EventBudget, EventPage, EventQuery, Need, OutcomeResult, RangeRequest, RangeResponse, RangeStream, Reject,
+    Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
-use node::consistency::Recency;
-use node::remote::read::{Snapshot, Stream, Subject};
+use node::consistency::{Consistency, Recency};
+use node::remote::read::{Host as _, Snapshot, Stream, Subject};
 use node::routing;
 
 use super::authorizer::Verdict;
 use super::remote_read::ReadHost;
 use super::{
-    AccessKind, Authorizer, BlockingReads, Context, KeyAccess, OnLearner, RemoteReads, ResponsePermit, Shared, Views,
-    accesses,
+    AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, OnLearner, RemoteReads, ResponsePermit, Shared,
+    Views, accesses,
 };
 use crate::config::Config;
 use crate::errors::{self, Error};
@@ -61,6 +61,7 @@ enum ChunkSource {
 pub(crate) struct Reader {
     views: Arc<Views>,
     remote: Arc<RemoteReads>,
+    feeds: Arc<Feeds>,
     authorizer: Arc<Authorizer>,
     blocking: Arc<BlockingReads>,
     heat: Arc<ThreadHeat>,
@@ -74,14 +75,14 @@ impl Reader {
         config: &Config,
         state: &MemberState,
         shared: &Shared,
-        views: &Arc<Views>,
-        remote: &Arc<RemoteReads>,
+        (views, remote, feeds): (&Arc<Views>, &Arc<RemoteReads>, &Arc<Feeds>),
         authorizer: &Arc<Authorizer>,
         heat: &Arc<ThreadHeat>,
     ) -> Self {
         Self {
             views: Arc::clone(views),
             remote: Arc::clone(remote),
+            feeds: Arc::clone(feeds),
             authorizer: Arc::clone(authorizer),
             blocking: Arc::clone(&shared.blocking),
             heat: Arc::clone(heat),
@@ -168,7 +169,7 @@ impl Reader {
         Ok(chunk.map(|chunk| (Cursor { context, verdict, source }, chunk)))
     }
 
-    /// Reads a page of the history of one key from the local replica, even if its partition is remote.
+    /// Reads a page of the history of one key. The history includes every change that has woken a waiting request.
     pub(crate) async fn key_history(
         &self,
         context: &Context,
@@ -178,16 +179,26 @@ impl Reader {
     ) -> Result<EventPage, Error> {
         let query = EventQuery { span: Span::Key(key.clone()), from, prev_kv: false };
         let verdict = self.authorizer.allow(context, || vec![Need::Keys(Right::Read, query.span.clone())]).await?;
-        let view = self.stores.latest(self.stores.routing().reach(key, b"", from))?;
-        let page = mvcc::events(&*view, &query, budget)?;
+        let page = match self.remote.is_enabled(&self.stores.layout()) {
+            true => self.remote_history(&query, budget).await?,
+            false => mvcc::events(&*self.stores.latest(self.stores.routing().reach(key, b"", from))?, &query, budget)?,
+        };
         self.authorizer.confirm(context, &verdict)?;
         Ok(page)
     }
 
-    /// Hashes the whole state at a revision; 0 or less means the latest.
-    pub(crate) async fn hash(&self, revision: Revision) -> Result<StateHash, Error> {
-        let view = self.views.complete().await?;
-        Ok(self.blocking.read(view, move |view| mvcc::hash(view, revision)).await??)
+    /// Waits until a read of all keys could be served at `level`.
+    pub(crate) async fn wait_until_readable(&self, level: Consistency) -> Result<(), Error> {
+        if self.stores.holds_all() {
+            return self.views.wait_until_readable(level).await;
+        }
+        // Only a read shows that a holder of every partition responds.
+        let all = Bytes::from_static(b"\0");
+        let count = RangeRequest { key: all.clone(), range_end: all, count_only: true, ..RangeRequest::default() };
+        let host = self.remote.host(OnLearner::Serve);
+        let snapshot = Snapshot::open(&host, Subject::Range(&count), Recency::at(level)).await?;
+        snapshot.range(&host, &count, ANSWER_BYTES_MAX).await?;
+        Ok(())
     }
 
     fn open_range<'a>(
@@ -224,6 +235,16 @@ impl Reader {
         let verdict = self.authorizer.allow(&context, || request.needs()).await?;
         let stream = snapshot.stream(&host, request).await?;
         Ok(Cursor { context, verdict, source: ChunkSource::Remote(host, stream) })
+    }
+
+    /// A holder may have reported a change that a local replica lacks, so this reads up to the oracle's revision.
+    async fn remote_history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
+        let current = self.remote.host(OnLearner::Reject).read_barrier(Vec::new()).await?;
+        if query.from > current {
+            return Ok(EventPage { changes: Vec::new(), next: query.from, current });
+        }
+        let partitions = self.stores.groups(self.stores.routing().reach_of(&query.span, query.from));
+        self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 
     async fn read_range(&self, view: ReadView, request: RangeRequest) -> Result<Ranged, Error> {

@@ -107,7 +107,11 @@ impl StorageQuota {
     /// Refuses a command that needs space if there is none. The state machine would refuse it as well, but only after
     /// it has gone through the log.
     pub(crate) fn admit(&self, command: &Command, reserve: Reserve) -> Result<(), Reject> {
-        let bytes = command.space_bytes();
+        self.admit_bytes(command.space_bytes(), reserve)
+    }
+
+    /// [`Self::admit`] for a command with these [`Command::space_bytes`].
+    pub(crate) fn admit_bytes(&self, bytes: u64, reserve: Reserve) -> Result<(), Reject> {
         if bytes == 0 {
             return Ok(());
         }

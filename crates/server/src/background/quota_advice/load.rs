@@ -19,7 +19,7 @@ const BURSTS: usize = 2;
 const CHANGE_BYTES: u64 = 64;
 const DAY_S: u64 = 24 * 3600;
 
-/// One sample of the store's counters.
+/// One sample of the counters of this member's replicas.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sample {
     pub(super) at: Instant,
@@ -27,6 +27,8 @@ pub(super) struct Sample {
     /// The compaction floor.
     pub(super) compacted: Revision,
     pub(super) keys: u64,
+    /// A counter of the changes to the replicas.
+    pub(super) changes: u64,
     /// Bytes of all commands applied since the start.
     pub(super) command_bytes: u64,
 }
@@ -45,7 +47,7 @@ pub(super) struct Load {
 
 impl Sample {
     fn changes_since(&self, earlier: &Self) -> u64 {
-        u64::try_from(self.revision.0 - earlier.revision.0).unwrap_or(0)
+        self.changes.saturating_sub(earlier.changes)
     }
 
     /// Bytes of history that were added: a change that creates a key adds none.
@@ -84,11 +86,14 @@ impl Samples {
         growth.sort_unstable();
         growth.truncate(growth.len() - BURSTS);
         let history = intervals().map(|(one, next)| next.history_since(one)).fold(0, u64::saturating_add);
-        let created = if last.compacted.0 < 0 { last.keys } else { 0 };
+        let revisions = u64::try_from(last.revision.0 - first.revision.0).unwrap_or(0);
+        // The keys of the whole store, if other members' partitions are written like those here.
+        let keys = u128::from(last.keys) * u128::from(revisions.max(1)) / u128::from(last.changes_since(first).max(1));
+        let created = if last.compacted.0 < 0 { u64::try_from(keys).unwrap_or(u64::MAX) } else { 0 };
         Some(Load {
             observed_for: last.at.since(first.at),
             daily: growth.iter().copied().fold(0, u64::saturating_add) / growth.len() as u64,
-            per_revision: history / last.changes_since(first).max(1),
+            per_revision: history / revisions.max(1),
             revisions: u64::try_from(last.revision.0 - last.compacted.0.max(0)).unwrap_or(0).saturating_sub(created),
         })
     }
@@ -123,6 +128,7 @@ mod tests {
                 revision: Revision(revision),
                 compacted: Revision(compacted(revision)),
                 keys: 1000,
+                changes: revision.unsigned_abs(),
                 command_bytes: revision.unsigned_abs() * 436,
             });
         }
@@ -150,21 +156,17 @@ mod tests {
     }
 
     #[test]
-    fn new_keys_leave_no_history() {
-        let mut samples = Samples::default();
-        for at in 0..20 {
-            let revision = Revision(1 + i64::try_from(at).expect("small") * 1000);
-            let at = Instant::default() + Duration::from_secs(600 * at);
-            samples.add(Sample {
-                at,
-                revision,
-                keys: revision.0.unsigned_abs(),
-                compacted: Revision(-1),
-                command_bytes: 0,
-            });
+    fn new_keys_leave_no_history_whatever_share_of_them_is_stored_here() {
+        for share in [1, 4] {
+            let mut samples = Samples::default();
+            for at in 1..20 {
+                let (revision, keys) = (Revision(i64::try_from(at).expect("small") * 1000), at * 1000 / share);
+                let at = Instant::default() + Duration::from_secs(600 * at);
+                samples.add(Sample { at, revision, keys, changes: keys, compacted: Revision(-1), command_bytes: 0 });
+            }
+            let load = samples.load(None).expect("hours were seen");
+            assert_eq!((load.daily, load.revisions), (0, 0), "{share}");
         }
-        let load = samples.load(None).expect("hours were seen");
-        assert_eq!((load.daily, load.revisions), (0, 0));
     }
 
     #[test]

@@ -1,0 +1,94 @@
+//! Runs a query on the local replicas of the partitions that a call names.
+//!
+//! Invariant: history is read only up to a revision at which the replica is complete, so that all healthy replicas of a
+//! partition find the same.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use base::{GroupId, Revision};
+use bytes::Bytes;
+use futures_util::future::select;
+use mvcc::read::hash::hash_versions;
+use mvcc::read::history::newest_revisions;
+use mvcc::{RangeRequest, ReadError, Reject, Sampled, View};
+
+use super::host::{Host, current};
+use super::message::{Finding, Query, encode_findings};
+use crate::remote::Caller as _;
+use crate::remote::read::Error;
+
+/// The largest page of revisions of one partition.
+pub(super) const PAGE_REVISIONS_MAX: usize = 4096;
+/// The maximum number of keys, and of bytes, that are read to sample all partitions.
+const SAMPLED_KEYS_MAX: usize = 4096;
+const SAMPLED_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// How long a sample waits for the replicas to catch up.
+const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Serves a call of another member, and returns the body of the reply.
+pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
+    let query = Query::decode(body).map_err(Error::Malformed)?;
+    Ok(encode_findings(&respond(host, partitions, &query).await?))
+}
+
+/// Samples one of `parts` partitions, and adds those of the `candidates` that exist in it.
+pub fn sample_partition(view: &dyn View, parts: usize, candidates: &[Bytes]) -> Result<Vec<Sampled>, ReadError> {
+    let mut sample = mvcc::sample(view, (SAMPLED_KEYS_MAX / parts).max(1), SAMPLED_BYTES_MAX / parts as u64)?;
+    for key in candidates {
+        let found = mvcc::range(view, &RangeRequest { key: key.clone(), ..RangeRequest::default() })?;
+        let sizes = found.result.kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64);
+        sample.extend(sizes.map(|bytes| Sampled { key: key.clone(), bytes, stands_for: 0 }));
+    }
+    Ok(sample)
+}
+
+impl Query {
+    /// Runs the query on the store of one partition.
+    pub fn run(&self, view: &dyn View) -> Result<Finding, ReadError> {
+        Ok(match self {
+            Self::Hash { floor, revision } => match mvcc::state(view)?.compacted {
+                own if own > *floor => Finding::Floor(own),
+                _ => Finding::Hash(hash_versions(view, *floor, *revision)?),
+            },
+            Self::Revisions { through, limit } => {
+                let limit = PAGE_REVISIONS_MAX.min(*limit);
+                let mut revisions = newest_revisions(view, *through, limit + 1)?;
+                let more = revisions.len() > limit;
+                revisions.truncate(limit);
+                Finding::Revisions { revisions, more }
+            }
+            Self::Sample { parts, candidates } => Finding::Sample(sample_partition(view, *parts, candidates)?),
+        })
+    }
+}
+
+pub(super) async fn respond<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    query: &Query,
+) -> Result<Vec<Finding>, Error<H::Error>> {
+    match query {
+        Query::Hash { revision, .. } | Query::Revisions { through: revision, .. } => {
+            settle(host, partitions, *revision).await?;
+        }
+        // A sample is an estimate, so the local state suffices if no leader responds.
+        Query::Sample { .. } if host.has_leader() => {
+            drop(select(pin!(current(host, partitions)), pin!(host.caller().pause(FRESH_TIMEOUT))).await);
+        }
+        Query::Sample { .. } => {}
+    }
+    host.run(partitions, query).await.map_err(Error::Host)
+}
+
+/// Returns once the local replicas are complete up to `revision`.
+async fn settle<H: Host>(host: &H, partitions: &[GroupId], revision: Revision) -> Result<(), Error<H::Error>> {
+    if host.complete_to(partitions) >= revision {
+        return Ok(());
+    }
+    // Waiting for a leader here would use up the time in which another holder could serve the call.
+    if !host.has_leader() {
+        return Err(Error::NoLeader);
+    }
+    if current(host, partitions).await? < revision { Err(Error::Rejected(Reject::FutureRevision)) } else { Ok(()) }
+}
