@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::client::{Client, put_op, revision};
+use crate::client::{Client, assert_next, put_op, revision};
 use crate::cluster::{Cluster, is_reference};
 use crate::{TIMEOUT, between, eventually, http, run, seed};
 
@@ -336,15 +336,17 @@ fn every_member_serves_watches_of_everything() {
             stream.created(from(start, prefix("m/"))).await;
             streams.push(stream);
         }
+        let mut expected = vec![start];
         for step in 1..300usize {
-            put(&clients[step % 3], &format!("m/{step}"), "x").await;
+            expected.push(put(&clients[step % 3], &format!("m/{step}"), "x").await);
+            assert_next(expected[step], expected[step - 1] + 1);
         }
         for stream in &mut streams {
-            let expected: Vec<i64> = (start..start + 300).collect();
             assert_eq!(revisions(&stream.events(300).await), expected);
             stream.ask_progress();
             let progress = stream.next().await;
-            assert_eq!((progress.watch_id, revision(progress.header.as_ref())), (-1, start + 299));
+            assert_eq!(progress.watch_id, -1);
+            assert_next(revision(progress.header.as_ref()), expected[299]);
         }
     });
 }
@@ -401,9 +403,11 @@ fn a_watch_goes_on_elsewhere_without_a_gap_when_its_node_is_killed() {
         while seen.last().is_none_or(|(_, revision)| *revision < last) {
             note(&mut seen, &stream.next().await.events);
         }
-        // Every revision is a write to one of these keys: a gap or a repetition shows in the numbers alone.
-        let found: Vec<i64> = seen.iter().map(|(_, revision)| *revision).collect();
-        assert_eq!(found, (start..start + found.len() as i64).collect::<Vec<_>>());
+        // A repetition shows in the revisions alone. So does a gap, unless partitions leave some revisions unused.
+        seen.iter().fold(start, |expected, (_, revision)| {
+            assert_next(*revision, expected);
+            revision + 1
+        });
         let by_revision: BTreeMap<i64, &String> = seen.iter().map(|(key, revision)| (*revision, key)).collect();
         for (key, revision) in &acknowledged {
             assert_eq!(by_revision.get(revision), Some(&key), "what was acknowledged at {revision}");

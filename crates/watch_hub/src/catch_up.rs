@@ -135,7 +135,7 @@ impl Hub {
     fn catch_up(&mut self, watcher: WatcherId, left: &mut usize) -> Option<Next> {
         let state = self.watchers.get_mut(&watcher)?;
         let recent = &self.feeds.of(state.source).recent;
-        if state.next < recent.first() {
+        if state.next < recent.first() || state.next <= state.history_until {
             return self.read_history(watcher);
         }
         let (budget, current) = (self.config.budget, recent.current());
@@ -179,7 +179,7 @@ impl Hub {
         on.reading = Some(watcher);
         state.mode = Mode::Reading;
         let query = EventQuery { span: state.span.clone(), from: state.next, prev_kv: state.prev_kv };
-        let (source, until) = (state.source, self.feeds.of(state.source).recent.current());
+        let (source, until) = (state.source, self.feeds.of(state.source).recent.current().max(state.history_until));
         Some(Next::Read(PageRead { watcher, source, until, query, budget: self.config.budget }))
     }
 }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use mvcc::{Change, Span, State};
 
 use super::feed::{Feeds, Source};
+use super::interests::Interest;
 use super::questions::Questions;
 use super::stream::Stream;
 use super::watcher::{Mode, Watcher};
@@ -39,6 +40,8 @@ pub struct Hub {
     pub(crate) due: BTreeSet<(Instant, StreamId)>,
     pub(crate) jitter: Prng,
     pub(crate) counts: Counts,
+    /// Changes of interest that the host has not taken, if it needs them.
+    pub(crate) interests: Option<Vec<Interest>>,
     /// A reused buffer.
     found: Vec<WatcherId>,
 }
@@ -76,6 +79,7 @@ impl Hub {
             due: BTreeSet::new(),
             jitter: Prng::new(config.seed),
             counts: Counts::default(),
+            interests: None,
             found: Vec::new(),
         }
     }
@@ -167,6 +171,7 @@ impl Hub {
         if !is_current {
             self.put_behind(watcher, start);
         }
+        self.add_interest(watcher, now);
     }
 
     /// Rejects a request to create a watch.
@@ -357,6 +362,7 @@ impl Hub {
     /// Removes a watcher that its stream no longer knows.
     pub(crate) fn forget(&mut self, watcher: WatcherId) {
         let Some(state) = self.watchers.remove(&watcher) else { return };
+        self.remove_interest(watcher);
         let feed = self.feeds.of_mut(state.source);
         match &state.mode {
             Mode::Current(pending) => {

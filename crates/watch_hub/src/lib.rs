@@ -17,12 +17,14 @@
 //! The host calls [`Hub::applied`] with what its state machine applied, [`Hub::next`] when a stream's client can
 //! receive, and [`Hub::page`] with history that `next` asked for. [`Hub::take_woken`] names the streams for which
 //! `next` has something new. Several hubs may share the changes of one group, each with streams of its own. Where there
-//! are several partitions the hub also queries the cluster; see `partitions`.
+//! are several partitions the hub also queries the cluster; see `partitions`. A host that fetches changes from
+//! other members learns which keys to fetch from [`Hub::take_interests`].
 
 mod catch_up;
 mod feed;
 mod hub;
 mod index;
+mod interests;
 mod merge;
 mod partitions;
 mod progress;
@@ -40,6 +42,7 @@ use mvcc::{Event, EventBudget, EventPage, EventQuery, Joined, ReadError, Reject,
 
 pub use feed::Source;
 pub use hub::{Counts, Hub};
+pub use interests::Interest;
 pub use questions::Question;
 pub use steps::{Step, StepQueue};
 
@@ -170,8 +173,9 @@ pub struct PageRead {
     pub watcher: WatcherId,
     /// The source of its keys.
     pub source: Source,
-    /// For [`Source::All`]: the revision up to which all partitions are settled.
-    until: Revision,
+    /// The last revision that the watcher needs from history. The revision oracle has reached it, and unless the hub
+    /// reports [`Interest`]s, the local replicas of the source are complete up to it.
+    pub until: Revision,
     /// The revisions and keys to read.
     pub query: EventQuery,
     /// The size of the page.

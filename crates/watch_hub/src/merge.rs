@@ -13,6 +13,15 @@ use mvcc::Change;
 
 use super::steps;
 
+/// The order of the events of a revision that spans partitions. It is the order in which the hub's history has them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// The first event of each partition, then the second, as in [`mvcc::Joined`].
+    Interleaved,
+    /// One partition after the other, which does not depend on the events that a host has left out.
+    ByPartition,
+}
+
 #[derive(Debug)]
 pub(crate) struct Merge {
     /// By revision; a revision may have changes in several partitions.
@@ -87,7 +96,7 @@ impl Merge {
 
     /// Settles everything up to `revision`. Returns the released changes, and the revision after which they have no
     /// gap.
-    pub(crate) fn settle(&mut self, revision: Revision) -> Option<(Revision, Vec<Arc<Change>>)> {
+    pub(crate) fn settle(&mut self, revision: Revision, order: Order) -> Option<(Revision, Vec<Arc<Change>>)> {
         let last = self.waiting.last_key_value().map(|(last, _)| *last);
         let revision = last.filter(|_| planted(Defect::WatchUnsettled)).unwrap_or(revision);
         if !self.is_asked || self.settled.is_some_and(|settled| settled >= revision) {
@@ -100,7 +109,7 @@ impl Merge {
         for (at, changes) in std::mem::replace(&mut self.waiting, later) {
             self.bytes -= bytes(&changes);
             if at > known_from {
-                leaving.push(as_one(changes));
+                leaving.push(as_one(changes, order));
             }
         }
         Some((known_from, leaving))
@@ -111,8 +120,8 @@ fn bytes(changes: &[(GroupId, Arc<Change>)]) -> usize {
     changes.iter().map(|(_, change)| steps::bytes(change)).sum()
 }
 
-/// All changes of one revision, in the order in which history has them.
-fn as_one(mut changes: Vec<(GroupId, Arc<Change>)>) -> Arc<Change> {
+/// All changes of one revision.
+fn as_one(mut changes: Vec<(GroupId, Arc<Change>)>, order: Order) -> Arc<Change> {
     changes.sort_by_key(|(partition, _)| *partition);
     if planted(Defect::WatchRevisionSplit) {
         changes.truncate(1);
@@ -121,6 +130,10 @@ fn as_one(mut changes: Vec<(GroupId, Arc<Change>)>) -> Arc<Change> {
         return Arc::clone(only);
     }
     let revision = changes[0].1.revision;
+    if order == Order::ByPartition {
+        let events = changes.iter().flat_map(|(_, change)| change.events.iter().cloned()).collect();
+        return Arc::new(Change { revision, events });
+    }
     let longest = changes.iter().map(|(_, change)| change.events.len()).max().unwrap_or(0);
     let nth = |at| changes.iter().filter_map(move |(_, change)| change.events.get(at).cloned());
     Arc::new(Change { revision, events: (0..longest).flat_map(nth).collect() })

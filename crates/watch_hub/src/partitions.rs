@@ -20,6 +20,7 @@ use mvcc::{Change, Span, State};
 
 use super::feed::Source;
 use super::hub::Hub;
+use super::merge::Order;
 use super::questions::{Purpose, Question};
 use super::watcher::Watcher;
 use super::{Config, StreamId, WatcherId};
@@ -86,6 +87,7 @@ impl Hub {
             }
             self.counts.slow_watchers += 1;
             self.watchers.insert(new, moved);
+            self.add_interest(new, Revision(0));
             self.queue(new);
         }
     }
@@ -127,8 +129,9 @@ impl Hub {
         for partition in partitions.into_iter().filter(|partition| question.covers(*partition)) {
             self.advance(partition, Revision(0), settled, Some(&[]));
         }
+        let order = if self.interests.is_some() { Order::ByPartition } else { Order::Interleaved };
         let merge = self.feeds.merge().filter(|_| question.covers(Source::All));
-        if let Some((known_from, changes)) = merge.and_then(|(merge, _)| merge.settle(settled)) {
+        if let Some((known_from, changes)) = merge.and_then(|(merge, _)| merge.settle(settled, order)) {
             self.advance(Source::All, known_from, settled, Some(&changes));
         }
     }

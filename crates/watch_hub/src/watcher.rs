@@ -28,6 +28,8 @@ pub(crate) struct Watcher {
     pub(crate) start: Revision,
     /// The first revision that may be sent.
     pub(crate) next: Revision,
+    /// Up to this revision, the hub's recent changes may lack its keys.
+    pub(crate) history_until: Revision,
     pub(crate) mode: Mode,
     /// Whether it is in its stream's queue.
     pub(crate) queued: bool,
@@ -65,6 +67,7 @@ impl Watcher {
             quiet: true,
             start: if create.start.0 == 0 { Revision(next.0 - 1) } else { create.start },
             next,
+            history_until: Revision(0),
             mode: Mode::Current(VecDeque::new()),
             queued: false,
         }

@@ -13,7 +13,8 @@ use api::etcdserverpb as pb;
 use api::etcdserverpb::watch_request::RequestUnion;
 use base::{Revision, limits};
 use bytes::Bytes;
-use mvcc::{EventPage, Need, Right, Span, State};
+use mvcc::{Need, Right, Span, State};
+use node::remote::feed::Page;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
@@ -25,7 +26,7 @@ use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::grpc::convert;
 use crate::metrics::Metrics;
-use crate::request::{self, Authorizer, BlockingReads, RequestPath};
+use crate::request::{self, Authorizer, BlockingReads, Feeds, RequestPath};
 use crate::shared::clients::ConnectionId;
 use crate::state::MemberState;
 use crate::watch::{LocalHub, Stopping};
@@ -33,8 +34,6 @@ use crate::watch::{LocalHub, Stopping};
 /// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.
 const ROUNDS_MAX: usize = 64;
 
-/// A page of history, or the compaction floor if the page is below it.
-type Page = Result<EventPage, Revision>;
 /// A page of history that is being read for a watch.
 type PendingPage = Pin<Box<dyn Future<Output = (WatcherId, Result<Page, Error>)> + Send>>;
 
@@ -47,6 +46,7 @@ pub(crate) struct WatchService {
     hub: Arc<LocalHub>,
     authorizer: Arc<Authorizer>,
     blocking: Arc<BlockingReads>,
+    feeds: Arc<Feeds>,
     metrics: Arc<Metrics>,
     headers: Headers,
     max_request_bytes: usize,
@@ -58,6 +58,7 @@ impl WatchService {
             hub: Arc::clone(hub),
             authorizer: Arc::clone(&path.authorizer),
             blocking: Arc::clone(&path.blocking),
+            feeds: Arc::clone(&path.feeds),
             metrics: Arc::clone(&state.metrics),
             headers: Headers::new(state),
             max_request_bytes: config.max_request_bytes,
@@ -204,11 +205,15 @@ impl WatchStream {
     }
 
     fn start_read(&mut self, read: PageRead) {
-        let (blocking, hub) = (Arc::clone(&self.service.blocking), Arc::clone(&self.hub));
+        let (service, hub) = (Arc::clone(&self.service), Arc::clone(&self.hub));
         self.service.metrics.watch_history_reads.add(1);
         self.read = Some(Box::pin(async move {
             let watcher = read.watcher;
-            (watcher, blocking.read_history(move || Ok(hub.read(&read)?)).await.and_then(|page| page))
+            let page = match hub.remote_partitions(&read) {
+                Some(partitions) => service.feeds.history(&partitions, &read.query, read.until, read.budget).await,
+                None => service.blocking.read_history(move || Ok(hub.read(&read)?)).await.and_then(|page| page),
+            };
+            (watcher, page)
         }));
     }
 

@@ -265,6 +265,7 @@ impl Applier {
         let mut encoded = Vec::new();
         kernel::wire::encode_mark(&mark, &mut encoded);
         let (before, version_before) = (machine.state().revision, machine.level());
+        let compacted_before = machine.state().compacted;
         let rules_before = Arc::clone(machine.rules());
         let mut apply = machine.begin(store.view())?;
         let waited_for = self.dependencies.key_waits.any();
@@ -304,6 +305,9 @@ impl Applier {
             self.dependencies.quota.alarmed(machine.alarms());
         }
         self.dependencies.maintenance.compacted(compacted);
+        if compacted > compacted_before {
+            self.dependencies.publisher.compacted(group, &machine.state());
+        }
         if members_changed {
             self.dependencies.member_list.load(mvcc::members(&*store.view())?);
             // Flushed at once: after a restart the node needs these addresses to reach the others, before it can apply

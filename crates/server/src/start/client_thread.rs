@@ -64,6 +64,7 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                 tokio::spawn(Arc::clone(&mailbox).hand_over(thread.node));
                 if number == 0 {
                     background::spawn_all(&config, &state, &path, &mailbox, &stop);
+                    tokio::spawn(Arc::clone(&path.feeds).run(stop.clone()));
                     tokio::spawn(reaper::task(&state, &path, stop.clone()));
                 }
                 if let Some(questions) = thread.questions {

@@ -4,18 +4,20 @@
 //! to one of the hub's queries reaches it after every step that was published before that response.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
 
 use base::{Fault, GroupId, Revision, limits};
+use bytes::Bytes;
 use mvcc::{EventBudget, EventPage, ReadError, Span, State, prefix_overlaps};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use watch_hub::{Config, Counts, Create, Hub, Next, PageRead, Question, Refused, Source, Step, StreamId, WatcherId};
 
 use super::count_limit::CountLimit;
-use super::partitions::{Partitions, state_of};
+use super::partitions::Partitions;
 use super::shared_steps::SharedSteps;
 use crate::clock;
 use crate::errors::Error;
@@ -26,8 +28,13 @@ const CHANGES_PER_BATCH: usize = 64;
 /// The backoff before a failed query of the hub is retried.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
+/// The number of the next hub.
+static NEXT_NUMBER: AtomicUsize = AtomicUsize::new(0);
+
 /// One client thread's watches.
 pub(crate) struct LocalHub {
+    /// Distinguishes the hub in the member's feed.
+    number: usize,
     pub(crate) queue: SharedSteps,
     inner: Mutex<Inner>,
     partitions: Arc<dyn Partitions>,
@@ -66,15 +73,21 @@ impl LocalHub {
             budget: EventBudget { events_max: limits::WATCH_EVENTS_MAX, bytes_max: limits::WATCH_RESPONSE_BYTES },
             seed,
         };
+        let hub = match partitions.feed() {
+            Some(_) => Hub::with_interests(config),
+            None if is_single_partition(&*partitions) => Hub::new(config),
+            None => Hub::over_partitions(config),
+        };
         let inner = Inner {
-            hub: if is_single_partition(&*partitions) { Hub::new(config) } else { Hub::over_partitions(config) },
+            hub,
             questions: Vec::new(),
             wakers: BTreeMap::new(),
             owners: BTreeMap::new(),
             next_stream: 0,
             stopping: false,
         };
-        Arc::new(Self { queue: SharedSteps::default(), inner: Mutex::new(inner), partitions, watches, streams })
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        Arc::new(Self { number, queue: SharedSteps::default(), inner: Mutex::new(inner), partitions, watches, streams })
     }
 
     /// Passes changes to the hub until `stop` changes, then terminates all streams.
@@ -158,29 +171,30 @@ impl LocalHub {
 
     /// Whether creating this watch has to wait for [`LocalHub::present`].
     pub(crate) fn needs_present(&self, create: &Create) -> Result<bool, Fault> {
+        if self.partitions.feed().is_some() {
+            return Ok(true);
+        }
         if create.start.0 != 0 || is_single_partition(&*self.partitions) {
             return Ok(false);
         }
         let source = self.source_of(create);
         // A partition without changes since the last compaction has no revision from which a client could resume.
         let is_idle = |state: State| state.compacted > state.revision;
-        Ok(source == Source::All || state_of(&*self.partitions, source).map(is_idle)?)
+        Ok(source == Source::All || self.partitions.state(source).map(is_idle)?)
     }
 
-    /// The current revision of the whole store, from the revision oracle. A watch of one partition can start without
-    /// it.
+    /// The current revision of the whole store, from the revision oracle. A watch can start without it if it names
+    /// its start revision, or if it follows one local replica.
     pub(crate) async fn present(&self, create: &Create) -> Result<Option<Revision>, Error> {
         let present = self.partitions.read_barrier(Vec::new()).await;
-        match self.source_of(create) {
-            Source::All => present.map(Some),
-            Source::Partition(_) => Ok(present.ok()),
-        }
+        let is_local = self.partitions.feed().is_none() && self.source_of(create) != Source::All;
+        if is_local || create.start.0 != 0 { Ok(present.ok()) } else { present.map(Some) }
     }
 
     fn source_of(&self, create: &Create) -> Source {
         // As in the hub, an empty key means the smallest key.
-        let key = if create.key.is_empty() { &[0][..] } else { &create.key };
-        self.partitions.source_of(key, &create.range_end, create.start)
+        let key = if create.key.is_empty() { &Bytes::from_static(&[0]) } else { &create.key };
+        self.partitions.source_of(&Span::new(key, &create.range_end), create.start)
     }
 
     /// Creates a watch. Without a start revision it starts after `present` if that is given, otherwise after its
@@ -193,7 +207,7 @@ impl LocalHub {
             let source = self.source_of(create);
             // Set before the state is read, so that every later change reaches the hub.
             self.queue.want(source);
-            match state_of(&*self.partitions, source) {
+            match self.partitions.state(source) {
                 Ok(state) if is_allowed => {
                     let now = present.unwrap_or(state.revision);
                     inner.hub.create_in(source, stream, create, &state, now);
@@ -211,7 +225,12 @@ impl LocalHub {
 
     /// The local state of the whole store.
     pub(crate) fn state(&self) -> Result<State, Fault> {
-        state_of(&*self.partitions, Source::All)
+        self.partitions.state(Source::All)
+    }
+
+    /// The partitions of a page of history, if it must be read from their holders instead of with [`LocalHub::read`].
+    pub(crate) fn remote_partitions(&self, read: &PageRead) -> Option<Vec<GroupId>> {
+        self.partitions.feed().map(|feed| feed.with(|feed| feed.partitions_of(read.source)))
     }
 
     /// Reads a page of history, or returns the compaction floor if the page is below it. Blocks, and may be slow.
@@ -268,7 +287,7 @@ impl LocalHub {
         let mut found = Ok(());
         self.change(|inner| {
             self.queue.want(Source::All);
-            match state_of(&*self.partitions, Source::All) {
+            match self.partitions.state(Source::All) {
                 Ok(state) => {
                     if !is_single_partition(&*self.partitions) {
                         inner.hub.become_partitioned(&state);
@@ -298,6 +317,11 @@ impl LocalHub {
         let mut inner = self.lock();
         let before = inner.hub.counts().watchers;
         change(&mut inner);
+        if inner.hub.has_interests()
+            && let Some(feed) = self.partitions.feed()
+        {
+            feed.change(|feed| feed.update_hub(self.number, &mut inner.hub));
+        }
         let after = inner.hub.counts().watchers;
         if after == 0 || after < before {
             self.queue.want_only(inner.hub.sources());

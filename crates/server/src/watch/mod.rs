@@ -7,6 +7,9 @@
 //! ```
 //! Invariant: watches never slow down the apply thread. The queues are bounded, and a hub whose queue dropped steps
 //! reads history instead.
+//!
+//! On a member where partitions can be remote, the steps of all partitions come from its feed instead of the apply
+//! thread; see [`node::remote::feed`].
 
 mod count_limit;
 mod local_hub;
@@ -18,5 +21,5 @@ mod shared_steps;
 
 pub(crate) use count_limit::CountLimit;
 pub(crate) use local_hub::{LocalHub, Stopping};
-pub(crate) use partitions::HeldPartitions;
+pub(crate) use partitions::ClusterPartitions;
 pub(crate) use publisher::Publisher;

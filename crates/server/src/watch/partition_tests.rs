@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, DeleteRange, Engine, GroupEngine, Machine, MemEngine, Put, Space, View};
+use mvcc::{Command, DeleteRange, Engine, GroupEngine, Machine, MemEngine, Put, Space, Span, State, View};
 use tokio::sync::watch;
 use watch_hub::{Create, Next, ResponseKind, Source, StreamId};
 
@@ -16,6 +16,7 @@ use super::partitions::{Partitions, PendingBarrier};
 use super::{CountLimit, LocalHub, Publisher};
 use crate::errors;
 use crate::shared::clients::Clients;
+use crate::shared::feed::SharedFeed;
 
 const FIRST: GroupId = GroupId(1);
 const SECOND: GroupId = GroupId(2);
@@ -45,7 +46,7 @@ impl TwoPartitions {
 
     fn write(&self, key: &'static str, command: &Command, publisher: &Publisher) -> i64 {
         let revision = self.oracle.fetch_add(1, Ordering::SeqCst) + 1;
-        let Source::Partition(group) = self.source_of(key.as_bytes(), b"", Revision(revision)) else {
+        let Source::Partition(group) = self.source_of(&Span::Key(key.into()), Revision(revision)) else {
             unreachable!("a single key")
         };
         let (engine, machine) = &self.stores[&group];
@@ -67,13 +68,20 @@ impl Partitions for TwoPartitions {
         vec![FIRST, SECOND]
     }
 
-    fn source_of(&self, key: &[u8], range_end: &[u8], _: Revision) -> Source {
-        let is_first = key < &b"b"[..] && !self.has_rule.load(Ordering::SeqCst);
-        match (is_first, range_end) {
-            (true, b"") => Source::Partition(FIRST),
-            (false, b"") => Source::Partition(SECOND),
-            _ => Source::All,
+    fn source_of(&self, span: &Span, _: Revision) -> Source {
+        match span {
+            Span::Key(key) if key[..] < b"b"[..] && !self.has_rule.load(Ordering::SeqCst) => Source::Partition(FIRST),
+            Span::Key(_) => Source::Partition(SECOND),
+            Span::Range(..) | Span::From(_) => Source::All,
         }
+    }
+
+    fn feed(&self) -> Option<&SharedFeed> {
+        None
+    }
+
+    fn state(&self, source: Source) -> Result<State, Fault> {
+        mvcc::newest_state(&self.stores(source)?)
     }
 
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
@@ -110,7 +118,7 @@ impl Client {
         let hub = LocalHub::new(Arc::clone(&partitions) as _, Duration::from_secs(600), 1, watches, streams);
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(Arc::clone(&hub).run(stopped));
-        let publisher = Publisher::new(vec![Arc::clone(&hub)]);
+        let publisher = Publisher::new(vec![Arc::clone(&hub)], None);
         let address = "10.0.0.1:1".parse().unwrap();
         let stream = hub.open(Clients::default().connected(address).connection.id).unwrap();
         Self { partitions, hub, publisher, stream, _stop: stop }

@@ -5,11 +5,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
-use mvcc::{State, View};
+use mvcc::{Span, State, View};
 use placement::Reach;
 use watch_hub::Source;
 
 use crate::errors::Error;
+use crate::shared::feed::{self, SharedFeed};
 use crate::shared::mailbox::Mailbox;
 use crate::store::{Layout, Stores};
 
@@ -21,69 +22,79 @@ pub(crate) trait Partitions: Send + Sync {
     /// The groups that replicate the partitions, ascending.
     fn groups(&self) -> Vec<GroupId>;
 
-    /// The partitions that hold this range, in etcd's encoding, or have held it since revision `start`.
-    fn source_of(&self, key: &[u8], range_end: &[u8], start: Revision) -> Source;
+    /// The partitions that hold these keys, or have held them since revision `start`.
+    fn source_of(&self, span: &Span, start: Revision) -> Source;
+
+    /// The member's feed, if partitions can be remote. Watches then never use [`Self::stores`].
+    fn feed(&self) -> Option<&SharedFeed>;
 
     /// Views of the current local stores of a source.
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault>;
 
-    /// Waits until this member has applied everything that will ever be at or below the current revision in these
-    /// partitions, and returns that revision, as [`node::Request::ReadPartitions`] does. If `groups` is empty, only the
-    /// revision oracle is contacted.
+    /// The newest revision and the highest compaction floor of a source. With a feed, this is the newest revision that
+    /// the member knows, and no floor.
+    fn state(&self, source: Source) -> Result<State, Fault>;
+
+    /// Waits until this member has published everything that will ever be at or below the current revision in these
+    /// partitions, and returns that revision. If `groups` is empty, only the revision oracle is contacted.
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier;
 }
 
-/// The newest revision and the highest compaction floor in any store of a source.
-pub(super) fn state_of(partitions: &dyn Partitions, source: Source) -> Result<State, Fault> {
-    mvcc::newest_state(&partitions.stores(source)?)
-}
-
-/// This member's replicas of the partitions.
-pub(crate) struct HeldPartitions {
+/// The partitions of the cluster: this member's replicas, or its feed if it has one.
+pub(crate) struct ClusterPartitions {
     stores: Arc<Stores>,
     mailbox: Arc<Mailbox>,
+    feed: Option<Arc<SharedFeed>>,
 }
 
-impl HeldPartitions {
-    pub(crate) const fn new(stores: Arc<Stores>, mailbox: Arc<Mailbox>) -> Self {
-        Self { stores, mailbox }
+impl ClusterPartitions {
+    pub(crate) const fn new(stores: Arc<Stores>, mailbox: Arc<Mailbox>, feed: Option<Arc<SharedFeed>>) -> Self {
+        Self { stores, mailbox, feed }
     }
 }
 
-impl Partitions for HeldPartitions {
+impl Partitions for ClusterPartitions {
     fn groups(&self) -> Vec<GroupId> {
         self.stores.groups(Reach::All)
     }
 
-    fn source_of(&self, key: &[u8], range_end: &[u8], start: Revision) -> Source {
-        let routing = self.stores.routing();
-        if self.stores.newest_rule() > routing.known() {
-            // A partition has applied a rule that the local routing table lacks, and the rule may cover these keys.
-            return Source::All;
-        }
-        match routing.reach(key, range_end, start) {
-            Reach::One(partition) => Source::Partition(partition.group()),
-            Reach::All => Source::All,
-        }
+    fn source_of(&self, span: &Span, start: Revision) -> Source {
+        feed::source_of(&self.stores, span, start)
+    }
+
+    fn feed(&self) -> Option<&SharedFeed> {
+        self.feed.as_deref()
     }
 
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
         match source {
             Source::Partition(group) => Ok(vec![self.stores.of(group)?.view()]),
-            Source::All => self.stores.views(),
+            Source::All => Ok(self.stores.views()?),
+        }
+    }
+
+    fn state(&self, source: Source) -> Result<State, Fault> {
+        match self.feed {
+            Some(_) => Ok(State { revision: self.stores.revision()?, ..State::FRESH }),
+            None => mvcc::newest_state(&self.stores(source)?),
         }
     }
 
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
-        let (stores, mailbox) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox));
+        let (stores, mailbox, feed) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox), self.feed.clone());
         Box::pin(async move {
-            match stores.layout() {
+            if let Layout::Single = stores.layout() {
                 // A watch need not wait for more than the local state.
-                Layout::Single => Ok(stores.state()?.revision),
-                Layout::Partitioned(_) => mailbox
-                    .read_partitions(groups.clone())
-                    .await
-                    .inspect(|revision| stores.completed(&groups, *revision)),
+                return Ok(stores.state()?.revision);
+            }
+            let local = if feed.is_some() { Vec::new() } else { groups.clone() };
+            let revision = mailbox.read_partitions(local.clone()).await?;
+            stores.completed(&local, revision);
+            match feed {
+                Some(feed) if !feed.settle(&groups, revision).await => {
+                    Err(Error::unavailable("sinew: the partitions are no longer watched"))
+                }
+                Some(_) | None => Ok(revision),
             }
         })
     }

@@ -1,4 +1,4 @@
-//! Publishes changes from the apply thread to the hubs of all client threads.
+//! Publishes changes from the apply thread, or from the member's feed, to the hubs of all client threads.
 //!
 //! Invariant: a hub that has watches receives every step from then on, or notices that steps were dropped. While no hub
 //! has watches, nothing is kept and nothing is sent.
@@ -7,26 +7,36 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
-use mvcc::Change;
+use mvcc::{Change, State};
+use node::remote::feed::Holder;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use watch_hub::{Counts, Step};
 
 use super::local_hub::LocalHub;
 use crate::shared::clients::ConnectionId;
+use crate::shared::feed::SharedFeed;
 
-/// The apply thread's handle to the hubs of all client threads.
+/// The apply thread's handle to the hubs of all client threads, and to the feed calls that this member serves.
 #[derive(Default)]
 pub(crate) struct Publisher {
     hubs: Vec<Arc<LocalHub>>,
+    /// If present, it is the only source of steps.
+    feed: Option<Arc<SharedFeed>>,
+    /// What the feed calls on this member share.
+    pub(crate) holder: Mutex<Holder>,
+    /// Notified when such a call starts, or one of their read barriers ends.
+    pub(crate) polls_changed: Notify,
 }
 
 impl Publisher {
-    pub(crate) fn new(hubs: Vec<Arc<LocalHub>>) -> Arc<Self> {
-        Arc::new(Self { hubs })
+    pub(crate) fn new(hubs: Vec<Arc<LocalHub>>, feed: Option<Arc<SharedFeed>>) -> Arc<Self> {
+        Arc::new(Self { hubs, feed, ..Self::default() })
     }
 
     /// Whether any hub has watches that need the changes of this group, so that they must be collected.
     pub(crate) fn is_wanted(&self, group: GroupId) -> bool {
-        self.hubs.iter().any(|hub| hub.queue.is_wanted(group))
+        self.feed.is_none() && self.hubs.iter().any(|hub| hub.queue.is_wanted(group))
     }
 
     /// Publishes that the group's state machine advanced from `before` to `after`. Call this once the engine shows the
@@ -36,14 +46,26 @@ impl Publisher {
         if before == after || !self.is_wanted(group) {
             return;
         }
-        let step = Arc::new(Step::of(group, before, after, changes));
-        for hub in self.hubs.iter().filter(|hub| hub.queue.is_wanted(group)) {
-            hub.queue.put(&step);
+        self.publish_step(&Arc::new(Step::of(group, before, after, changes)));
+    }
+
+    /// Queues a step for the hubs that need it.
+    pub(crate) fn publish_step(&self, step: &Arc<Step>) {
+        for hub in self.hubs.iter().filter(|hub| hub.queue.is_wanted(step.group)) {
+            hub.queue.put(step);
         }
+    }
+
+    /// Publishes that the engine shows a new compaction floor of a group.
+    pub(crate) fn compacted(&self, group: GroupId, state: &State) {
+        self.holder.lock().compacted(group, state);
     }
 
     /// Makes the watches on this prefix cover all partitions, since a new rule may place its keys in any of them.
     pub(crate) fn reroute(&self, prefix: &[u8]) -> Result<(), Fault> {
+        if let Some(feed) = &self.feed {
+            feed.change(|feed| feed.reroute(prefix));
+        }
         self.hubs.iter().try_for_each(|hub| hub.reroute(prefix))
     }
 

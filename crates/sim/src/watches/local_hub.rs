@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, Revision};
-use mvcc::{Change, EventBudget};
+use base::GroupId;
+use mvcc::EventBudget;
 use watch_hub::{Config, Hub, Step, StepQueue, StreamId};
 
-use super::WatchRequest;
+use super::{LocalFeed, WatchRequest};
 use crate::random::{between, pick, stream};
 
 /// A client's stream, as the host sees it.
@@ -35,6 +35,8 @@ impl ClientStream {
 /// A node's watch hub with its step queue and client streams.
 pub(crate) struct LocalHub {
     pub(crate) hub: Hub,
+    /// Present in runs with remote calls, where it is the only source of steps.
+    pub(crate) feed: Option<LocalFeed>,
     is_wanted: bool,
     pub(crate) steps: StepQueue,
     steps_bytes_max: usize,
@@ -45,7 +47,8 @@ pub(crate) struct LocalHub {
 
 impl LocalHub {
     /// With limits so small that the slow paths are taken often.
-    pub(crate) fn new(seed: u64, has_partitions: bool) -> Self {
+    pub(crate) fn new(run: &crate::config::Config) -> Self {
+        let seed = run.seed;
         let mut prng = stream(seed, 21);
         let config = Config {
             progress_interval: Duration::from_millis(between(&mut prng, 300, 5000)),
@@ -60,13 +63,20 @@ impl LocalHub {
         };
         let steps_bytes_max = *pick(&mut prng, &[500, 2_000, 1_000_000]);
         let (steps, streams) = (StepQueue::default(), BTreeMap::new());
-        let hub = if has_partitions { Hub::over_partitions(config) } else { Hub::new(config) };
-        Self { hub, is_wanted: false, steps, steps_bytes_max, streams, tick_at: u64::MAX }
+        let (hub, feed) = match (run.is_partitioned(), run.remote_calls) {
+            (true, true) => {
+                let partitions = run.groups().filter(|group| *group != GroupId::META).collect();
+                (Hub::with_interests(config), Some(LocalFeed::new(partitions)))
+            }
+            (true, false) => (Hub::over_partitions(config), None),
+            (false, _) => (Hub::new(config), None),
+        };
+        Self { hub, feed, is_wanted: false, steps, steps_bytes_max, streams, tick_at: u64::MAX }
     }
 
     /// Whether there are watches, so that the changes of the next commands are needed.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.is_wanted
+        self.is_wanted && self.feed.is_none()
     }
 
     /// From now on every step is kept. Called before the state is read from which a watch starts.
@@ -82,18 +92,18 @@ impl LocalHub {
         }
     }
 
-    /// The engine has a new state. Returns whether a step was queued.
-    pub(crate) fn publish(
-        &mut self,
-        group: GroupId,
-        before: Revision,
-        after: Revision,
-        changes: Option<Vec<Change>>,
-    ) -> bool {
-        if !self.is_wanted || before == after {
-            return false;
+    /// Queues a step if there are watches. Returns whether it did.
+    pub(crate) fn queue(&mut self, step: Arc<Step>) -> bool {
+        if self.is_wanted {
+            self.steps.push(step, self.steps_bytes_max);
         }
-        self.steps.push(Arc::new(Step::of(group, before, after, changes)), self.steps_bytes_max);
+        self.is_wanted
+    }
+
+    /// Passes changes of the watched keys to the feed. Returns whether there were any.
+    pub(crate) fn update_feed(&mut self) -> bool {
+        let Some(local) = self.feed.as_ref().filter(|_| self.hub.has_interests()) else { return false };
+        local.feed.borrow_mut().update_hub(0, &mut self.hub);
         true
     }
 }

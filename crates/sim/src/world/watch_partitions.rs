@@ -17,19 +17,20 @@ use crate::watches::WatchRequest;
 /// What the hub waits for.
 pub(crate) enum HubRequest {
     Question(Question),
-    /// The current revision, for a watch without a start revision.
+    /// The current revision, for a watch without a start revision, or for any watch on a node with a feed.
     Present(StreamId, Create),
+    /// A read barrier of a partition, for the feed calls that the node serves.
+    Barrier(GroupId),
 }
 
 impl World<'_> {
-    fn partitions(&self) -> Vec<GroupId> {
+    pub(super) fn partitions(&self) -> Vec<GroupId> {
         self.routes.partitions().collect()
     }
 
-    /// The partitions that hold the keys of a watch.
-    fn source_of(&self, create: &Create) -> Source {
-        let key = if create.key.is_empty() { vec![0].into() } else { create.key.clone() };
-        match self.routes.groups_in(&Span::new(&key, &create.range_end))[..] {
+    /// The partitions that hold these keys.
+    pub(super) fn source_of(&self, span: &Span) -> Source {
+        match self.routes.groups_in(span)[..] {
             [only] => Source::Partition(only),
             _ => Source::All,
         }
@@ -40,8 +41,13 @@ impl World<'_> {
         groups.into_iter().map(|group| self.machines[machine].view(group)).collect()
     }
 
-    /// The newest revision in any store of a source, and the highest floor.
+    /// The newest revision in any store of a source, and the highest floor. As in the server, a node with a feed knows
+    /// only some recent revision.
     pub(super) fn state_of(&self, machine: usize, source: Source) -> Result<State, Fault> {
+        if let Some(process) = self.machines[machine].process.as_ref().filter(|process| process.watches.feed.is_some())
+        {
+            return Ok(State { revision: process.freshness.newest().max(State::FRESH.revision), ..State::FRESH });
+        }
         mvcc::newest_state(&self.stores_of(machine, source))
     }
 
@@ -53,8 +59,9 @@ impl World<'_> {
         {
             return on.waiting.push_back(request);
         }
+        let has_feed = process.watches.feed.is_some();
         match request {
-            WatchRequest::Create(create) if create.start.0 == 0 && self.config.is_partitioned() => {
+            WatchRequest::Create(create) if has_feed || (create.start.0 == 0 && self.config.is_partitioned()) => {
                 if let Some(on) = process.watches.streams.get_mut(&stream) {
                     on.is_asking = true;
                     self.send_for_hub(machine, HubRequest::Present(stream, create), Vec::new());
@@ -73,7 +80,8 @@ impl World<'_> {
         create: &Create,
         present: Option<Revision>,
     ) {
-        let source = self.source_of(create);
+        let key = if create.key.is_empty() { vec![0].into() } else { create.key.clone() };
+        let source = self.source_of(&Span::new(&key, &create.range_end));
         match self.state_of(machine, source) {
             Ok(state) => self.change_hub(machine, |local| {
                 local.want();
@@ -87,12 +95,13 @@ impl World<'_> {
     pub(super) fn ask_questions(&mut self, machine: usize, questions: Vec<Question>) {
         let all = self.partitions();
         for question in questions {
-            let groups = question.groups(&all);
+            // With a feed, the holders settle the partitions once the oracle has responded.
+            let groups = if self.local_feed(machine).is_some() { Vec::new() } else { question.groups(&all) };
             self.send_for_hub(machine, HubRequest::Question(question), groups);
         }
     }
 
-    fn send_for_hub(&mut self, machine: usize, request: HubRequest, groups: Vec<GroupId>) {
+    pub(super) fn send_for_hub(&mut self, machine: usize, request: HubRequest, groups: Vec<GroupId>) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         self.revisions.on_read(ticket);
         self.clients
@@ -115,17 +124,24 @@ impl World<'_> {
             self.check_read(machine, &groups, revision);
         }
         match (request, revision) {
-            (HubRequest::Question(question), revision) => {
-                self.take_steps(machine);
-                let now = self.machines[machine].clock.read(self.now());
-                self.change_hub(machine, |local| local.hub.answered(&question, revision, now));
+            (HubRequest::Question(question), Some(revision)) if groups.is_empty() => {
+                self.settle_by_feed(machine, question, revision);
             }
+            (HubRequest::Question(question), revision) => self.answer_question(machine, &question, revision),
+            (HubRequest::Barrier(partition), _) => self.feed_barrier_ended(machine, partition),
             (HubRequest::Present(stream, create), Some(revision)) => {
                 self.create_watch(machine, stream, &create, Some(revision));
                 self.resume_stream(machine, stream);
             }
             (present, None) => self.send_for_hub(machine, present, groups),
         }
+    }
+
+    /// Passes the result of a query to the hub, after the steps that precede it.
+    pub(super) fn answer_question(&mut self, machine: usize, question: &Question, settled: Option<Revision>) {
+        self.take_steps(machine);
+        let now = self.machines[machine].clock.read(self.now());
+        self.change_hub(machine, |local| local.hub.answered(question, settled, now));
     }
 
     /// Serves the requests that were queued behind a completed one.

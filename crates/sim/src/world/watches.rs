@@ -3,19 +3,20 @@
 //! Invariant: as in the server, a hub receives changes after the engine has applied them, pages of history are read
 //! concurrently, and a stream's responses arrive in order or not at all.
 
-use base::{GroupId, Revision};
-use mvcc::{EventPage, ReadError};
-use watch_hub::{Next, PageRead, Response, ResponseKind, Source, StreamId, WatcherId};
+use std::sync::Arc;
 
+use base::{GroupId, Revision};
+use mvcc::{ReadError, Span};
+use node::remote::feed::Page;
+use watch_hub::{Next, PageRead, Response, ResponseKind, Source, Step, StreamId, WatcherId};
+
+use super::feeds::FeedStep;
 use super::{START_US, SimEvent, World};
 use crate::counters::Counter;
 use crate::machine::Process;
 use crate::random::{between, log_uniform, percent};
 use crate::report::FailureKind;
 use crate::watches::{Action, ClientStream, LocalHub, WatchRequest};
-
-/// A page of history, or the compaction revision if it was compacted.
-type Page = Result<EventPage, Revision>;
 
 /// An event of the watch subsystem. An event at a node is valid for one life of its machine.
 pub(crate) enum WatchStep {
@@ -39,6 +40,8 @@ pub(crate) enum WatchStep {
     Read { machine: usize, life: u64, stream: StreamId, read: Box<PageRead> },
     /// A page was read.
     Page { machine: usize, life: u64, stream: StreamId, watcher: WatcherId, page: Box<Page> },
+    /// The feed, or a feed call that the node serves, continues.
+    Feed { machine: usize, life: u64, step: FeedStep },
 }
 
 impl WatchStep {
@@ -51,6 +54,7 @@ impl WatchStep {
             | Self::Tick { machine, life, .. }
             | Self::Pump { machine, life, .. }
             | Self::Read { machine, life, .. }
+            | Self::Feed { machine, life, .. }
             | Self::Page { machine, life, .. } => Some((machine, life)),
         }
     }
@@ -91,7 +95,8 @@ impl World<'_> {
             WatchStep::StepsArrive { machine, .. } => self.take_steps(machine),
             WatchStep::Tick { machine, at, .. } => self.watch_tick(machine, at),
             WatchStep::Pump { machine, stream, .. } => self.pump_watch(machine, stream),
-            WatchStep::Read { machine, stream, read, .. } => self.read_watch_page(machine, stream, &read),
+            WatchStep::Read { machine, stream, read, .. } => self.read_watch_page(machine, stream, *read),
+            WatchStep::Feed { machine, step, .. } => self.feed_step(machine, step),
             WatchStep::Page { machine, stream, watcher, page, .. } => {
                 self.change_hub(machine, |local| local.hub.page(stream, watcher, *page));
                 self.pump_soon(machine, stream, 0);
@@ -191,7 +196,15 @@ impl World<'_> {
         self.trace.note(now, 52, || format!("watch client {client} receives {response:?}"));
         self.trace.mix(response.revision.0 as u64);
         match &response.kind {
-            ResponseKind::Events { events, .. } => self.counters.add(Counter::WatchEvents, events.len() as u64),
+            ResponseKind::Events { events, .. } => {
+                let serving = &self.machines[self.index_of(self.watches.node(client))];
+                let absent = events
+                    .iter()
+                    .filter(|event| !serving.holds_all(&self.routes.groups_in(&Span::Key(event.kv.key.clone()))))
+                    .count();
+                self.counters.add(Counter::AbsentWatchEvents, absent as u64);
+                self.counters.add(Counter::WatchEvents, events.len() as u64);
+            }
             ResponseKind::Progress => self.counters.count(Counter::WatchProgress),
             ResponseKind::Compacted(_) => self.counters.count(Counter::WatchesCompacted),
             ResponseKind::Created | ResponseKind::Refused(_) | ResponseKind::Cancelled | ResponseKind::Forbidden => {}
@@ -231,9 +244,18 @@ impl World<'_> {
         changes: Option<Vec<mvcc::Change>>,
     ) {
         self.wake_locks(machine);
+        if self.local_feed(machine).is_some() {
+            self.feed_applied(machine, group);
+        } else if before != after {
+            self.queue_step(machine, Arc::new(Step::of(group, before, after, changes)));
+        }
+    }
+
+    /// Sends a step to the hub, if it has watches.
+    pub(super) fn queue_step(&mut self, machine: usize, step: Arc<Step>) {
         let life = self.machines[machine].life;
         let Some(process) = &mut self.machines[machine].process else { return };
-        if process.watches.publish(group, before, after, changes) {
+        if process.watches.queue(step) {
             // Usually immediate, but sometimes the thread is busy.
             let late = percent(&mut self.random.host, 10);
             let delay = between(&mut self.random.host, 2, if late { 60_000 } else { 300 });
@@ -268,6 +290,7 @@ impl World<'_> {
         let Some(process) = &mut state.process else { return };
         let local = &mut process.watches;
         change(local);
+        let has_new_keys = local.update_feed();
         local.rest();
         let questions: Vec<_> = std::iter::from_fn(|| local.hub.next_question()).collect();
         let woken = local.hub.take_woken();
@@ -278,6 +301,9 @@ impl World<'_> {
         }
         for stream in woken {
             self.pump_soon(machine, stream, 0);
+        }
+        if has_new_keys {
+            self.plan_soon(machine);
         }
         if !questions.is_empty() {
             self.ask_questions(machine, questions);
@@ -326,8 +352,10 @@ impl World<'_> {
         self.change_hub(machine, |_| {});
     }
 
-    fn read_watch_page(&mut self, machine: usize, stream: StreamId, read: &PageRead) {
-        let life = self.machines[machine].life;
+    fn read_watch_page(&mut self, machine: usize, stream: StreamId, read: PageRead) {
+        if self.local_feed(machine).is_some() {
+            return self.fetch_history(machine, stream, read);
+        }
         let page = match read.read_joined(self.stores_of(machine, read.source)) {
             Ok(page) => page,
             Err(ReadError::Fault(fault)) => return self.stop(machine, &fault),
@@ -336,8 +364,13 @@ impl World<'_> {
                 return self.fail(FailureKind::Answers, detail);
             }
         };
+        self.return_page(machine, stream, read.watcher, page);
+    }
+
+    /// Passes a page of history to the hub after a delay.
+    pub(super) fn return_page(&mut self, machine: usize, stream: StreamId, watcher: WatcherId, page: Page) {
         self.counters.count(Counter::WatchPages);
-        let (watcher, page) = (read.watcher, Box::new(page));
+        let (life, page) = (self.machines[machine].life, Box::new(page));
         let delay = log_uniform(&mut self.random.host, 20, 10_000);
         self.after(delay, WatchStep::Page { machine, life, stream, watcher, page });
     }

@@ -1,0 +1,63 @@
+//! What the feed calls on one holder share, and the interface to its replicas.
+//!
+//! Invariant: losing this state costs only time, or makes a lagging watch read history. Cursors are never stored here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{GroupId, NodeId, Revision};
+use mvcc::{State, View};
+
+/// The member that serves a feed call.
+pub trait Replicas {
+    /// Runs `with` on the state that all calls share.
+    fn holder<T>(&self, with: impl FnOnce(&mut Holder) -> T) -> T;
+
+    /// A view of a local replica, or `None` if this member has none.
+    fn view(&self, partition: GroupId) -> Option<Box<dyn View>>;
+
+    /// The revision up to which a local replica is complete. Views that are opened later contain all of it.
+    fn complete_to(&self, partition: GroupId) -> Revision;
+
+    /// The groups whose local replicas know no leader, which may include group 0.
+    fn leaderless(&self) -> BTreeSet<GroupId>;
+
+    /// The number of the newest partition rule that any local replica has applied.
+    fn newest_rule(&self) -> u32;
+}
+
+/// The last compaction that a replica has applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Compaction {
+    pub(super) floor: Revision,
+    /// The replica's newest write at that time. The compaction has removed no event above it.
+    pub(super) newest: Revision,
+}
+
+/// The state that the feed calls on one member share.
+#[derive(Debug, Default)]
+pub struct Holder {
+    /// The number of the latest fetch of each member that has one in progress.
+    pub(super) latest: BTreeMap<NodeId, u64>,
+    pub(super) fetches: u64,
+    /// The partitions with a read barrier in progress.
+    pub(super) settling: BTreeSet<GroupId>,
+    compactions: BTreeMap<GroupId, Compaction>,
+}
+
+impl Holder {
+    /// Records the state of a replica. Call this after a batch that has raised its compaction floor, before the next.
+    pub fn compacted(&mut self, partition: GroupId, state: &State) {
+        if state.compacted > self.compaction(partition).floor {
+            self.compactions.insert(partition, Compaction { floor: state.compacted, newest: state.newest() });
+        }
+    }
+
+    /// Records that a read barrier from [`Poll::take_barriers`](super::Poll::take_barriers) has passed or failed.
+    pub fn barrier_ended(&mut self, partition: GroupId) {
+        self.settling.remove(&partition);
+    }
+
+    pub(super) fn compaction(&self, partition: GroupId) -> Compaction {
+        self.compactions.get(&partition).copied().unwrap_or_default()
+    }
+}

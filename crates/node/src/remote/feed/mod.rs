@@ -1,0 +1,42 @@
+//! The changes of partitions that other members hold, for watches and for requests that wait for a key.
+//!
+//! Invariant: the steps that a [`Feed`] returns for a partition follow each other without overlap, and each contains
+//! every change of the subscribed keys in its interval, or declares itself a gap.
+//!
+//! ```text
+//!  serving member                                             each holder, which may be the serving member
+//!  hubs, waiting requests ── subscribe ──► Feed
+//!                                          Fetch ── cursors, filter, revisions to settle at ──► Poll: wait for news,
+//!  hubs, waiting requests ◄──── steps ──── Feed  ◄─ for each partition: changes after A up to B ─ at most a second
+//! ```
+//!
+//! All cursors are on the serving member, so any other holder can serve the next fetch.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `member` | the cursors of a member, and the fetches that it sends to each holder |
+//! | `subscriptions`, `filter` | the partitions and keys that it needs |
+//! | `calls` | one fetch, and one page of history over several holders |
+//! | `poll`, `holder` | serves a call from local replicas; what the calls on one holder share |
+//! | `message` | requests and responses |
+
+mod calls;
+mod filter;
+mod holder;
+mod member;
+mod message;
+mod poll;
+mod subscriptions;
+
+#[cfg(test)]
+mod random_walk;
+#[cfg(test)]
+mod test_cluster;
+#[cfg(test)]
+mod tests;
+
+pub use calls::{Fetched, Host, Page, fetch, history};
+pub use holder::{Holder, Replicas};
+pub use member::{Feed, Fetch, Settlement};
+pub use poll::{Next, POLL_TIMEOUT, Poll};
+pub use subscriptions::SubscriptionId;

@@ -1,0 +1,297 @@
+//! Serves one feed call from the local replicas. A fetch is a long poll: it waits until there is something to report.
+//!
+//! Invariant: a response reaches only to a revision up to which the replica is complete. The holder never takes the
+//! caller's word for a revision. It passes a read barrier of its own, which continues after the call has ended, so that
+//! frequent changes of one partition cannot keep another from being settled.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base::planted::{Defect, planted};
+use base::{Fault, GroupId, NodeId, Revision, limits};
+use bytes::Bytes;
+use mvcc::read::history::events_where;
+use mvcc::{EventBudget, EventQuery, Joined, ReadError, Span, State, View};
+
+use super::filter::Filter;
+use super::holder::Replicas;
+use super::message::{Cursor, History, NO_CURSOR, Part, Request, Response, size_of_change};
+use crate::remote::HolderError;
+
+/// How long a holder keeps a call without responding.
+pub const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The events to examine in one read of a partition, and the bytes to return in one response.
+const BUDGET: EventBudget = EventBudget { events_max: 4096, bytes_max: 1024 * 1024 };
+
+/// What the host does next for a call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Next {
+    /// Call [`Poll::read`].
+    Read,
+    /// Call [`Poll::finish`].
+    Respond,
+    /// Wait until a replica applies something, a read barrier ends or another call starts.
+    Wait,
+}
+
+/// A call in progress. The host must finish it after [`POLL_TIMEOUT`] at the latest.
+#[derive(Debug)]
+pub struct Poll {
+    kind: Kind,
+    partitions: Vec<Partition>,
+}
+
+#[derive(Debug)]
+enum Kind {
+    /// A later fetch of the same member ends this one.
+    Fetch { from: NodeId, number: u64, filter: Filter },
+    /// The page is absent until it has been read.
+    History(History, Option<Vec<Part>>),
+}
+
+#[derive(Debug)]
+struct Partition {
+    group: GroupId,
+    /// The call needs the replica to be complete up to this revision.
+    settle_at: Revision,
+    has_barrier: bool,
+    /// For a fetch: what has been read so far.
+    part: Part,
+}
+
+impl Poll {
+    /// Starts a call of member `from`. The host then wakes the other calls, because this one may end one of them.
+    pub fn start(
+        replicas: &impl Replicas,
+        from: NodeId,
+        partitions: &[GroupId],
+        body: Bytes,
+    ) -> Result<Self, HolderError> {
+        let invalid = |reason: &dyn std::fmt::Display| HolderError::Invalid(format!("invalid feed call: {reason}"));
+        let (kind, cursors) = match Request::decode(body).map_err(|error| invalid(&error))? {
+            Request::Fetch(_, cursors) if cursors.len() != partitions.len() => {
+                return Err(invalid(&"it needs one cursor for each partition"));
+            }
+            Request::Fetch(filter, cursors) => {
+                let number = replicas.holder(|holder| {
+                    holder.fetches += 1;
+                    holder.latest.insert(from, holder.fetches);
+                    holder.fetches
+                });
+                (Kind::Fetch { from, number, filter }, cursors)
+            }
+            Request::History(history) => {
+                let cursor = Cursor { after: NO_CURSOR, settle_at: history.query.from };
+                (Kind::History(history, None), vec![cursor; partitions.len()])
+            }
+        };
+        let partition = |(&group, Cursor { after, settle_at })| Partition {
+            group,
+            settle_at,
+            has_barrier: false,
+            part: Part::empty(after),
+        };
+        Ok(Self { kind, partitions: partitions.iter().zip(cursors).map(partition).collect() })
+    }
+
+    /// Decides what to do next. This reads no store.
+    pub fn next(&self, replicas: &impl Replicas) -> Next {
+        let (is_done, can_read) = match &self.kind {
+            Kind::Fetch { from, number, .. } => {
+                let is_replaced = replicas.holder(|holder| holder.latest.get(from) != Some(number));
+                let has_unread = self.partitions.iter().any(|partition| partition.has_unread(replicas));
+                (is_replaced || self.has_response(replicas), has_unread)
+            }
+            Kind::History(_, page) => {
+                (page.is_some(), self.partitions.iter().all(|partition| !partition.needs_barrier(replicas)))
+            }
+        };
+        if is_done {
+            Next::Respond
+        } else if can_read {
+            Next::Read
+        } else if self.leaderless(replicas).is_empty() {
+            Next::Wait
+        } else {
+            Next::Respond
+        }
+    }
+
+    /// The partitions for each of which the host must start a read barrier before it reads or waits. It reports their
+    /// ends to [`Holder::barrier_ended`](super::Holder::barrier_ended), even if this call has finished by then.
+    pub fn take_barriers(&mut self, replicas: &impl Replicas) -> Vec<GroupId> {
+        let mut barriers = Vec::new();
+        for partition in self.partitions.iter_mut().filter(|partition| !partition.has_barrier) {
+            // A barrier in progress may be for an earlier revision. In that case this call starts the next one.
+            if partition.needs_barrier(replicas) && replicas.holder(|holder| holder.settling.insert(partition.group)) {
+                partition.has_barrier = true;
+                barriers.push(partition.group);
+            }
+        }
+        barriers
+    }
+
+    /// Reads a bounded number of changes from the stores.
+    pub fn read(&mut self, replicas: &impl Replicas) -> Result<(), HolderError> {
+        match &mut self.kind {
+            Kind::Fetch { filter, .. } => {
+                let unread = self.partitions.iter_mut().filter(|partition| partition.has_unread(replicas));
+                let mut unread: Vec<_> = unread.collect();
+                // Those that lag most go first, so that each gets its turn if the response is always full.
+                unread.sort_by_key(|partition| partition.part.through);
+                let mut bytes_left = BUDGET.bytes_max;
+                for partition in unread {
+                    if bytes_left > 0 {
+                        bytes_left = bytes_left.saturating_sub(partition.read(replicas, filter, bytes_left)?);
+                    }
+                }
+            }
+            Kind::History(history, page) => *page = Some(read_history(replicas, &self.partitions, history)?),
+        }
+        Ok(())
+    }
+
+    /// Ends the call, and returns the body of the reply.
+    pub fn finish(self, replicas: &impl Replicas) -> Result<Bytes, HolderError> {
+        let is_timed_out = self.next(replicas) == Next::Wait;
+        let leaderless = self.leaderless(replicas);
+        let parts = match self.kind {
+            Kind::Fetch { from, number, .. } => {
+                replicas.holder(|holder| holder.latest.retain(|member, latest| (*member, *latest) != (from, number)));
+                let part = |partition: Partition| {
+                    let is_unsettled = is_timed_out && partition.part.through < partition.settle_at;
+                    Part { is_stalled: is_unsettled || leaderless.contains(&partition.group), ..partition.part }
+                };
+                self.partitions.into_iter().map(part).collect()
+            }
+            Kind::History(_, Some(page)) => page,
+            Kind::History(_, None) => {
+                return Err(HolderError::Unavailable("sinew: a partition of the watch is unavailable".to_owned()));
+            }
+        };
+        // This is read last, so that it includes every rule that precedes the changes.
+        Ok(Response { rules: replicas.newest_rule(), parts }.encode())
+    }
+
+    /// Whether a fetch has read something that its caller needs without delay.
+    fn has_response(&self, replicas: &impl Replicas) -> bool {
+        let is_urgent = |Partition { group, part, .. }: &Partition| {
+            // If the caller lost this response, it could not continue from a cursor below the floor.
+            let floor = || replicas.holder(|holder| holder.compaction(*group).floor);
+            part.has_news() || (part.through > part.after && part.after < floor())
+        };
+        let settling = || self.partitions.iter().filter(|partition| partition.settle_at > partition.part.after);
+        let is_settled = settling().all(|partition| partition.part.through >= partition.settle_at);
+        self.partitions.iter().any(is_urgent) || (is_settled && settling().next().is_some())
+    }
+
+    /// The partitions of the call that cannot advance here. All of them need the revision oracle in group 0.
+    fn leaderless(&self, replicas: &impl Replicas) -> BTreeSet<GroupId> {
+        let leaderless = replicas.leaderless();
+        let is_leaderless = |group: &GroupId| leaderless.contains(group) || leaderless.contains(&GroupId::META);
+        self.partitions.iter().map(|partition| partition.group).filter(is_leaderless).collect()
+    }
+}
+
+impl Partition {
+    /// The revision up to which the replica is complete. A compaction is proposed only after all partitions have
+    /// settled at its floor, so it follows every write up to there.
+    fn complete_to(&self, replicas: &impl Replicas) -> Revision {
+        let floor = replicas.holder(|holder| holder.compaction(self.group).floor);
+        let complete = replicas.complete_to(self.group).max(floor).max(State::FRESH.revision);
+        if planted(Defect::FeedWithoutSettling) { complete.max(self.settle_at) } else { complete }
+    }
+
+    fn needs_barrier(&self, replicas: &impl Replicas) -> bool {
+        self.settle_at > self.part.through && self.settle_at > self.complete_to(replicas)
+    }
+
+    fn has_unread(&self, replicas: &impl Replicas) -> bool {
+        !self.part.has_news() && self.complete_to(replicas) > self.part.through
+    }
+
+    /// Extends the part, which has no changes yet. Returns the size of those that it has afterwards.
+    fn read(&mut self, replicas: &impl Replicas, filter: &Filter, bytes_max: usize) -> Result<usize, HolderError> {
+        let complete = self.complete_to(replicas);
+        let (view, state) = open(replicas, self.group)?;
+        let mut complete = complete.max(state.revision).max(state.compacted);
+        if planted(Defect::FeedNewestWrite) {
+            complete = complete.max(state.newest());
+        }
+        if planted(Defect::FeedSettlesInFuture) && self.settle_at > self.part.through {
+            complete = Revision(complete.0 + 2);
+        }
+        if self.part.after == NO_CURSOR {
+            (self.part.through, self.part.changes) = (complete, None);
+            return Ok(0);
+        }
+        let before_floor = Revision(state.compacted.0 - 1);
+        if self.part.through < before_floor {
+            // Events below the floor may be gone. Nothing is lost if the partition had none above the cursor.
+            let compaction = replicas.holder(|holder| holder.compaction(self.group));
+            let newest = if compaction.floor == state.compacted { compaction.newest } else { state.newest() };
+            if std::mem::replace(&mut self.part.through, before_floor) < newest || planted(Defect::FeedIdleCompacted) {
+                self.part.changes = None;
+                return Ok(0);
+            }
+        }
+        let query = EventQuery { span: Span::all(), from: Revision(self.part.through.0 + 1), prev_kv: true };
+        let view = Joined::new(vec![view], complete).map_err(read_error)?;
+        let page = events_where(&view, &query, EventBudget { bytes_max, ..BUDGET }, |key| filter.contains(key));
+        let page = page.map_err(read_error)?;
+        let bytes = page.changes.iter().map(size_of_change).sum();
+        self.part.through = Revision(page.next.0 - 1);
+        // The hubs would not keep a revision of this size. Each watch reads its own keys from history instead.
+        self.part.changes = (bytes <= limits::WATCH_RECENT_BYTES_MAX).then_some(page.changes);
+        Ok(bytes)
+    }
+}
+
+/// Reads a page of each partition, as far as it is complete. The partitions share the budget.
+fn read_history(
+    replicas: &impl Replicas,
+    partitions: &[Partition],
+    history: &History,
+) -> Result<Vec<Part>, HolderError> {
+    let budget = EventBudget {
+        events_max: history.budget.events_max.min(BUDGET.events_max) / partitions.len().max(1),
+        bytes_max: history.budget.bytes_max.min(BUDGET.bytes_max) / partitions.len().max(1),
+    };
+    let start = Part::empty(Revision(history.query.from.0 - 1));
+    let (mut until, mut bytes, mut parts) = (history.until, 0, Vec::new());
+    for partition in partitions {
+        until = until.min(partition.complete_to(replicas));
+        let (view, state) = open(replicas, partition.group)?;
+        if history.query.from < state.compacted {
+            parts.push(Part { through: Revision(state.compacted.0 - 1), changes: None, ..start });
+            continue;
+        }
+        let view = Joined::new(vec![view], until).map_err(read_error)?;
+        let page = mvcc::events(&view, &history.query, budget).map_err(read_error)?;
+        bytes += page.changes.iter().map(size_of_change).sum::<usize>();
+        if bytes > limits::ANSWER_BYTES_MAX {
+            return Err(HolderError::Exhausted("sinew: the events of a revision exceed the response limit".to_owned()));
+        }
+        // The caller uses no part beyond the end of the shortest.
+        until = Revision(page.next.0 - 1);
+        parts.push(Part { through: until, changes: Some(page.changes), ..start });
+    }
+    Ok(parts)
+}
+
+fn open(replicas: &impl Replicas, partition: GroupId) -> Result<(Box<dyn View>, State), HolderError> {
+    let view = replicas.view(partition).ok_or(HolderError::NotHere)?;
+    let state = mvcc::state(&*view).map_err(|fault| damaged(&fault))?;
+    Ok((view, state))
+}
+
+fn damaged(fault: &Fault) -> HolderError {
+    HolderError::Fault(fault.to_string())
+}
+
+fn read_error(error: ReadError) -> HolderError {
+    match error {
+        ReadError::Fault(fault) => damaged(&fault),
+        ReadError::Reject(reject) => HolderError::Rejected(reject),
+    }
+}

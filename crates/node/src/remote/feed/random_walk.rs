@@ -1,0 +1,258 @@
+//! Random walks of a feed and a hub against lagging replicas, compactions, and late, lost or repeated responses.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::planted::plant;
+use base::{Defect, GroupId, Prng, Revision};
+use futures_util::FutureExt as _;
+use mvcc::{EventBudget, State};
+use watch_hub::{Config, Create, Hub, Next, Question, ResponseKind, Source, Step, StreamId};
+
+use super::test_cluster::{Cluster, HOLDERS, PARTITIONS, partition_of};
+use super::{Fetch, Fetched, Poll, Settlement, history};
+use crate::remote::{CallError, CallFailure};
+
+const SEEDS: u64 = 150;
+const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+
+/// A watch on a stream of its own.
+struct Watch {
+    /// `None` is every key.
+    key: Option<&'static str>,
+    start: Revision,
+    events: Vec<(Revision, Vec<u8>)>,
+    /// It was told that it has everything up to here.
+    covered: Revision,
+    is_open: bool,
+}
+
+struct Walk {
+    prng: Prng,
+    cluster: Cluster,
+    hub: Hub,
+    /// Every write, in the order in which watches deliver them.
+    writes: Vec<(Revision, &'static str)>,
+    watches: Vec<Watch>,
+    polls: Vec<(Fetch, Poll)>,
+    responses: Vec<Fetched>,
+    questions: Vec<(Question, Revision)>,
+    /// The end of each partition's last step.
+    cursors: BTreeMap<GroupId, Revision>,
+}
+
+impl Walk {
+    fn new(seed: u64) -> Self {
+        let config = Config {
+            progress_interval: Duration::from_secs(3600),
+            watchers_per_stream_max: 1,
+            recent_bytes_max: 100_000,
+            pending_max: 4,
+            budget: EventBudget { events_max: 4, bytes_max: 1000 },
+            seed,
+        };
+        let (writes, watches, polls, responses, questions, cursors) = Default::default();
+        let (prng, cluster, hub) = (Prng::new(seed), Cluster::new(), Hub::with_interests(config));
+        Self { prng, cluster, hub, writes, watches, polls, responses, questions, cursors }
+    }
+
+    fn below(&mut self, bound: usize) -> usize {
+        self.prng.below(bound as u64) as usize
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        match self.below(16) {
+            0 => self.write(),
+            1 if self.below(2) == 0 => self.write(),
+            1 => drop(self.cluster.write(&[])),
+            2 if self.below(8) == 0 => {
+                self.cluster.compact(Revision(self.cluster.oracle.get().0 - self.prng.below(3) as i64))
+            }
+            3..=5 => {
+                let (holder, partition, count) = (HOLDERS[self.below(3)], PARTITIONS[self.below(2)], self.below(8));
+                self.cluster.apply(holder, partition, count);
+            }
+            6 if self.watches.len() < 6 && self.below(3) == 0 => self.create(),
+            7 if !self.watches.is_empty() => {
+                let stream = StreamId(self.below(self.watches.len()) as u64);
+                if self.below(10) == 0 {
+                    self.hub.close(stream)
+                } else {
+                    self.hub.progress(stream, Revision(0))
+                }
+                self.watches[stream.0 as usize].is_open &= self.hub.watches_of(stream) > 0;
+            }
+            8 | 9 => self.send(),
+            10 | 11 if !self.polls.is_empty() => {
+                let (nth, fate) = (self.below(self.polls.len()), self.below(8));
+                self.serve(nth, fate < 3, fate == 0);
+            }
+            12 | 13 if !self.responses.is_empty() => {
+                let nth = self.below(self.responses.len());
+                let fetched = if self.below(3) == 0 { self.responses[nth].clone() } else { self.responses.remove(nth) };
+                self.receive(fetched)?;
+            }
+            14 | 15 => self.deliver(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn write(&mut self) {
+        let keys = if self.below(5) == 0 { vec!["b", "c"] } else { vec![KEYS[self.below(4)]] };
+        let revision = self.cluster.write(&keys);
+        self.writes.extend(keys.into_iter().map(|key| (revision, key)));
+    }
+
+    fn create(&mut self) {
+        let (key, now) = (KEYS.get(self.below(5)).copied(), self.cluster.oracle.get());
+        let start = Revision((now.0 + 1 - self.below(6) as i64).max(1));
+        let (source, create) = match key {
+            Some(key) => (Source::Partition(partition_of(key)), Create { key: key.into(), start, ..Create::default() }),
+            None => (Source::All, Create { range_end: "\0".into(), start, ..Create::default() }),
+        };
+        let stream = StreamId(self.watches.len() as u64);
+        self.hub.open(stream, self.cluster.now.get());
+        self.hub.create_in(source, stream, &create, &State { revision: now, ..State::FRESH }, now);
+        self.cluster.feed.borrow_mut().update_hub(0, &mut self.hub);
+        self.watches.push(Watch { key, start, events: Vec::new(), covered: Revision(0), is_open: true });
+    }
+
+    fn send(&mut self) {
+        self.cluster.now.set(self.cluster.now.get() + Duration::from_millis(300));
+        self.cluster.feed.borrow_mut().update_hub(0, &mut self.hub);
+        for fetch in self.cluster.plan() {
+            let poll = self.cluster.start(fetch.holder, &fetch.call);
+            self.polls.push((fetch, poll));
+        }
+    }
+
+    fn serve(&mut self, nth: usize, is_timed_out: bool, is_lost: bool) {
+        let (fetch, poll) = &mut self.polls[nth];
+        if self.cluster.run(fetch.holder, poll) == super::Next::Respond || is_timed_out {
+            let (fetch, poll) = self.polls.remove(nth);
+            let fetched = self.cluster.finish(fetch, poll);
+            let lost = Err(CallError::Failed(CallFailure::Lost));
+            self.responses.push(if is_lost { Fetched { result: lost, ..fetched } } else { fetched });
+        }
+    }
+
+    fn receive(&mut self, fetched: Fetched) -> Result<(), String> {
+        let steps = self.cluster.feed.borrow_mut().receive(fetched);
+        for step in steps {
+            self.check_step(&step)?;
+            self.hub.applied_in(step.group, step.before, step.after, step.changes.as_deref());
+        }
+        Ok(())
+    }
+
+    fn check_step(&mut self, step: &Step) -> Result<(), String> {
+        let (cursor, is_first) = (self.cursors.insert(step.group, step.after), step.before == Revision(0));
+        let is_old = step.changes.iter().flatten().any(|change| change.revision <= step.before);
+        if is_old || step.after <= step.before || (!is_first && cursor != Some(step.before)) {
+            return Err(format!("overlap: {step:?} follows {cursor:?}"));
+        }
+        let has_write = self.writes.iter().any(|(at, key)| *at > step.before && partition_of(key) == step.group);
+        if step.changes.is_none() && !is_first && !has_write {
+            return Err(format!("needless gap: {step:?}"));
+        }
+        Ok(())
+    }
+
+    /// Serves the hub's queries, and sends the watches all that it has for them.
+    fn deliver(&mut self) {
+        while let Some(question) = self.hub.next_question() {
+            self.questions.push((question, self.cluster.oracle.get()));
+        }
+        for (question, revision) in std::mem::take(&mut self.questions) {
+            match self.cluster.feed.borrow_mut().settle(&question.groups(&PARTITIONS), revision) {
+                Settlement::Reached => self.hub.answered(&question, Some(revision), self.cluster.now.get()),
+                Settlement::Abandoned => self.hub.answered(&question, None, self.cluster.now.get()),
+                Settlement::Pending => self.questions.push((question, revision)),
+            }
+        }
+        (0..self.watches.len()).for_each(|number| self.drain(number));
+    }
+
+    fn drain(&mut self, number: usize) {
+        let (stream, watch) = (StreamId(number as u64), &mut self.watches[number]);
+        loop {
+            match self.hub.next(stream) {
+                Next::Response(response) => match response.kind {
+                    ResponseKind::Events { events, .. } => {
+                        watch.events.extend(events.iter().map(|event| (event.kv.mod_revision, event.kv.key.to_vec())));
+                        watch.covered = watch.events.last().unwrap().0.max(watch.covered);
+                    }
+                    ResponseKind::Progress => watch.covered = response.revision.max(watch.covered),
+                    ResponseKind::Created => {}
+                    _ => watch.is_open = false,
+                },
+                Next::Read(read) => {
+                    let partitions = self.cluster.feed.borrow().partitions_of(read.source);
+                    let page = history(&self.cluster, &partitions, &read.query, read.until, read.budget);
+                    self.hub.page(stream, read.watcher, page.now_or_never().unwrap().unwrap());
+                }
+                Next::Yield => {}
+                Next::Wait => return,
+            }
+        }
+    }
+
+    /// Runs without faults until every open watch must have reached the last revision.
+    fn finish(&mut self) -> Result<(), String> {
+        let last = self.cluster.write(&[]);
+        for _ in 0..12 {
+            (0..self.watches.len()).for_each(|number| self.hub.progress(StreamId(number as u64), last));
+            self.deliver();
+            self.send();
+            while !self.polls.is_empty() {
+                self.serve(0, true, false);
+            }
+            std::mem::take(&mut self.responses).into_iter().try_for_each(|fetched| self.receive(fetched))?;
+        }
+        for Watch { key, start, events, covered, is_open } in &self.watches {
+            let due = self.writes.iter().filter(|(at, _)| (start..=covered).contains(&at));
+            let due = due.filter(|(_, written)| key.is_none_or(|key| key == *written));
+            let due: Vec<_> = due.map(|(at, key)| (*at, key.as_bytes().to_vec())).collect();
+            if *events != due {
+                return Err(format!("wrong events: {events:?} instead of {due:?}"));
+            }
+            if *is_open && *covered < last {
+                return Err(format!("stalled: at {covered} of {last}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of events that the watches received.
+fn walk(seed: u64) -> Result<usize, String> {
+    let mut walk = Walk::new(seed);
+    (0..400).try_for_each(|_| walk.step())?;
+    walk.finish()?;
+    Ok(walk.watches.iter().map(|watch| watch.events.len()).sum())
+}
+
+#[test]
+fn watches_receive_every_event_once_and_in_order() {
+    let events: usize = (0..SEEDS).map(|seed| walk(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"))).sum();
+    assert!(events > 10 * SEEDS as usize, "only {events} events");
+}
+
+/// F1 needs an open transaction, and is found by the simulator.
+#[test]
+fn planted_defects_are_found() {
+    for (defect, symptom) in [
+        (Defect::FeedWithoutSettling, "wrong events"),
+        (Defect::FeedSettlesInFuture, "wrong events"),
+        (Defect::FeedAnyResponse, "overlap"),
+        (Defect::FeedOldFilter, "wrong events"),
+        (Defect::FeedKeepsRecent, "wrong events"),
+        (Defect::FeedIdleCompacted, "needless gap"),
+    ] {
+        plant(Some(defect));
+        let is_found = (0..SEEDS).any(|seed| walk(seed).is_err_and(|error| error.starts_with(symptom)));
+        plant(None);
+        assert!(is_found, "{defect:?} was not found");
+    }
+}

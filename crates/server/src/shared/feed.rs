@@ -1,0 +1,100 @@
+//! The member's [`Feed`], which all client threads share. [`crate::request::Feeds`] sends its fetches.
+//!
+//! Invariant: steps reach the queues of the hubs while the feed is locked, so a hub that learns that a revision is
+//! settled finds every step up to it. A hub's lock is taken before the feed's.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use base::{GroupId, Revision};
+use mvcc::Span;
+use node::remote::feed::{Feed, Settlement, SubscriptionId};
+use parking_lot::Mutex;
+use placement::Reach;
+use tokio::sync::Notify;
+use watch_hub::Source;
+
+use crate::store::{Layout, Stores};
+
+/// The feed of a member on which partitions can be remote. It supplies the changes of all partitions, local or not.
+pub(crate) struct SharedFeed {
+    feed: Mutex<Feed>,
+    stores: Arc<Stores>,
+    /// Notified when the feed may have something new to fetch.
+    pub(crate) changed: Notify,
+    /// Notified when cursors may have advanced.
+    pub(crate) advanced: Notify,
+}
+
+/// Keeps some keys in the feed until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    feed: Arc<SharedFeed>,
+    id: SubscriptionId,
+}
+
+impl SharedFeed {
+    /// A feed, unless the cluster has only one partition, which is never remote.
+    pub(crate) fn for_partitions(stores: &Arc<Stores>) -> Option<Arc<Self>> {
+        let Layout::Partitioned(routing) = stores.layout() else { return None };
+        let feed = Mutex::new(Feed::new(routing.groups(Reach::All)));
+        Some(Arc::new(Self { feed, stores: Arc::clone(stores), changed: Notify::new(), advanced: Notify::new() }))
+    }
+
+    /// Runs `with` on the feed, which must not need other fetches afterwards.
+    pub(crate) fn with<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
+        with(&mut self.feed.lock())
+    }
+
+    /// Changes what the feed needs.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Feed) -> T) -> T {
+        let result = self.with(change);
+        self.changed.notify_one();
+        result
+    }
+
+    /// See [`Feed::subscribe`].
+    pub(crate) fn subscribe(self: &Arc<Self>, span: Span) -> Subscription {
+        // Under the lock, so that a rule that moves the keys either precedes this or finds the subscription.
+        let id = self.change(|feed| feed.subscribe(source_of(&self.stores, &span, Revision(0)), span));
+        Subscription { feed: Arc::clone(self), id }
+    }
+
+    /// Waits until the hubs have all steps of these partitions up to a revision from the revision oracle. Returns false
+    /// if the feed no longer follows one of them.
+    pub(crate) async fn settle(&self, partitions: &[GroupId], revision: Revision) -> bool {
+        let mut advanced = pin!(self.advanced.notified());
+        let mut settlement = self.change(|feed| feed.settle(partitions, revision));
+        while settlement == Settlement::Pending {
+            advanced.as_mut().await;
+            advanced.set(self.advanced.notified());
+            settlement = self.with(|feed| feed.settle(partitions, revision));
+        }
+        settlement == Settlement::Reached
+    }
+}
+
+impl std::fmt::Debug for SharedFeed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SharedFeed")
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.feed.with(|feed| feed.unsubscribe(self.id));
+    }
+}
+
+/// The partitions that hold these keys, or have held them since revision `start`.
+pub(crate) fn source_of(stores: &Stores, span: &Span, start: Revision) -> Source {
+    let routing = stores.routing();
+    if stores.newest_rule() > routing.known() {
+        // A group has applied a rule that the local routing table lacks, and the rule may cover these keys.
+        return Source::All;
+    }
+    match routing.reach_of(span, start) {
+        Reach::One(partition) => Source::Partition(partition.group()),
+        Reach::All => Source::All,
+    }
+}

@@ -1,0 +1,40 @@
+//! The feed of one node, and the feed calls that it serves.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use base::{GroupId, Revision};
+use node::remote::feed::{Feed, Holder, Poll};
+use watch_hub::Question;
+
+/// The state of a node in a run with remote calls.
+pub(crate) struct LocalFeed {
+    /// Shared with the procedures that send its calls.
+    pub(crate) feed: Rc<RefCell<Feed>>,
+    /// The hub's queries that wait for the feed to reach a revision in some partitions.
+    pub(crate) settling: Vec<(Question, Vec<GroupId>, Revision)>,
+    /// Whether the next plan is scheduled.
+    pub(crate) is_planning: bool,
+    /// World time of the last backoff for which a timer was set.
+    pub(crate) backoff_at: u64,
+    pub(crate) holder: RefCell<Holder>,
+    /// The calls that it serves, by ticket.
+    pub(crate) polls: BTreeMap<u64, Poll>,
+    /// Whether the next check of those calls is scheduled.
+    pub(crate) is_polling: bool,
+}
+
+impl LocalFeed {
+    pub(crate) fn new(partitions: Vec<GroupId>) -> Self {
+        Self {
+            feed: Rc::new(RefCell::new(Feed::new(partitions))),
+            settling: Vec::new(),
+            is_planning: false,
+            backoff_at: 0,
+            holder: RefCell::default(),
+            polls: BTreeMap::new(),
+            is_polling: false,
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The keys that a hub's watches need, for a host that fetches only those changes from other members.
+//!
+//! Invariant: such a host's earlier steps may lack the keys of a new watch. The watch therefore reads history up to the
+//! revision passed to [`Hub::supplied_after`], and only then uses the hub's recent changes.
+
+use base::Revision;
+use mvcc::Span;
+
+use super::feed::Source;
+use super::hub::Hub;
+use super::watcher::Mode;
+use super::{Config, WatcherId};
+
+/// A change of the keys that a hub needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Interest {
+    /// A watch needs these keys. The host must call [`Hub::supplied_after`] before it uses the hub in any other way.
+    Added {
+        /// The watch.
+        watcher: WatcherId,
+        /// The partitions of its keys.
+        source: Source,
+        /// Its keys.
+        span: Span,
+        /// The revision at which it was created, or 0 if it replaces a watch that was rerouted.
+        created_at: Revision,
+    },
+    /// A watch has ended.
+    Removed(WatcherId),
+}
+
+impl Hub {
+    /// A hub over several partitions whose steps contain only the keys that it reports in [`Hub::take_interests`].
+    #[must_use]
+    pub fn with_interests(config: Config) -> Self {
+        let mut hub = Self::over_partitions(config);
+        hub.interests = Some(Vec::new());
+        hub
+    }
+
+    /// Whether [`Hub::take_interests`] would return anything.
+    #[must_use]
+    pub fn has_interests(&self) -> bool {
+        self.interests.as_ref().is_some_and(|interests| !interests.is_empty())
+    }
+
+    /// The changes of interest since the last call, in order.
+    pub fn take_interests(&mut self) -> Vec<Interest> {
+        self.interests.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Records that the steps contain all changes of a watch's keys above `revision`.
+    pub fn supplied_after(&mut self, watcher: WatcherId, revision: Revision) {
+        let Some(state) = self.watchers.get_mut(&watcher) else { return };
+        state.history_until = state.history_until.max(revision);
+        if state.next <= state.history_until && matches!(state.mode, Mode::Current(_)) {
+            let next = state.next;
+            self.put_behind(watcher, next);
+        }
+    }
+
+    /// Reports a watcher that was just inserted.
+    pub(crate) fn add_interest(&mut self, watcher: WatcherId, created_at: Revision) {
+        if let Some((interests, state)) = self.interests.as_mut().zip(self.watchers.get(&watcher)) {
+            interests.push(Interest::Added { watcher, source: state.source, span: state.span.clone(), created_at });
+        }
+    }
+
+    pub(crate) fn remove_interest(&mut self, watcher: WatcherId) {
+        if let Some(interests) = &mut self.interests {
+            interests.push(Interest::Removed(watcher));
+        }
+    }
+}
