@@ -2,7 +2,8 @@
 //!
 //! Usage: `cargo run -p sim --profile planted --features planted --example soak -- --seeds 400 --planted all`. To
 //! repeat one seed: `--first 17 --seeds 1 --workers 1 --trace`. For a fixed number of partitions: `--partitions 16`.
-//! For one defect: `--seeds 0 --planted W3`. Exits with 1 if a run fails or a defect is not found.
+//! For six nodes with a fixed placement: `--placed`. For one defect: `--seeds 0 --planted W3`. Exits with 1 if a run
+//! fails or a defect is not found.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool that prints its results")]
 
@@ -39,6 +40,8 @@ struct Options {
     protocol: Option<Protocol>,
     profile: Option<Profile>,
     partitions: Option<PartitionCount>,
+    /// Whether every run has a fixed placement.
+    is_placed: bool,
     planted: Vec<Hunt>,
     /// Whether to stop as soon as a defect has been found once.
     once: bool,
@@ -83,6 +86,7 @@ impl Options {
             protocol,
             profile: profile.transpose()?,
             partitions: partitions.transpose()?,
+            is_placed: args.iter().any(|arg| arg == "--placed"),
             planted: match value("--planted").map(String::as_str) {
                 None => Vec::new(),
                 Some("all") => sim::HUNTS.to_vec(),
@@ -98,14 +102,18 @@ impl Options {
         let turn = Config::in_turn(seed, self.duration);
         let profile = self.profile.unwrap_or(turn.profile);
         let config = Config { protocol: self.protocol.unwrap_or(turn.protocol), trace: self.trace, ..turn };
-        match self.partitions {
-            Some(partitions) => Config { partitions, duration: self.duration, ..config }.with_profile(profile),
+        let config = match self.partitions {
+            Some(partitions) => Config { duration: self.duration, ..config }.with_partitions(partitions.get()),
             // Only timed soaks can afford this many partitions.
             None if self.minutes.is_some() && seed.is_multiple_of(MANY_EVERY) => {
-                Config { duration: self.duration / 6, ..config }.with_profile(profile).with_partitions(64)
+                Config { duration: self.duration / 6, ..config }.with_partitions(64)
             }
-            None => config.with_profile(profile),
-        }
+            None if self.is_placed && config.partitions == PartitionCount::ONE => {
+                Config { duration: self.duration / 3, ..config }.with_partitions(4)
+            }
+            None => config,
+        };
+        if self.is_placed { config.with_placement() } else { config }.with_profile(profile)
     }
 }
 
@@ -180,7 +188,8 @@ fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
     // Simulated clients stay within the limits that refuse a request.
     missed.retain(|threshold| ![Threshold::PastPairs, Threshold::FoundBytes].contains(threshold));
     println!("thresholds with a side that no run reached: {missed:?}");
-    let is_varied = options.profile.is_none() && options.partitions.is_none() && options.duration.as_secs() >= 60;
+    let is_forced = options.profile.is_some() || options.partitions.is_some() || options.is_placed;
+    let is_varied = !is_forced && options.duration.as_secs() >= 60;
     let crashes = tally.counters.get(Counter::CrashesInInstalls);
     println!("crashes inside installations: {crashes}");
     missed.is_empty() && crashes > 0 || !is_varied || tally.runs < COVERING_RUNS

@@ -6,13 +6,18 @@ use std::time::Duration;
 use base::{Defect, GroupId, NodeId};
 use kernel::Protocol;
 use node::LeaderPolicy;
-use placement::{PartitionCount, PartitionMap};
+use placement::{PartitionCount, PartitionMap, Table};
 use txn::CommitProtocol;
 
 use crate::fault::FaultKind;
 use crate::plan::Plan;
 use crate::random::stream;
 use crate::workload::FORKS;
+
+/// The number of nodes in a run with a fixed placement.
+const PLACED_NODES: u64 = 6;
+/// The number of replicas of each partition in such a run.
+const PLACED_REPLICAS: usize = 3;
 
 /// The set of faults that a run may inject.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -170,6 +175,8 @@ pub struct Config {
     pub leaders: LeaderPolicy,
     /// Whether a node serves the partitions that it does not lead through remote calls.
     pub remote_calls: bool,
+    /// Whether each partition has replicas on some nodes only. Set by [`Self::with_placement`].
+    pub is_placed: bool,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
     /// The consensus protocol.
@@ -207,6 +214,7 @@ impl Config {
             read_levels: false,
             leaders: if stream(seed, 14).below(4) > 0 { LeaderPolicy::Colocated } else { LeaderPolicy::Manual },
             remote_calls: false,
+            is_placed: false,
             commit: None,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,
@@ -227,13 +235,26 @@ impl Config {
         Self { profile, ..self }
     }
 
-    /// Sets the number of partitions.
+    /// Sets the number of partitions. A single partition is on all nodes.
     ///
     /// # Panics
     /// If `count` is not a valid number of partitions.
     #[must_use]
     pub fn with_partitions(self, count: u16) -> Self {
-        Self { partitions: PartitionCount::new(count).expect("the number of partitions is valid"), ..self }
+        let partitions = PartitionCount::new(count).expect("the number of partitions is valid");
+        Self { partitions, is_placed: self.is_placed && count > 1, ..self }
+    }
+
+    /// Switches to six nodes with a fixed placement, in which each partition has three replicas. A node uses remote
+    /// calls for the others. Colocated leaders become spread ones, and a single partition becomes two.
+    #[must_use]
+    pub fn with_placement(self) -> Self {
+        let leaders = match self.leaders {
+            LeaderPolicy::Manual => LeaderPolicy::Manual,
+            LeaderPolicy::Colocated | LeaderPolicy::Spread => LeaderPolicy::Spread,
+        };
+        let config = if self.is_partitioned() { self } else { self.with_partitions(2) };
+        Self { nodes: PLACED_NODES, leaders, remote_calls: true, is_placed: true, ..config }
     }
 
     /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation
@@ -257,6 +278,20 @@ impl Config {
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         let last = self.partitions.partitions().last().map_or(GroupId(0), |partition| partition.group());
         (0..=last.0).map(GroupId)
+    }
+
+    /// The fixed placement, if there is one.
+    pub(crate) fn table(&self) -> Option<Table> {
+        let (members, partitions) = ((1..=self.nodes).map(NodeId), self.groups().skip(1));
+        self.is_placed.then(|| Table::fixed(members, partitions, PLACED_REPLICAS))
+    }
+
+    /// The initial voters of a group.
+    pub(crate) fn founders(&self, group: GroupId) -> Vec<NodeId> {
+        match self.table().filter(|_| group != GroupId::META) {
+            Some(table) => table.holders(group).to_vec(),
+            None => (1..=self.nodes).map(NodeId).collect(),
+        }
     }
 
     /// The partition map that the cluster is created with.

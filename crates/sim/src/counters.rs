@@ -117,6 +117,8 @@ counters! {
     Backups = "backups restored",
     /// Snapshots that were saved while a cross-partition transaction was open.
     BackupsInTransactions = "backups with an open transaction",
+    /// Snapshots that were merged from the pages of holders.
+    RemoteBackups = "snapshots merged from the pages of holders",
     /// Reads of a single partition in a partitioned cluster.
     SinglePartitionReads = "reads of one partition",
     /// Cross-partition transactions committed.
@@ -165,6 +167,18 @@ counters! {
     CallsNotSent = "remote calls not sent",
     /// Remote calls that were sent and got no reply.
     CallsLost = "remote calls lost",
+    /// Requests that reached a node that holds no partition.
+    RequestsWithoutReplicas = "requests at nodes without partitions",
+    /// Cross-partition transactions committed by a node that lacks a participant.
+    AbsentTransactions = "transactions over absent partitions",
+    /// Leases that were ended by a leader that lacks a partition in which they had keys.
+    AbsentLeaseEnds = "leases ended in absent partitions",
+    /// Events that a node delivered to watches from a partition that it lacks.
+    AbsentWatchEvents = "events watched in absent partitions",
+    /// Locks granted by a node that lacks their partition.
+    AbsentLocks = "locks granted in absent partitions",
+    /// Snapshots saved by a node that lacks a partition.
+    AbsentBackups = "backups of absent partitions",
     /// Keys that were deleted with their leases in a partitioned cluster.
     KeysEnded = "keys gone with leases over partitions",
     /// Locks granted.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{LeaseId, Revision};
+use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::Part;
 use mvcc::{Change, Command, EventKind, OutcomeResult};
@@ -34,6 +34,8 @@ pub(crate) struct Leases {
     deletions: BTreeMap<Revision, Deletion>,
     /// The last revision at which a key was put on a lease, or taken off it.
     touched: BTreeMap<LeaseId, Revision>,
+    /// The partitions in which each lease has had keys.
+    partitions: BTreeMap<LeaseId, BTreeSet<GroupId>>,
     /// The world time at which each lease was removed from all groups.
     over: BTreeMap<LeaseId, u64>,
 }
@@ -44,14 +46,15 @@ impl Leases {
         self.internal_revisions.insert(revision);
     }
 
-    /// Records changes that a node has applied.
-    pub(crate) fn saw(&mut self, changes: &[Change], at: u64) {
+    /// Records changes that a node has applied to a partition.
+    pub(crate) fn saw(&mut self, partition: GroupId, changes: &[Change], at: u64) {
         for Change { revision, events } in changes {
             for event in events {
                 let before = event.prev_kv.as_ref().map_or(LeaseId(0), |pair| pair.lease);
                 for lease in [before, event.kv.lease].into_iter().filter(|lease| lease.0 != 0) {
                     let touched = self.touched.entry(lease).or_default();
                     *touched = (*touched).max(*revision);
+                    self.partitions.entry(lease).or_default().insert(partition);
                 }
                 if event.kind == EventKind::Delete && before.0 != 0 {
                     let deletion = self.deletions.entry(*revision).or_insert(Deletion { at, ..Deletion::default() });
@@ -59,6 +62,11 @@ impl Leases {
                 }
             }
         }
+    }
+
+    /// The partitions in which a lease has had keys.
+    pub(crate) fn partitions_of(&self, id: LeaseId) -> Vec<GroupId> {
+        self.partitions.get(&id).into_iter().flatten().copied().collect()
     }
 
     /// Records that a lease has been removed from all groups.

@@ -1,10 +1,11 @@
 //! A simulated machine: its disk, storage engine and clock, and the node process if it is running.
 //!
 //! Invariant: a start takes the same steps as the server's, in the same order: identity, engine, log, the replicas of
-//! all groups, completion of the directory, known peers, node. The recovered state is compared with the durability
+//! its groups, completion of the directory, known peers, node. The recovered state is compared with the durability
 //! ledger.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use crate::ledger::{EntryKey, Ledger};
 use crate::locks::LockService;
 use crate::members::Directory;
 use crate::plan::Shape;
+use crate::stores::Stores;
 use crate::watches::LocalHub;
 
 const CLUSTER: ClusterId = ClusterId(0xC1);
@@ -195,7 +197,9 @@ pub(crate) struct Machine {
     pub(crate) id: NodeId,
     pub(crate) clock: Clock,
     pub(crate) disk: MemDisk,
-    /// The rows of all groups.
+    /// The groups of which it has a replica, in ascending order.
+    groups: Rc<[GroupId]>,
+    /// The rows of those groups.
     pub(crate) engine: Arc<MemEngine>,
     /// The engine's last checkpoint.
     pub(crate) checkpoints: Checkpoints,
@@ -225,13 +229,15 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(id: NodeId, seed: u64, clock: Clock, founders: u64) -> Self {
-        let founder = id.0 <= founders;
-        let initial: BTreeSet<NodeId> = (1..=founders).map(NodeId).filter(|_| founder).collect();
+    pub(crate) fn new(id: NodeId, seed: u64, clock: Clock, config: &Config) -> Self {
+        let founder = id.0 <= config.nodes;
+        let initial: BTreeSet<NodeId> = (1..=config.nodes).map(NodeId).filter(|_| founder).collect();
+        let holds = |group: &GroupId| !config.is_placed || config.founders(*group).contains(&id);
         Self {
             id,
             clock,
             disk: MemDisk::new(seed),
+            groups: config.groups().filter(holds).collect(),
             engine: Arc::default(),
             checkpoints: Checkpoints::new(),
             process: None,
@@ -259,9 +265,28 @@ impl Machine {
         (self.crash_on_disk, self.crash_in_commit) = (None, None);
     }
 
-    /// A group's store.
+    /// The groups of which it has a replica, starting with group 0.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
+        let groups = Rc::clone(&self.groups);
+        (0..groups.len()).map(move |index| groups[index])
+    }
+
+    /// Whether it has a replica of a group.
+    pub(crate) fn holds(&self, group: GroupId) -> bool {
+        self.groups.contains(&group)
+    }
+
+    pub(crate) fn holds_all(&self, groups: &[GroupId]) -> bool {
+        groups.iter().all(|group| self.holds(*group))
+    }
+
+    pub(crate) fn stores(&self) -> Stores {
+        Stores::new(self.id, Arc::clone(&self.engine), Rc::clone(&self.groups))
+    }
+
+    /// A group's store. Panics if the replica is absent.
     pub(crate) fn store(&self, group: GroupId) -> GroupEngine<MemEngine> {
-        store(&self.engine, group)
+        self.stores().store(group)
     }
 
     /// The current view of a group's store.
@@ -312,7 +337,7 @@ impl Machine {
     fn mark(&self, engine: &Arc<MemEngine>, group: GroupId, config: &Config) -> Result<Mark, Fault> {
         match mvcc::mark(&*store(engine, group).view())? {
             Some(bytes) => decode_mark(bytes),
-            None if self.founder => Ok(Mark { membership: membership(config.nodes), ..Mark::default() }),
+            None if self.founder => Ok(Mark { membership: founded_by(config.founders(group)), ..Mark::default() }),
             None => Ok(Mark::default()),
         }
     }
@@ -337,7 +362,7 @@ impl Machine {
         let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: !finished };
         let (mut wal, log) = Wal::open(Arc::clone(&disk), identity(self.id, incarnation), options)?;
         let recover = |group| Ok((group, log.group(&mut wal, group, self.mark(&self.engine, group, config)?)?));
-        let recovered = config.groups().map(recover).collect::<Result<BTreeMap<_, _>, Fault>>()?;
+        let recovered = self.groups().map(recover).collect::<Result<BTreeMap<_, _>, Fault>>()?;
         if !finished {
             write_identity(&*disk, incarnation, true)?;
         }
@@ -348,15 +373,15 @@ impl Machine {
         let run = |(group, recovered): (&GroupId, &Recovered)| {
             let state = mvcc::Machine::open(&self.store(*group))?;
             let handed = recovered.mark.position.index;
-            Ok(Running { state, handed, led: base::Ballot::ZERO, membership: None })
+            Ok((*group, Running { state, handed, led: base::Ballot::ZERO, membership: None }))
         };
-        let groups = recovered.iter().map(run).collect::<Result<ByGroup<_>, Fault>>()?;
+        let groups = ByGroup::sparse(recovered.iter().map(run).collect::<Result<Vec<_>, Fault>>()?);
         let reader = wal.reader();
         let node = self.node(config, shape, recovered, wal.next_lsn(), now, random)?;
         let process = Process {
             node,
             confirmations: Confirmations::default(),
-            freshness: Freshness::new(config.partitions.partitions().map(|partition| partition.group())),
+            freshness: self.freshness(config),
             reader,
             wal,
             groups,
@@ -375,13 +400,18 @@ impl Machine {
             io_busy: false,
             outgoing: BTreeMap::new(),
             incoming: BTreeMap::new(),
-            watches: LocalHub::new(config.seed, config.is_partitioned()),
+            watches: LocalHub::new(config),
             locks: LockService::default(),
             started_at: now,
             turns: 0,
             leaves: false,
         };
         Ok(Started { process: Box::new(process), torn: log.torn().cloned(), fresh: !finished })
+    }
+
+    fn freshness(&self, config: &Config) -> Freshness {
+        let all: Vec<GroupId> = config.partitions.partitions().map(|partition| partition.group()).collect();
+        if self.holds_all(&all) { Freshness::new(all) } else { Freshness::of_some(self.groups().skip(1)) }
     }
 
     /// The highest cluster version that this machine's release supports.
@@ -411,7 +441,7 @@ impl Machine {
             apply_backlog_max: shape.apply_backlog_max,
             log_retained_bytes: shape.retained_bytes(self.id),
             version_max: self.understands(shape),
-            placement: None,
+            placement: config.table(),
             partitions: config.is_partitioned().then_some(PartitionConfig {
                 start: State::FRESH.revision,
                 window: shape.window,
@@ -420,7 +450,7 @@ impl Machine {
         };
         let now = self.clock.read(now);
         let mut node = Node::new(node, starts, first_lsn, now)?;
-        for group in config.groups() {
+        for group in self.groups() {
             let leases = mvcc::leases(&*self.view(group))?;
             node.handle(now, Event::LeasesLoaded { group, leases });
             node.handle(now, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*self.view(group))? });
@@ -482,7 +512,7 @@ impl Machine {
             let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: false };
             let (mut wal, log) = Wal::open(Arc::new(disk), identity(self.id, process.incarnation), options)?;
             let recover = |group| Ok((group, log.group(&mut wal, group, self.mark(&engine, group, config)?)?));
-            config.groups().map(recover).collect()
+            self.groups().map(recover).collect()
         };
         match found() {
             Ok(found) => {
@@ -495,9 +525,9 @@ impl Machine {
     }
 
     /// Makes everything in the engine survive a crash.
-    pub(crate) fn flush(&mut self, config: &Config) -> Result<(), Fault> {
+    pub(crate) fn flush(&mut self) -> Result<(), Fault> {
         self.engine.checkpoint();
-        for group in config.groups() {
+        for group in self.groups() {
             let mark = mvcc::mark(&*self.view(group))?.map(decode_mark).transpose()?;
             self.checkpoints.insert(group, mark.unwrap_or_default().position.index);
         }
@@ -514,9 +544,13 @@ fn of_group(checkpoints: &Checkpoints, group: GroupId) -> Index {
     checkpoints.get(&group).copied().unwrap_or_default()
 }
 
-/// The founding members.
+/// The membership of the first `nodes` nodes.
 pub(crate) fn membership(nodes: u64) -> Arc<Membership> {
-    let members: Vec<Member> = (1..=nodes).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
+    founded_by((1..=nodes).map(NodeId).collect())
+}
+
+fn founded_by(nodes: Vec<NodeId>) -> Arc<Membership> {
+    let members: Vec<Member> = nodes.into_iter().map(|node| Member { replica: ReplicaId(node.0), node }).collect();
     Arc::new(Membership::initial(&members))
 }
 

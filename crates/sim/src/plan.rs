@@ -1,7 +1,8 @@
 //! The plan of a run: its faults and operations as plain data. A failing run is shrunk by removing parts of its plan.
 //!
-//! Invariant: permanent damage (lost data, lost or misdirected writes, bit rot) hits only the *victims*, a minority
-//! chosen once per run, because the cluster cannot tolerate more. Only the profile `over-the-limit` ignores this bound.
+//! Invariant: permanent damage (lost data, lost or misdirected writes, bit rot) hits only the *victims*, which are
+//! chosen once per run and are a minority of each group, because the cluster cannot tolerate more. Only the profile
+//! `over-the-limit` ignores this bound.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -96,7 +97,7 @@ fn draw_thresholds(prng: &mut Prng) -> Thresholds {
     if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
 }
 
-/// A quarter of all clusters starts with members of an older release.
+/// A quarter of the clusters start with members of an older release. No such release supports a fixed placement.
 fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     let prng = &mut stream(config.seed, 7);
     // The first release does not support partitions.
@@ -105,7 +106,7 @@ fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     } else {
         &[ClusterVersion::FIRST, ClusterVersion::SECOND]
     };
-    percent(prng, 25).then(|| *pick(prng, releases))
+    (percent(prng, 25) && !config.is_placed).then(|| *pick(prng, releases))
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {
@@ -175,7 +176,7 @@ impl<'a> Draw<'a> {
         let mut victims = nodes.clone();
         shuffle(&mut prng, &mut victims);
         if config.profile != Profile::OverTheLimit {
-            victims.truncate((nodes.len() - 1) / 2);
+            victims = minority(config, victims);
         }
         let end = config.duration.as_micros() as u64;
         Self { config, prng, nodes, victims, joined: 0, end }
@@ -224,10 +225,11 @@ impl<'a> Draw<'a> {
             | Profile::Members => 65,
         };
         // Old copies appear only in explicit plans, because all peers must reconnect to the victim in between. A single
-        // partition has no cross-partition commits.
+        // partition has no cross-partition commits, and a fixed placement has no membership changes.
         let is_possible = |kind: &FaultKind| match kind {
             FaultKind::OldCopy => false,
             FaultKind::CrashInCommit => self.config.is_partitioned(),
+            FaultKind::Join | FaultKind::Leave | FaultKind::Replace => !self.config.is_placed,
             _ => true,
         };
         let all: Vec<_> = all.iter().copied().filter(is_possible).collect();
@@ -398,6 +400,20 @@ impl<'a> Draw<'a> {
     }
 }
 
+/// Takes each of the candidates in order, unless the result would then be half or more of some group.
+fn minority(config: &Config, candidates: Vec<NodeId>) -> Vec<NodeId> {
+    let groups: Vec<Vec<NodeId>> = config.groups().map(|group| config.founders(group)).collect();
+    let mut chosen = Vec::new();
+    for node in candidates {
+        chosen.push(node);
+        if groups.iter().any(|voters| 2 * voters.iter().filter(|voter| chosen.contains(voter)).count() >= voters.len())
+        {
+            chosen.pop();
+        }
+    }
+    chosen
+}
+
 fn lasting(prng: &mut Prng, kind: FaultKind, node: NodeId, down_us: u64) -> Fault {
     match kind {
         FaultKind::Lose => Fault::Lose { node },
@@ -429,6 +445,21 @@ mod tests {
                 plan(&config).faults.iter().filter_map(|planned| planned.fault.victim()).collect();
             assert!(damaged.len() <= 2, "seed {seed} damages {damaged:?}");
         }
+    }
+
+    #[test]
+    fn under_a_fixed_placement_permanent_damage_hits_a_minority_of_each_group() {
+        let mut victims_max = 0;
+        for seed in 0..100 {
+            let config = Config::new(seed).with_partitions([2, 4, 16][seed as usize % 3]).with_placement();
+            let victims = Draw::new(&config).victims;
+            for voters in config.groups().map(|group| config.founders(group)) {
+                let damaged = voters.iter().filter(|voter| victims.contains(voter)).count();
+                assert!(2 * damaged < voters.len(), "seed {seed} damages {victims:?} of {voters:?}");
+            }
+            victims_max = victims_max.max(victims.len());
+        }
+        assert_eq!(victims_max, 2);
     }
 
     /// Classifies the topology that a cut leaves in a cluster of five nodes.

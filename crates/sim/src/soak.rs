@@ -37,7 +37,8 @@ const TURNS: &[Profile] = &[
 
 impl Config {
     /// The soak run for this seed. Protocols and profiles rotate, and the seed decides the rest. Half of the clusters
-    /// have several partitions. Runs with more groups are shorter, so that all take about the same work.
+    /// have several partitions, and some of those a fixed placement. Runs with more groups are shorter, so that all
+    /// take about the same work.
     #[must_use]
     pub fn in_turn(seed: u64, duration: Duration) -> Self {
         let protocols = Protocol::ALL.len() as u64;
@@ -61,7 +62,15 @@ impl Config {
         let spreads = usual.leaders == LeaderPolicy::Colocated && stream(seed, 41).below(2) == 0;
         let usual = if spreads { Self { leaders: LeaderPolicy::Spread, ..usual } } else { usual };
         let config = usual.with_profile(profile).with_partitions(partitions);
-        if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config }
+        let config = if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config };
+        let mut placement = stream(seed, 70);
+        // Members do not change under a fixed placement.
+        if partitions == 1 || profile == Profile::Members || placement.below(4) > 0 {
+            return config;
+        }
+        // With two partitions, some nodes hold none.
+        let is_sparse = partitions == 4 && !config.mostly_transactions && placement.below(2) == 0;
+        if is_sparse { config.with_partitions(2) } else { config }.with_placement()
     }
 }
 

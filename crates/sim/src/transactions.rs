@@ -81,6 +81,11 @@ impl Transactions {
         Ok(())
     }
 
+    /// Whether a transaction holds locks in this partition.
+    pub(crate) fn holds_locks_in(&self, group: GroupId) -> bool {
+        self.states.values().any(|state| state.locked.get(&group).is_some_and(|(_, until)| until.is_none()))
+    }
+
     /// All locks that were held.
     pub(crate) fn locks(&self) -> Vec<Locked> {
         let of_one = |(id, state): (&TxnId, &TxnState)| {

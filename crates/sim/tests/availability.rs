@@ -34,6 +34,15 @@ fn with_spread_leaders_the_others_take_over_from_a_faulty_member() {
 }
 
 #[test]
+fn under_a_fixed_placement_the_other_holders_take_over_from_a_faulty_member() {
+    let scenario = scenario(Config::new(1).with_partitions(4).with_placement());
+    for outage in [Outage::Killed, Outage::PowerLoss] {
+        let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
+        assert!(recovery < 3 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
+    }
+}
+
+#[test]
 fn a_leader_that_trusts_a_coordinator_that_receives_nothing_is_found() {
     let config = Config { defect: Some(Defect::DeafCoordinatorTrusted), ..Config::new(1).with_partitions(16) };
     let failure = scenario(config).check_faulty_follower(Outage::ReceivesNothing).expect_err("the defect is found");

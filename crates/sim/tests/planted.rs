@@ -129,6 +129,11 @@ fn a_lease_that_is_removed_before_its_keys_is_found() {
 }
 
 #[test]
+fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
+    hunted(Defect::AbsentPartitionEnded, &[FailureKind::History]);
+}
+
+#[test]
 fn a_recovery_that_forgets_the_end_of_the_log_is_found() {
     hunted(Defect::LogEndForgotten, &[FailureKind::Recovery]);
 }

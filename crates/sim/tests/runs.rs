@@ -200,6 +200,18 @@ fn sixteen_partitions_look_like_one_store() {
 }
 
 #[test]
+fn nodes_serve_partitions_that_they_do_not_hold() {
+    let mut counters = Counters::default();
+    // With two partitions, two nodes hold none.
+    for (seed, partitions, profile) in [(0, 4, Profile::Calm), (1, 2, Profile::Crash), (2, 4, Profile::Network)] {
+        let config = Config { distributes_keys: true, ..config(seed, profile, 10) };
+        counters.merge(&passes(&config.with_partitions(partitions).with_placement()).counters);
+    }
+    met(&counters, &[Counter::RequestsWithoutReplicas, Counter::AbsentTransactions, Counter::AbsentLeaseEnds]);
+    met(&counters, &[Counter::AbsentWatchEvents, Counter::AbsentLocks, Counter::AbsentBackups]);
+}
+
+#[test]
 fn the_same_seed_is_the_same_run() {
     for seed in 0..4 {
         let config = config(seed, Profile::Swarm, 8);

@@ -19,7 +19,8 @@ fn every_protocol_survives_every_profile() {
     let installs = [Counter::AppliesInInstalls];
     let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost, Counter::RemoteReads];
     let levels = [Counter::SessionReads, Counter::BoundedReads];
-    for counter in faults.into_iter().chain(installs).chain(calls).chain(levels) {
+    let placed = [Counter::AbsentTransactions, Counter::AbsentWatchEvents];
+    for counter in faults.into_iter().chain(installs).chain(calls).chain(levels).chain(placed) {
         assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());
     }
     // Simulated clients stay within the limits that refuse a request. The property tests of `mvcc` exceed those.

@@ -1,7 +1,8 @@
-//! Carries remote calls (`node::remote`) between machines, and runs each as a procedure on its holder.
+//! Carries remote calls (`node::remote`) between machines, and serves each on its holder.
 //!
 //! As in the server, calls have a connection of their own. It suffers the faults of the links between the two machines,
-//! and it also breaks by itself, before or after a call is delivered. A call is never duplicated.
+//! and it also breaks by itself, before or after a call is delivered. A call is never duplicated. A call from a machine
+//! to itself does not use the network.
 //!
 //! Invariant: a call ends as not sent only if it is never delivered.
 
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use kernel::Replica;
 use node::procedure::{self, Failure};
 use node::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator, Reply, Service};
+use placement::Table;
 
 use super::clients::{self, Caller};
 use super::procedure_host::{Completion, Error, SimHost};
@@ -29,6 +31,8 @@ use crate::report::FailureKind;
 const CALL_TIMEOUT_US: u64 = 4_000_000;
 /// How often a call that waits for a clogged link checks it again.
 const CLOG_POLL_US: u64 = 50_000;
+/// The delay of a call from a machine to itself, and of its reply.
+const LOCAL_DELAY_US: u64 = 5;
 /// The chance that the connection breaks by itself under a call or a reply, while faults are injected.
 const BREAK_PERCENT: u64 = 1;
 
@@ -50,18 +54,27 @@ pub(crate) enum CallEvent {
     Fails(Origin, CallFailure),
 }
 
+/// A call that is being served.
+struct Serving {
+    holder: usize,
+    origin: Origin,
+    partitions: Vec<GroupId>,
+}
+
 /// The state of remote calls on all machines.
 pub(super) struct Calls {
     random: Prng,
+    table: Option<Table>,
     /// By machine, for its current life.
     locators: BTreeMap<usize, Rc<RefCell<Locator>>>,
-    /// The holder and the origin of each call that is being served, by the ticket of its procedure.
-    serving: BTreeMap<u64, (usize, Origin)>,
+    /// By the ticket that the holder has given to the call.
+    serving: BTreeMap<u64, Serving>,
 }
 
 impl Calls {
     pub(super) fn new(config: &Config) -> Self {
-        Self { random: stream(config.seed, 52), locators: BTreeMap::new(), serving: BTreeMap::new() }
+        let (locators, serving) = Default::default();
+        Self { random: stream(config.seed, 52), table: config.table(), locators, serving }
     }
 }
 
@@ -70,22 +83,23 @@ async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
     match call.service {
         Service::Write => procedure::serve_write(host, &call.partitions, call.body.clone()).await,
         Service::Read => remote_reads::serve(host, &call.partitions, call.body.clone()).await,
-        Service::Feed | Service::Inspect | Service::Snapshot | Service::Leases => unreachable!("not called yet"),
+        Service::Procedure => procedure::serve_query(host, &call.partitions, call.body.clone()).await,
+        // The world serves feeds, nodes are not inspected, and `backups` reads the holders' stores without calls.
+        Service::Feed | Service::Inspect | Service::Snapshot => {
+            Err(Error::Unexpected(format!("no procedure serves the {} service", call.service.name())))
+        }
     }
 }
 
 /// Builds the reply to a call. An error that no fault explains is returned instead, and fails the run.
 async fn reply_to(host: &SimHost, call: &Call) -> Result<Reply, Error> {
-    let is_held = host.locator(|locator| call.partitions.iter().all(|partition| locator.holds(*partition)));
-    let served = if is_held { Some(serve(host, call).await) } else { None };
-    let result = match served {
-        None => Err(HolderError::NotHere),
-        Some(Ok(body)) => Ok(body),
-        Some(Err(Error::NotApplied)) => Err(HolderError::Unavailable(String::new())),
-        Some(Err(Error::Unknown | Error::Procedure(Failure::Incomplete))) => Err(HolderError::Unknown(String::new())),
-        Some(Err(Error::Procedure(Failure::Contention))) => Err(HolderError::Overloaded),
-        Some(Err(Error::Procedure(Failure::Rejected(reject)))) => Err(HolderError::Rejected(reject)),
-        Some(Err(error @ (Error::Unexpected(_) | Error::Procedure(Failure::Fault(_))))) => return Err(error),
+    let result = match serve(host, call).await {
+        Ok(body) => Ok(body),
+        Err(Error::NotApplied) => Err(HolderError::Unavailable(String::new())),
+        Err(Error::Unknown | Error::Procedure(Failure::Incomplete)) => Err(HolderError::Unknown(String::new())),
+        Err(Error::Procedure(Failure::Contention)) => Err(HolderError::Overloaded),
+        Err(Error::Procedure(Failure::Rejected(reject))) => Err(HolderError::Rejected(reject)),
+        Err(error @ (Error::Unexpected(_) | Error::Procedure(Failure::Fault(_)))) => return Err(error),
     };
     Ok(Reply { leaders: host.locator(|locator| locator.leaders(&call.partitions)), result })
 }
@@ -98,8 +112,9 @@ impl World<'_> {
         let shared = Rc::clone(self.calls.locators.entry(machine).or_insert_with(new));
         if let Some(process) = state.process.as_ref().filter(|_| is_spread) {
             let mut locator = shared.borrow_mut();
-            let members = state.directory.members.iter().copied().collect();
-            locator.update(process.groups[GroupId::META].state.level(), Holders::All(members));
+            let all = || Holders::All(state.directory.members.iter().copied().collect());
+            let holders = self.calls.table.clone().map_or_else(all, Holders::Table);
+            locator.update(process.groups[GroupId::META].state.level(), holders);
             for (group, leader) in process.node.leaders() {
                 locator.observe(group, leader, process.node.replica(group).map_or(Ballot::ZERO, Replica::ballot));
             }
@@ -112,7 +127,7 @@ impl World<'_> {
         let (from, now) = (self.machines[machine].id, self.now());
         let origin = Origin { machine, life: self.machines[machine].life, ticket };
         self.trace.note(now, 44, || format!("{from} calls {to} in step #{ticket}: {call:?}"));
-        if !self.network.link((from, to)).connected {
+        if to != from && !self.network.link((from, to)).connected {
             return self.fail_call(origin, CallFailure::NotSent);
         }
         let timeout = CallEvent::Fails(origin, CallFailure::Lost);
@@ -123,10 +138,17 @@ impl World<'_> {
         self.transmit((from, to), origin, arrives);
     }
 
-    /// Sends the reply of the procedure `ticket`, which has served a call.
+    /// Replies to the call `ticket`, unless its holder has crashed since it arrived.
+    pub(super) fn finish_call(&mut self, ticket: u64, result: Result<Bytes, HolderError>) {
+        let Some(holder) = self.calls.serving.get(&ticket).map(|serving| serving.holder) else { return };
+        let leaders = self.locator(holder).borrow().leaders(&self.calls.serving[&ticket].partitions);
+        self.send_reply_to_call(ticket, &Reply { leaders, result });
+    }
+
+    /// Sends the reply to the call `ticket`.
     pub(super) fn send_reply_to_call(&mut self, ticket: u64, reply: &Reply) {
         self.clients.calls.remove(&ticket);
-        let (holder, origin) = self.calls.serving.remove(&ticket).expect("the procedure serves a call");
+        let Serving { holder, origin, .. } = self.calls.serving.remove(&ticket).expect("the call is being served");
         let mut encoded = Vec::new();
         reply.encode(&mut encoded);
         let link = (self.machines[holder].id, self.machines[origin.machine].id);
@@ -136,8 +158,8 @@ impl World<'_> {
     /// Fails the calls that a crashed machine was serving, and forgets its hints.
     pub(super) fn break_remote_calls(&mut self, machine: usize) {
         self.calls.locators.remove(&machine);
-        let broken: Vec<_> = self.calls.serving.extract_if(.., |_, (holder, _)| *holder == machine).collect();
-        for (_, (_, origin)) in broken {
+        let broken: Vec<_> = self.calls.serving.extract_if(.., |_, serving| serving.holder == machine).collect();
+        for (_, Serving { origin, .. }) in broken {
             self.fail_call(origin, CallFailure::Lost);
         }
     }
@@ -149,7 +171,7 @@ impl World<'_> {
             CallEvent::Returns { origin, holder, .. } => (Some(*holder), origin.machine, origin.life),
             CallEvent::Fails(origin, _) => (None, origin.machine, origin.life),
         };
-        if let Some(from) = from {
+        if let Some(from) = from.filter(|from| *from != machine) {
             let link = self.network.link((self.machines[from].id, self.machines[machine].id));
             if link.cuts > 0 {
                 return;
@@ -193,13 +215,24 @@ impl World<'_> {
 
     fn serve_call(&mut self, machine: usize, origin: Origin, call: Call) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
-        self.calls.serving.insert(ticket, (machine, origin));
+        self.calls.serving.insert(ticket, Serving { holder: machine, origin, partitions: call.partitions.clone() });
+        // The placement never changes, so no caller has a reason to choose a node without the replicas.
+        if !self.machines[machine].holds_all(&call.partitions) {
+            let detail = format!("{} lacks a partition of {call:?}", self.machines[machine].id);
+            return self.fail(FailureKind::Answers, detail);
+        }
+        if call.service == Service::Feed {
+            return self.serve_feed(machine, ticket, self.machines[origin.machine].id, call);
+        }
         let request = clients::Call { caller: Caller::Procedure, machine, life, group: GroupId::META, read: None };
         self.start_procedure(ticket, request, async move |host| reply_to(&host, &call).await.map(Finished::Call));
     }
 
     /// Schedules the arrival of a call or a reply, unless its connection breaks.
     fn transmit(&mut self, link: Link, origin: Origin, arrival: CallEvent) {
+        if link.0 == link.1 {
+            return self.schedule.after(LOCAL_DELAY_US, SimEvent::Call(arrival));
+        }
         let (weather, random) = (self.network.weather(link), &mut self.calls.random);
         let has_faults = !self.healed && self.config.profile != Profile::Calm;
         let breaks = random.below(1000) < weather.drop || (has_faults && percent(random, BREAK_PERCENT));

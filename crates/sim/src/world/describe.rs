@@ -29,6 +29,7 @@ pub(super) fn describe(message: &PeerMessage) -> String {
             format!("{group} on {id}: {}", describe_answer(answer))
         }
         PeerMessage::Oracle { promised, message, .. } => format!("revision oracle {promised} {message:?}"),
+        PeerMessage::Holder(message) => format!("{message:?}"),
         PeerMessage::Ping => "ping".to_owned(),
         PeerMessage::Pong { reach } => format!("pong, reaches {reach} voters"),
         PeerMessage::Quiesce(offers) => format!("quiesce {} groups", offers.len()),

@@ -238,7 +238,7 @@ impl World<'_> {
         drop(process);
         if percent(&mut self.random.crash, 20) {
             // The crash came just after a flush of the engine.
-            drop(state.flush(self.config));
+            drop(state.flush());
         }
         state.engine.crash();
         match power {
@@ -406,7 +406,7 @@ impl World<'_> {
     pub(super) fn leader(&self, group: GroupId) -> Option<usize> {
         let now = self.now();
         self.machines.iter().position(|machine| {
-            let process = machine.process.as_ref().filter(|_| machine.is_working(now));
+            let process = machine.process.as_ref().filter(|_| machine.is_working(now) && machine.holds(group));
             process.is_some_and(|process| process.groups[group].led != base::Ballot::ZERO)
         })
     }
@@ -426,6 +426,7 @@ impl World<'_> {
     }
 
     fn request_transfer(&mut self, group: GroupId, to: Option<NodeId>) {
+        let to = to.map(|node| self.holder_in_place_of(node, group));
         let leader = self.leader(group);
         let Some(machine) = leader.filter(|leader| Some(self.machines[*leader].id) != to) else { return };
         self.had_effect(FaultKind::Transfer);
@@ -434,6 +435,12 @@ impl World<'_> {
         self.clients.calls.insert(ticket, Call { caller: Caller::Operator, machine, life, group, read: None });
         let request = Request::TransferLeadership { group, to };
         self.notify(machine, Event::Request(Ticket(ticket), request));
+    }
+
+    /// `node` if it has a replica of the group, and otherwise a node that has one.
+    fn holder_in_place_of(&self, node: NodeId, group: GroupId) -> NodeId {
+        let holders = self.config.founders(group);
+        if self.machines[self.index_of(node)].holds(group) { node } else { holders[node.0 as usize % holders.len()] }
     }
 
     /// Ends all faults that are not permanent.

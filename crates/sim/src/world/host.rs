@@ -266,7 +266,7 @@ impl World<'_> {
 
     /// Records changes of leadership after a turn.
     fn observe(&mut self, machine: usize) {
-        self.config.groups().for_each(|group| self.observe_role(machine, group));
+        self.machines[machine].groups().for_each(|group| self.observe_role(machine, group));
     }
 
     fn observe_role(&mut self, machine: usize, group: GroupId) {
@@ -498,6 +498,7 @@ impl World<'_> {
         // The changes show when each lease's keys were deleted.
         apply.keep_changes();
         let (mut leases, mut expired, mut unsettled) = (Vec::new(), BTreeSet::new(), None);
+        let mut ended_in = Vec::new();
         let mut replies: Vec<(Ticket, ClientReply)> = Vec::new();
         for task in commands {
             let is_new = settled.is_new(number);
@@ -512,6 +513,7 @@ impl World<'_> {
                         LeaseChange::Closing(lease) => settled.closes(lease.id, is_expiry),
                         LeaseChange::Gone(id) => {
                             self.leases.is_over(*id, now);
+                            ended_in.push(self.leases.partitions_of(*id));
                             if settled.has_expired(*id, is_expiry) {
                                 self.counters.count(Counter::LeasesExpired);
                                 settled.ended(*id, revision);
@@ -533,7 +535,7 @@ impl World<'_> {
         store.write(batch)?;
         if group != GroupId::META {
             process.freshness.applied(group, &revisions, &running.state.state());
-            self.leases.saw(&changes, now);
+            self.leases.saw(group, &changes, now);
         }
         let mut ends = BTreeMap::new();
         for change in &changes {
@@ -553,13 +555,16 @@ impl World<'_> {
         }
         self.check(FailureKind::Agreement, unsettled);
         self.counters.count(Counter::Applies);
+        // The first node to apply a command is almost always the leader.
+        let absent = ended_in.iter().filter(|partitions| !self.machines[machine].holds_all(partitions));
+        self.counters.add(Counter::AbsentLeaseEnds, absent.count() as u64);
         if let Some(number) = number {
             self.settled[group].reached(index, number);
         }
         if let Some(down_us) = self.machines[machine].crash_in_apply.take() {
             self.had_effect(FaultKind::CrashInApply);
             if percent(&mut self.random.crash, 50) {
-                self.machines[machine].flush(self.config)?;
+                self.machines[machine].flush()?;
             }
             let power = percent(&mut self.random.crash, 60);
             self.crash(machine, power, Some(down_us));
@@ -647,11 +652,11 @@ impl World<'_> {
 
     fn flush_and_sweep(&mut self, machine: usize) -> Result<(), Fault> {
         let state = &mut self.machines[machine];
-        state.flush(self.config)?;
+        state.flush()?;
         let (at, node) = (self.schedule.now(), state.id);
         self.trace.note(at, 7 + 16 * machine as u64, || format!("{node} has flushed {:?}", state.checkpoints));
         self.counters.count(Counter::Checkpoints);
-        for group in self.config.groups() {
+        for group in self.machines[machine].groups() {
             self.sweep(machine, group)?;
         }
         Ok(())

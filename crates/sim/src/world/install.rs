@@ -83,7 +83,7 @@ impl World<'_> {
         let mut changes: BTreeMap<_, _> = rows(&*store.view())?.into_iter().map(|(key, _)| (key, None)).collect();
         changes.extend(new);
         store.write(Batch { rows: changes.into_iter().collect() })?;
-        state.flush(self.config)?;
+        state.flush()?;
         if self.maybe_crash_in_install(machine) {
             return Ok(());
         }

@@ -6,14 +6,14 @@ use std::ops::Bound;
 use base::codec::put_bytes;
 use base::{DecodeError, Fault, Reader, limits};
 use bytes::Bytes;
-use mvcc::{Engine, View};
+use mvcc::View;
 use node::Event;
 use storage::wal::Loaded;
 
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::ledger::EntryKey;
-use crate::machine::{ApplyJob, Install, IoJob, decode_mark, store};
+use crate::machine::{ApplyJob, Install, IoJob, decode_mark};
 use crate::random::between;
 use crate::report::FailureKind;
 
@@ -54,6 +54,7 @@ impl World<'_> {
         let chunk_bytes = self.plan.shape.chunk_bytes;
         let (at, node) = (self.now(), self.machines[machine].id);
         let state = &mut self.machines[machine];
+        let stores = state.stores();
         let Some(process) = &mut state.process else { return Ok(()) };
         match job {
             IoJob::Load(group, request) => {
@@ -76,7 +77,7 @@ impl World<'_> {
                 self.notify(machine, Event::Loaded { group, to: request.to, entries });
             }
             IoJob::SnapshotOpen(group, id) => {
-                let view = store(&state.engine, group).view();
+                let view = stores.view(group);
                 let mark = mvcc::mark(&*view)?.ok_or_else(|| Fault::Corrupt {
                     place: "the state of a leader".into(),
                     detail: "it has no log position".into(),

@@ -42,6 +42,7 @@ impl World<'_> {
             | PeerMessage::LeaseAsk { .. }
             | PeerMessage::LeaseReply { .. }
             | PeerMessage::Oracle { .. }
+            | PeerMessage::Holder(_)
             | PeerMessage::Ping
             | PeerMessage::Pong { .. }
             | PeerMessage::Quiesce(_)

@@ -57,8 +57,9 @@ impl World<'_> {
         let groups = self.groups_of(&read);
         let process = self.machines[machine].process.as_mut()?;
         for group in self.routes.partitions() {
+            let Some(running) = process.groups.get(group) else { continue };
             // The state may come from a snapshot, or from before the start.
-            process.freshness.applied(group, &[], &process.groups[group].state.state());
+            process.freshness.applied(group, &[], &running.state.state());
         }
         // These partitions may have been remote, and their holders ahead of the local replicas.
         let returned = self.config.remote_calls.then(|| process.freshness.acknowledged(&groups));

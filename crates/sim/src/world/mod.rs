@@ -9,6 +9,7 @@ pub(crate) mod clients;
 mod describe;
 mod expiry;
 mod faults;
+mod feeds;
 mod host;
 mod install;
 mod io;
@@ -167,7 +168,7 @@ impl<'a> World<'a> {
         let machines = (1..=size)
             .map(|number| {
                 let clock = Clock::new(START_US, between(&mut random.host, 1, 100) * 1_000_000_000);
-                Machine::new(NodeId(number), random.host.next_u64(), clock, config.nodes)
+                Machine::new(NodeId(number), random.host.next_u64(), clock, config)
             })
             .collect();
         Self {
@@ -461,7 +462,12 @@ impl<'a> World<'a> {
         self.machines.iter().filter(|machine| machine.status == MachineStatus::Running)
     }
 
-    /// The last index applied on a machine's store of a group, as its node knows it.
+    /// The running machines that have a replica of a group.
+    pub(crate) fn holders(&self, group: GroupId) -> impl Iterator<Item = &Machine> {
+        self.running().filter(move |machine| machine.holds(group))
+    }
+
+    /// The last index applied on a machine's store of a group, as its node knows it. Panics if the replica is absent.
     pub(crate) fn applied(machine: &Machine, group: GroupId) -> Index {
         let process = machine.process.as_ref();
         process

@@ -1,6 +1,6 @@
 //! Checks progress: during the faults while a quorum is healthy, and after all faults are healed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId, ReplicaId};
 
@@ -19,11 +19,20 @@ const CONVERGENCE_US: u64 = 30_000_000;
 /// Clients continue for this long after the healing.
 pub(super) const TAIL_US: u64 = 4_000_000;
 
+/// The groups whose writes a quorum is responsible for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    /// All groups, which have the same members.
+    All,
+    /// One group under a fixed placement. Its writes need a majority of its holders and one of group 0.
+    Group(GroupId),
+}
+
 /// The state that the monitor keeps between checks.
 #[derive(Default)]
 pub(crate) struct Monitor {
-    /// Since when which quorum has been working and connected.
-    quorums: BTreeMap<u64, u64>,
+    /// Since when each quorum has been working and connected, by its scope and the bitmask of its nodes.
+    quorums: BTreeMap<(Scope, u64), u64>,
     /// When a write was last acknowledged, by group.
     wrote_at: BTreeMap<GroupId, u64>,
     /// The times of the last few write attempts, by node and group.
@@ -104,23 +113,56 @@ impl World<'_> {
                 self.monitor.healthy_since.remove(&node);
             }
         }
-        let healthy: Vec<NodeId> = self.monitor.healthy_since.keys().copied().collect();
-        let mut quorums = BTreeMap::new();
-        for set in 1u64..1 << healthy.len() {
-            let chosen: Vec<NodeId> =
-                healthy.iter().enumerate().filter(|(index, _)| set >> index & 1 == 1).map(|(_, node)| *node).collect();
-            if self.is_least_quorum(&chosen) && self.are_connected(&chosen) {
-                let name = chosen.iter().fold(0, |name, node| name | 1 << node.0);
-                quorums.insert(name, self.monitor.quorums.get(&name).copied().unwrap_or(now));
-            }
+        self.monitor.quorums = self.healthy_quorums();
+        if self.monitor.quorums.is_empty() {
+            return;
         }
-        self.monitor.quorums = quorums;
-        let Some((&name, &since)) = self.monitor.quorums.iter().min_by_key(|(_, since)| **since) else { return };
         self.monitor.healthy_checks += 1;
         if self.monitor.healthy_checks.is_multiple_of(10) {
             self.counters.count(Counter::WatchedSeconds);
         }
-        self.config.groups().for_each(|group| self.check_progress_of(group, name, since));
+        let oldest: Vec<_> = self.config.groups().map(|group| (group, self.oldest_quorum(group))).collect();
+        let is_degraded = oldest.iter().any(|(_, quorum)| quorum.is_none());
+        for (group, quorum) in oldest {
+            let Some((name, since)) = quorum else { continue };
+            if is_degraded && self.transactions.holds_locks_in(group) {
+                // The locks may stay until another participant has a quorum again.
+                self.monitor.quorums.retain(|(scope, _), _| *scope != Scope::Group(group));
+            } else {
+                self.check_progress_of(group, name, since);
+            }
+        }
+    }
+
+    const fn scope_of(&self, group: GroupId) -> Scope {
+        if self.config.is_placed { Scope::Group(group) } else { Scope::All }
+    }
+
+    /// The minimal quorums that are working and connected, and since when.
+    fn healthy_quorums(&self) -> BTreeMap<(Scope, u64), u64> {
+        let healthy: Vec<NodeId> = self.monitor.healthy_since.keys().copied().collect();
+        let scopes: BTreeSet<Scope> = self.config.groups().map(|group| self.scope_of(group)).collect();
+        let mut quorums = BTreeMap::new();
+        for set in 1u64..1 << healthy.len() {
+            let chosen: Vec<NodeId> =
+                healthy.iter().enumerate().filter(|(index, _)| set >> index & 1 == 1).map(|(_, node)| *node).collect();
+            let mut served = scopes.iter().filter(|scope| self.is_least_quorum(**scope, &chosen)).peekable();
+            if served.peek().is_none() || !self.are_connected(&chosen) {
+                continue;
+            }
+            let name = chosen.iter().fold(0, |name, node| name | 1 << node.0);
+            for key in served.map(|scope| (*scope, name)) {
+                quorums.insert(key, self.monitor.quorums.get(&key).copied().unwrap_or(self.now()));
+            }
+        }
+        quorums
+    }
+
+    /// The quorum of a group that has been healthy for the longest time, and since when.
+    fn oldest_quorum(&self, group: GroupId) -> Option<(u64, u64)> {
+        let scope = self.scope_of(group);
+        let quorums = self.monitor.quorums.range((scope, 0)..=(scope, u64::MAX));
+        quorums.map(|((_, name), since)| (*name, *since)).min_by_key(|(_, since)| *since)
     }
 
     /// Checks one group. The quorum with the node bitmask `name` has been healthy since `since`.
@@ -141,12 +183,13 @@ impl World<'_> {
         }
     }
 
-    /// Whether these nodes are a minimal quorum of all memberships that may be in effect.
-    fn is_least_quorum(&self, nodes: &[NodeId]) -> bool {
+    /// Whether these nodes are a minimal quorum of all memberships that may be in effect in a scope.
+    fn is_least_quorum(&self, scope: Scope, nodes: &[NodeId]) -> bool {
+        let is_needed = |group| group == GroupId::META || scope == self.scope_of(group);
         let decide = |without: Option<&NodeId>| {
             let holds = |replica: ReplicaId| nodes.iter().any(|node| node.0 == replica.0 && Some(node) != without);
-            let mut current = self.checkers.iter().flat_map(|(_, checker)| checker.memberships.current());
-            current.all(|membership| is_quorum(membership, holds))
+            let needed = self.checkers.iter().filter(|(group, _)| is_needed(*group));
+            needed.flat_map(|(_, checker)| checker.memberships.current()).all(|membership| is_quorum(membership, holds))
         };
         decide(None) && !nodes.iter().any(|node| decide(Some(node)))
     }
@@ -171,10 +214,9 @@ impl World<'_> {
 
     /// Describes a transaction that is still open, if any.
     fn open_transaction(&self) -> Option<String> {
-        let groups = || self.config.groups().filter(|_| self.config.is_partitioned());
         let is_open = |record: &txn::Record| matches!(record.progress, txn::Progress::Open { .. });
         self.running().filter(|machine| !self.is_orphaned(machine)).find_map(|machine| {
-            groups().find_map(|group| {
+            machine.groups().filter(|_| self.config.is_partitioned()).find_map(|group| {
                 let kept = mvcc::txn_records(&*machine.view(group)).ok()?;
                 let open = kept.records.iter().find(|record| is_open(record))?;
                 Some(format!("{} is open in {group} at {}", open.txn.id, machine.id))
@@ -202,7 +244,7 @@ impl World<'_> {
         for (group, checker) in self.checkers.iter() {
             let decided = checker.decided();
             let is_behind = |machine: &&Machine| Self::applied(machine, group) != decided && !self.is_orphaned(machine);
-            if let Some(behind) = self.running().find(is_behind) {
+            if let Some(behind) = self.holders(group).find(is_behind) {
                 return Some(format!("{} is at {} of {decided} of {group}", behind.id, Self::applied(behind, group)));
             }
         }

@@ -301,14 +301,18 @@ impl World<'_> {
                 return Some(format!("{id} was removed but is still running"));
             }
             for group in self.config.groups() {
-                let Some(replica) = machine.process.as_ref().and_then(|process| process.node.replica(group)) else {
-                    continue;
-                };
+                let replica = machine.process.as_ref().and_then(|process| process.node.replica(group));
+                if replica.is_some() != machine.holds(group) {
+                    return Some(format!("the replicas of {id} differ from its placement in {group}"));
+                }
+                let Some(replica) = replica else { continue };
+                let is_holder = |member: &NodeId| self.machines[self.index_of(*member)].holds(group);
+                let holders: BTreeSet<NodeId> = meant.iter().copied().filter(is_holder).collect();
                 let membership = replica.membership();
                 let voters: BTreeSet<NodeId> = membership.voters.iter().map(|voter| membership.nodes[voter]).collect();
-                let is_right = voters == *meant && !membership.is_joint() && membership.learners.is_empty();
+                let is_right = voters == holders && !membership.is_joint() && membership.learners.is_empty();
                 if !is_right || machine.directory.members != *meant {
-                    return Some(format!("{id} has the membership {membership:?} for {group}, expected {meant:?}"));
+                    return Some(format!("{id} has the membership {membership:?} for {group}, expected {holders:?}"));
                 }
             }
         }

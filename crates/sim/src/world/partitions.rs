@@ -5,7 +5,7 @@
 
 use base::{GroupId, Revision};
 use kernel::Record;
-use mvcc::{Engine, Joined, ReadError, Reject, Space};
+use mvcc::{Joined, ReadError, Reject};
 use node::{Event, Request, Ticket};
 
 use super::World;
@@ -33,8 +33,7 @@ impl World<'_> {
 
     /// The stores of these partitions at a revision; none if it was compacted.
     pub(super) fn stores_at(&mut self, machine: usize, groups: &[GroupId], revision: Revision) -> Option<Joined> {
-        let spaces = groups.iter().map(|group| Space::of(*group).expect("few groups"));
-        match Joined::of_groups(self.machines[machine].engine.view(), spaces, revision) {
+        match self.machines[machine].stores().joined(groups, revision) {
             Ok(joined) => Some(joined),
             Err(ReadError::Reject(Reject::Compacted)) => None,
             Err(error) => {

@@ -1,6 +1,4 @@
 //! Runs reads of remote partitions as procedures, with the server's code (`node::remote::read`).
-//!
-//! The reads of the lock service stay local, because it is woken by the local replicas.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -13,7 +11,6 @@ use node::consistency::{Consistency, Freshness, Recency};
 use node::procedure::{Failure, Host as _};
 use node::remote::read::{self, Confirmations, Snapshot, Subject};
 use node::routing::Routing;
-use placement::Reach;
 
 use super::World;
 use super::clients::{self, Call, Reading};
@@ -73,7 +70,8 @@ impl read::Host for ReadHost<'_> {
     fn newest_rule(&self) -> u32 {
         let rules = |group| self.host.view(group).and_then(|view| AddedRules::load(&*view));
         let count = |group| rules(group).expect("the engine in memory holds only valid rules").count();
-        self.host.routing().groups(Reach::All).into_iter().map(count).max().unwrap_or_default()
+        let partitions = self.host.stores.held().iter().filter(|group| **group != GroupId::META);
+        partitions.copied().map(count).max().unwrap_or_default()
     }
 
     fn has_leader(&self) -> bool {
@@ -180,7 +178,7 @@ async fn execute(host: &ReadHost<'_>, reading: &Reading, level: Consistency) -> 
 impl World<'_> {
     /// Whether a read reaches a partition that is remote for its machine.
     pub(super) fn is_remote_read(&mut self, call: &Call, reading: &Reading) -> bool {
-        if !self.config.remote_calls || !matches!(call.caller, clients::Caller::Client(_) | clients::Caller::Job) {
+        if !self.config.remote_calls {
             return false;
         }
         let locator = self.locator(call.machine);

@@ -51,6 +51,8 @@ impl World<'_> {
         }
         self.clients.arrived(client, ticket, (node, state.life));
         let life = state.life;
+        let holds_none = !self.routes.partitions().any(|partition| state.holds(partition));
+        self.counters.add(Counter::RequestsWithoutReplicas, u64::from(holds_none));
         let route = self.routes.group_of(&request);
         let group = route.unwrap_or(GroupId::META);
         // With several partitions, a compaction writes to each of them and not to group 0.

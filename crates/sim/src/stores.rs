@@ -1,0 +1,70 @@
+//! The stores of the groups that one machine holds.
+//!
+//! Invariant: access to an absent replica panics, which fails the run. The engine alone would show it as empty.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use base::{Fault, GroupId, NodeId, Revision};
+use mvcc::{Engine, GroupEngine, Joined, MemEngine, ReadError, Space, View};
+
+/// A handle to the stores of a machine. It is valid until the machine's disk is replaced.
+#[derive(Clone)]
+pub(crate) struct Stores {
+    node: NodeId,
+    engine: Arc<MemEngine>,
+    held: Rc<[GroupId]>,
+}
+
+impl Stores {
+    /// `held` must be in ascending order.
+    pub(crate) const fn new(node: NodeId, engine: Arc<MemEngine>, held: Rc<[GroupId]>) -> Self {
+        Self { node, engine, held }
+    }
+
+    /// The groups that have a replica here, starting with group 0.
+    pub(crate) fn held(&self) -> &[GroupId] {
+        &self.held
+    }
+
+    pub(crate) fn holds(&self, group: GroupId) -> bool {
+        self.held.contains(&group)
+    }
+
+    pub(crate) fn store(&self, group: GroupId) -> GroupEngine<MemEngine> {
+        GroupEngine::new(Arc::clone(&self.engine), self.space(group))
+    }
+
+    /// The current view of a group's store.
+    pub(crate) fn view(&self, group: GroupId) -> Box<dyn View> {
+        self.store(group).view()
+    }
+
+    /// These partitions as one store at a revision.
+    pub(crate) fn joined(&self, groups: &[GroupId], revision: Revision) -> Result<Joined, ReadError> {
+        Joined::of_groups(self.engine.view(), groups.iter().map(|group| self.space(*group)), revision)
+    }
+
+    /// These partitions as a member without a leader saves them.
+    pub(crate) fn salvaged(&self, groups: &[GroupId]) -> Result<Joined, Fault> {
+        assert!(groups.iter().all(|group| self.holds(*group)), "{} lacks one of {groups:?}", self.node);
+        mvcc::cross_partition::salvage(&self.engine.view().into(), groups)
+    }
+
+    fn space(&self, group: GroupId) -> Space {
+        assert!(self.holds(group), "{} has no replica of {group}", self.node);
+        Space::of(group).expect("few groups")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "has no replica of")]
+    fn an_absent_replica_is_not_read_as_empty() {
+        let stores = Stores::new(NodeId(1), Arc::default(), [GroupId::META, GroupId(2)].into());
+        drop(stores.joined(&[GroupId(1), GroupId(2)], Revision(1)));
+    }
+}
