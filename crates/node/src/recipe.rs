@@ -14,8 +14,8 @@ use base::planted::{Defect, planted};
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{
-    Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, Op, OpResult, Put, RangeRequest, ReadError,
-    SortOrder, SortTarget, Txn, TxnResult, View,
+    Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, Op, OpResult, Put, RangeRequest, RangeResponse,
+    ReadError, SortOrder, SortTarget, Txn, TxnResult, View,
 };
 
 /// A contender's entry in the queue.
@@ -84,7 +84,9 @@ fn before(prefix: &Bytes, created: Revision) -> RangeRequest {
     RangeRequest { sort_order: SortOrder::Descend, max_create_revision, ..first(prefix) }
 }
 
-fn get(key: &Bytes) -> RangeRequest {
+/// Reads one contender's key.
+#[must_use]
+pub fn get(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), ..RangeRequest::default() }
 }
 
@@ -130,9 +132,14 @@ pub fn leave(key: &Bytes, created: Revision) -> Txn {
 /// Whether the key that was created at this revision is not there (any more). A node that is behind may not have seen
 /// it yet, which is not the same.
 pub fn is_gone(view: &dyn View, key: &Bytes, created: Revision) -> Result<bool, ReadError> {
-    let found = mvcc::range(view, &get(key))?;
+    Ok(shows_gone(&mvcc::range(view, &get(key))?, created))
+}
+
+/// Like [`is_gone`], from the response to [`get`].
+#[must_use]
+pub fn shows_gone(found: &RangeResponse, created: Revision) -> bool {
     let is_there = found.result.kvs.first().is_some_and(|kv| kv.create_revision == created);
-    Ok(!is_there && found.revision >= created)
+    !is_there && found.revision >= created
 }
 
 impl QueueEntry {

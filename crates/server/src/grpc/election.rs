@@ -20,7 +20,7 @@ use super::lock_queue::{self, QueueBackend};
 use crate::errors::Error;
 use crate::grpc::{convert, recipe};
 use crate::request::{Authorizer, Context, Kv, Reader, RequestPath};
-use crate::shared::key_waits::{KeyWaits, On};
+use crate::shared::key_waits::{KeyWaits, On, read_when_available};
 use crate::state::MemberState;
 
 /// Serves `v3electionpb.Election`.
@@ -145,35 +145,36 @@ impl Observer {
     async fn run(&self) -> Result<(), Status> {
         let mut reported = None;
         loop {
-            let leader = self.find_leader().await?;
+            let (leader, read_at) = self.find_leader().await?;
             let found = (leader.create_revision, leader.mod_revision);
             let key = leader.key.clone();
             // If history was compacted meanwhile, the same leader may still have the value that was reported last.
             if reported != Some(found) {
                 self.report(leader).await?;
             }
-            reported = Some((found.0, self.follow(&key, found.1).await?));
+            reported = Some((found.0, self.follow(&key, found.1, read_at).await?));
         }
     }
 
-    async fn find_leader(&self) -> Result<KeyValue, Status> {
+    /// Waits until there is a leader. Returns its key, and the revision at which it was read.
+    async fn find_leader(&self) -> Result<(KeyValue, Revision), Status> {
         let wait = self.key_waits.register(On::Prefix(self.prefix.clone()))?;
         loop {
             let response = self.reader.range(&self.context, recipe::first(&self.prefix)).await?.response;
             if let Some(kv) = response.result.kvs.into_iter().next() {
-                return Ok(kv);
+                return Ok((kv, response.revision));
             }
             wait.changed().await;
         }
     }
 
-    /// Reports every value put after revision `reported`, until the key is deleted. Returns the revision of the last
-    /// one reported.
-    async fn follow(&self, key: &Bytes, mut reported: Revision) -> Result<Revision, Status> {
+    /// Reports every value put after revision `read_at`, until the key is deleted. Returns the revision of the last one
+    /// reported. Starting after `reported` instead would fail again and again once that revision is compacted.
+    async fn follow(&self, key: &Bytes, mut reported: Revision, read_at: Revision) -> Result<Revision, Status> {
         let wait = self.key_waits.register(On::Key(key.clone()))?;
-        let mut from = Revision(reported.0 + 1);
+        let mut from = Revision(read_at.0 + 1);
         loop {
-            let page = match self.reader.key_history(&self.context, key, from, PAGE).await {
+            let page = match read_when_available(|| self.reader.key_history(&self.context, key, from, PAGE)).await {
                 Err(Error::Rejected(Reject::Compacted)) => return Ok(reported),
                 page => page?,
             };

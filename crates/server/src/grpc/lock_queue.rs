@@ -8,8 +8,8 @@ use mvcc::{Txn, TxnResult};
 
 use crate::errors::Error;
 use crate::grpc::recipe::{self, QueueEntry, Store};
-use crate::request::{Context, Kv, Leases, RequestPath, run_to_completion};
-use crate::shared::key_waits::{KeyWaits, On};
+use crate::request::{Context, Kv, Leases, Reader, RequestPath, run_to_completion};
+use crate::shared::key_waits::{KeyWaits, On, read_when_available};
 use crate::state::MemberState;
 use crate::store::Stores;
 
@@ -28,21 +28,18 @@ impl Store for Queue {
     }
 
     async fn gone(&self, key: &Bytes, created: Revision) -> Result<(), Error> {
-        let QueueBackend { stores, key_waits, .. } = &*self.backend;
-        let wait = key_waits.register(On::Key(key.clone()))?;
-        loop {
-            let view = stores.latest(stores.routing().map().partitions_of(key, b""))?;
-            if recipe::is_gone(&*view, key, created)? {
-                return Ok(());
-            }
+        let wait = self.backend.key_waits.register(On::Key(key.clone()))?;
+        while !self.backend.is_gone(key, created).await? {
             wait.changed().await;
         }
+        Ok(())
     }
 }
 
 /// The components that the queues of all clients share.
 pub(super) struct QueueBackend {
     kv: Arc<Kv>,
+    reader: Arc<Reader>,
     leases: Arc<Leases>,
     stores: Arc<Stores>,
     key_waits: Arc<KeyWaits>,
@@ -52,6 +49,7 @@ impl QueueBackend {
     pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
             kv: Arc::clone(&path.kv),
+            reader: Arc::clone(&path.reader),
             leases: Arc::clone(&path.leases),
             stores: Arc::clone(&state.stores),
             key_waits: Arc::clone(&state.key_waits),
@@ -61,6 +59,18 @@ impl QueueBackend {
     /// The queues as seen by the sender of a request.
     pub(super) fn queue(self: &Arc<Self>, context: Context) -> Arc<Queue> {
         Arc::new(Queue { backend: Arc::clone(self), context })
+    }
+
+    /// Whether the key that was created at this revision is deleted. The client's permission is checked by the query
+    /// for its position, which follows.
+    async fn is_gone(&self, key: &Bytes, created: Revision) -> Result<bool, Error> {
+        if self.key_waits.has_feed() {
+            let context = Context::MEMBER;
+            let read = || self.reader.range(&context, recipe::get(key));
+            return Ok(recipe::shows_gone(&Box::pin(read_when_available(read)).await?.response, created));
+        }
+        let view = self.stores.latest(self.stores.routing().map().partitions_of(key, b""))?;
+        Ok(recipe::is_gone(&*view, key, created)?)
     }
 }
 

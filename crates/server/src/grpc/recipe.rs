@@ -10,7 +10,7 @@ use node::recipe::QueuePosition;
 
 use crate::errors::Error;
 
-pub(crate) use node::recipe::{QueueEntry, first, is_created_at, is_gone, leave, prefix_of};
+pub(crate) use node::recipe::{QueueEntry, first, get, is_created_at, is_gone, leave, prefix_of, shows_gone};
 
 /// The store operations that the recipe needs.
 pub(crate) trait Store: Send + Sync {

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use base::{LeaseId, NodeId, Revision};
-use mvcc::{Auth, Command, LeaseGrant, LeaseRevoke, RangeRequest, Txn, TxnResult};
+use jobs::JobRecord;
+use mvcc::{Auth, Command, LeaseGrant, LeaseRevoke, Op, RangeRequest, RangeResponse, Txn, TxnResult};
 use node::LeaseTimes;
-use placement::Reach;
 
+use super::space::{Space, Usage};
 use crate::access::Access;
 use crate::errors::Error;
 use crate::request::{Authorizer, Context, Kv, Leases, RequestPath, Writer};
 use crate::shared::key_waits::{KeyWaits, On, Wait};
 use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
-use crate::store::Stores;
+use crate::store::{StoreError, Stores};
 
 /// The parts of a member that jobs use.
 pub(super) struct Backend {
@@ -25,7 +25,7 @@ pub(super) struct Backend {
     authorizer: Arc<Authorizer>,
     access: Arc<Access>,
     stores: Arc<Stores>,
-    quota: Arc<StorageQuota>,
+    space: Space,
     key_waits: Arc<KeyWaits>,
     node_status: Arc<NodeStatus>,
 }
@@ -40,7 +40,7 @@ impl Backend {
             authorizer: Arc::clone(&path.authorizer),
             access: Arc::clone(&state.access),
             stores: Arc::clone(&state.stores),
-            quota: Arc::clone(&state.quota),
+            space: Space::new(state, path),
             key_waits: Arc::clone(&state.key_waits),
             node_status: Arc::clone(&state.node_status),
         }
@@ -62,9 +62,25 @@ impl Client {
         self.backend.kv.txn(&self.context, txn).await
     }
 
-    /// Reads the local state as it is, without a permission check.
-    pub(super) fn range_unchecked(&self, request: &RangeRequest) -> Result<mvcc::RangeResponse, Error> {
-        Ok(mvcc::range(&*self.backend.stores.latest(Reach::All)?, request)?)
+    /// Reads the local replicas as they are, without a permission check; `None` if this member lacks one of them.
+    pub(super) fn range_unchecked(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
+        let stores = &self.backend.stores;
+        match stores.latest(stores.routing().reach(&request.key, &request.range_end, request.revision)) {
+            Err(StoreError::NotHere(_)) => Ok(None),
+            view => Ok(Some(mvcc::range(&*view?, request)?)),
+        }
+    }
+
+    /// Makes serializable reads recent enough to show every change for which a [`Wait`] was woken.
+    pub(super) fn after_wait(&self, mut reads: Txn) -> Txn {
+        if self.backend.key_waits.has_feed() {
+            for op in &mut reads.success {
+                if let Op::Range(range) = op {
+                    range.serializable = false;
+                }
+            }
+        }
+        reads
     }
 
     /// Subscribes to changes of keys.
@@ -110,12 +126,8 @@ impl Client {
         self.backend.node_status.look(|status| status.leader)
     }
 
-    pub(super) fn stored_bytes(&self) -> u64 {
-        self.backend.stores.stored_bytes()
-    }
-
-    /// The storage quota; 0 if there is none.
-    pub(super) fn quota_bytes(&self) -> u64 {
-        u64::try_from(self.backend.quota.quota_for_etcd()).unwrap_or(0)
+    /// See [`Space::usage`].
+    pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
+        self.backend.space.usage(record).await
     }
 }

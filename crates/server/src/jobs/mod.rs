@@ -13,6 +13,7 @@
 //! reaper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
 //!   member_clocks ── the time that most members agree on
 //! client ── access to the store on behalf of one caller
+//!   space ── the free space of the members that hold a job
 //! ```
 
 mod client;
@@ -22,6 +23,7 @@ pub(crate) mod reaper;
 mod responses;
 mod service;
 mod session;
+mod space;
 mod submit;
 mod worker_pool;
 

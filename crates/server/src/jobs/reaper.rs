@@ -1,8 +1,8 @@
 //! Housekeeping of all jobs; runs on the leader.
 //!
 //! Invariant: the reaper holds no essential state. A new leader continues from what it reads, and it is harmless if two
-//! members briefly act as leader. Without jobs, the reaper reads one key per round from the local state and writes
-//! nothing. It uses the time that most members agree on.
+//! members briefly act as leader. Without jobs, the reaper writes nothing and wakes no partition; see [`Definitions`].
+//! It uses the time that most members agree on.
 //!
 //! The reaper acts as root on definitions that users write. All its steps stay under `sinew-jobs/`. Its only read
 //! elsewhere, of the keys from which a schedule creates tasks, must pass [`check_listing`].
@@ -25,6 +25,7 @@ use super::{data_loss, get, range, send};
 use crate::clock::{self, unix_ms};
 use crate::errors::{Denial, Error};
 use crate::request::{Context, RequestPath};
+use crate::shared::key_waits::{On, Wait};
 use crate::state::MemberState;
 
 /// The pause between two rounds.
@@ -49,16 +50,18 @@ async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver
     let mut prng = Prng::new(unix_ms());
     // A problem is logged once, not in every round.
     let mut last_problem = String::new();
+    let mut definitions = Definitions::default();
     loop {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             _ = stop.changed() => return,
         }
         if client.leader() != Some(client.member()) {
+            definitions = Definitions::default();
             continue;
         }
         let found = tokio::select! {
-            found = round(&client, &mut clocks, &mut prng) => found,
+            found = round(&client, &mut definitions, &mut clocks, &mut prng) => found,
             _ = stop.changed() => return,
         };
         let found = match found {
@@ -72,25 +75,57 @@ async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver
     }
 }
 
+/// Whether there is any job or schedule. A member with a replica of the definitions reads one key of it in each round.
+/// Any other reads from a holder once, and again only after a definition has changed.
+#[derive(Default)]
+struct Definitions {
+    wait: Option<Wait>,
+    /// What the last read from a holder has found, unless it is outdated.
+    exist: Option<bool>,
+}
+
+impl Definitions {
+    async fn exist(&mut self, client: &Client) -> Result<bool, Error> {
+        let any = RangeRequest { keys_only: true, ..txn::first_of(keys::definitions(), 1) };
+        if let Some(found) = client.range_unchecked(&any)? {
+            *self = Self::default();
+            return Ok(!found.result.kvs.is_empty());
+        }
+        match &self.wait {
+            None => self.wait = Some(client.wait_for(On::Prefix(keys::definitions()))?),
+            Some(wait) if wait.take_changed() => self.exist = None,
+            Some(_) => {}
+        }
+        match self.exist {
+            Some(exist) => Ok(exist),
+            None => Ok(*self.exist.insert(!range(client, any).await?.is_empty())),
+        }
+    }
+}
+
 fn now(time: Clock) -> u64 {
     time.now_ms(clock::now())
 }
 
 /// A serializable read. Stale data is harmless, since the store checks each step's guard.
-async fn local(client: &Client, prefix: Bytes) -> Result<Vec<KeyValue>, Error> {
+async fn read_stale(client: &Client, prefix: Bytes) -> Result<Vec<KeyValue>, Error> {
     range(client, RangeRequest { serializable: true, ..txn::first_of(prefix, 0) }).await
 }
 
 /// Runs one round over all jobs and schedules. Returns the problems found.
-async fn round(client: &Client, clocks: &mut MemberClocks, prng: &mut Prng) -> Result<Vec<String>, Error> {
-    let any = RangeRequest { limit: 1, keys_only: true, ..txn::first_of(Bytes::from_static(keys::ROOT.as_bytes()), 1) };
-    if client.range_unchecked(&any)?.result.kvs.is_empty() {
+async fn round(
+    client: &Client,
+    definitions: &mut Definitions,
+    clocks: &mut MemberClocks,
+    prng: &mut Prng,
+) -> Result<Vec<String>, Error> {
+    if !definitions.exist(client).await? {
         return Ok(Vec::new());
     }
     let Some(time) = clocks.current().await else {
         return Ok(vec!["too few members report their time, so jobs are delayed".to_owned()]);
     };
-    let (jobs, damaged) = reaper::listed(&local(client, keys::jobs()).await?);
+    let (jobs, damaged) = reaper::listed(&read_stale(client, keys::jobs()).await?);
     let mut problems: Vec<String> = damaged.iter().map(ToString::to_string).chain(time.skew_warning()).collect();
     for record in jobs.values() {
         let advanced = match (record.job.state, &record.job.schedule) {
@@ -100,7 +135,7 @@ async fn round(client: &Client, clocks: &mut MemberClocks, prng: &mut Prng) -> R
         };
         problems.extend(advanced.err().map(|error| format!("job {}: {error}", record.name)));
     }
-    let (schedules, damaged) = schedule::read(&local(client, keys::schedules()).await?);
+    let (schedules, damaged) = schedule::read(&read_stale(client, keys::schedules()).await?);
     problems.extend(damaged.iter().map(ToString::to_string));
     for planned in &schedules {
         problems.extend(fire(client, planned, &jobs, time).await.err());
@@ -187,7 +222,8 @@ async fn admitted(
     let tasks = tasks(client, schedule, at).await?;
     let list = List::of(&tasks);
     if get(client, record.lane_of(0).load()).await?.is_none() {
-        list.check_space(0, client.stored_bytes(), client.quota_bytes()).map_err(Error::precondition)?;
+        let usage = client.usage(record).await?;
+        list.check_space(0, usage.stored_bytes, usage.quota_bytes).map_err(Error::precondition)?;
     }
     Ok((tasks, list))
 }

@@ -12,6 +12,7 @@ use jobs::{Job, JobRecord, JobState, Rules, StoreResponse, Task, input, job, key
 use tonic::Streaming;
 
 use super::client::Client;
+use super::space::Usage;
 use super::{data_loss, find, get, send};
 use crate::clock::unix_ms;
 use crate::errors::{Denial, Error};
@@ -25,8 +26,8 @@ struct Submission<'a> {
     /// The job as it is stored, or as it will be created.
     record: JobRecord,
     is_created: bool,
-    /// The size of the store when the call started.
-    stored_bytes: u64,
+    /// How full the store was when the call started.
+    usage: Usage,
     /// All tasks received so far.
     list: List,
     /// The tasks written so far.
@@ -124,11 +125,12 @@ impl<'a> Submission<'a> {
         if !record.job.has_rules_of(&job) {
             return Err(Error::exists(format!("there is a job {name:?} with other rules: remove it first")));
         }
+        let usage = client.usage(&record).await?;
         let mut submission = Self {
             client,
             record,
             is_created: false,
-            stored_bytes: client.stored_bytes(),
+            usage,
             list: List::default(),
             written: List::default(),
             earlier: (0, None),
@@ -235,8 +237,8 @@ impl<'a> Submission<'a> {
             self.waiting.clear();
             return Ok(());
         }
-        let quota = self.client.quota_bytes();
-        self.list.check_space(self.record.job.tasks, self.stored_bytes, quota).map_err(Error::exhausted)?;
+        let Usage { stored_bytes, quota_bytes } = self.usage;
+        self.list.check_space(self.record.job.tasks, stored_bytes, quota_bytes).map_err(Error::exhausted)?;
         while job::chunk(&self.waiting) < self.waiting.len() {
             self.write().await?;
         }

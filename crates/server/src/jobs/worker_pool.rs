@@ -315,7 +315,7 @@ impl WorkerPoolHost {
     fn execute(&mut self, pool: usize, effect: Effect) {
         let client = self.client();
         match effect {
-            Effect::Scan(txn) => self.send_txn(txn, move |response| Event::Scanned(pool, response)),
+            Effect::Scan(txn) => self.send_txn(client.after_wait(txn), move |response| Event::Scanned(pool, response)),
             Effect::Write(number, txn) => self.send_txn(txn, move |response| Event::Written(pool, number, response)),
             Effect::OpenSession => {
                 let lane = self.pools.at(pool).lane().clone();

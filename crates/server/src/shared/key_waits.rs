@@ -3,20 +3,28 @@
 //! Invariant: a request that registers *before* it reads the state is woken by every change that the read did not show.
 //! It may also be woken without such a change, so it must read again. Dropping a [`Wait`], as when the client goes
 //! away, deregisters it at once.
+//!
+//! The apply thread reports the changes of local replicas, and the feed those of remote partitions. The feed reports a
+//! change as soon as one holder has it, so if [`KeyWaits::has_feed`], the invariant holds only for linearizable reads.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use mvcc::Change;
+use mvcc::{Change, Span, end_of_prefix};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::feed::{SharedFeed, Subscription};
 use crate::errors::{self, Error};
 
 /// The maximum number of waiting requests per node.
 const WAITS_MAX: usize = 65_536;
+/// The backoff before a waiting request repeats a read that failed for a transient reason.
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 type Waiters = BTreeMap<u64, Arc<Notify>>;
 
@@ -32,6 +40,8 @@ pub(crate) struct KeyWaits {
     count: AtomicUsize,
     next: AtomicU64,
     waiting: Mutex<Waiting>,
+    /// Present if a partition can be remote on this member.
+    feed: Option<Arc<SharedFeed>>,
 }
 
 /// The changes that a request waits for.
@@ -43,6 +53,15 @@ pub(crate) enum On {
     Prefix(Bytes),
 }
 
+impl On {
+    fn span(&self) -> Span {
+        match self {
+            Self::Key(key) => Span::Key(key.clone()),
+            Self::Prefix(prefix) => Span::new(prefix, &end_of_prefix(prefix)),
+        }
+    }
+}
+
 /// One registered request.
 #[derive(Debug)]
 pub(crate) struct Wait {
@@ -50,12 +69,18 @@ pub(crate) struct Wait {
     on: On,
     number: u64,
     notify: Arc<Notify>,
+    _subscription: Option<Subscription>,
 }
 
 impl Wait {
     /// Returns when the request has been woken since the last call, or since the registration.
     pub(crate) async fn changed(&self) {
         self.notify.notified().await;
+    }
+
+    /// Like [`Self::changed`], but returns false instead of waiting.
+    pub(crate) fn take_changed(&self) -> bool {
+        pin!(self.notify.notified()).enable()
     }
 }
 
@@ -77,6 +102,15 @@ impl Drop for Wait {
 }
 
 impl KeyWaits {
+    pub(crate) fn new(feed: Option<Arc<SharedFeed>>) -> Self {
+        Self { feed, ..Self::default() }
+    }
+
+    /// Whether changes are also reported from other members, so that waiting requests must read linearizably.
+    pub(crate) const fn has_feed(&self) -> bool {
+        self.feed.is_some()
+    }
+
     /// Registers a request, which must read the state after that, and only then wait.
     pub(crate) fn register(self: &Arc<Self>, on: On) -> Result<Wait, Error> {
         if self.count.fetch_add(1, Ordering::SeqCst) >= WAITS_MAX {
@@ -92,7 +126,8 @@ impl KeyWaits {
         };
         map.entry(key.clone()).or_default().insert(number, Arc::clone(&notify));
         drop(waiting);
-        Ok(Wait { waits: Arc::clone(self), on, number, notify })
+        let subscription = self.feed.as_ref().map(|feed| feed.subscribe(on.span()));
+        Ok(Wait { waits: Arc::clone(self), on, number, notify, _subscription: subscription })
     }
 
     /// Whether any request waits. The caller must check again after it has written the state: a request that registered
@@ -123,6 +158,21 @@ impl KeyWaits {
     }
 }
 
+/// Repeats the read of a waiting request until the cluster serves or rejects it. An outage does not end a request that
+/// waits for a local replica, and it must not end one that waits for a remote partition either.
+pub(crate) async fn read_when_available<T, F>(mut read: impl FnMut() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    loop {
+        match read().await {
+            Err(Error::NotDone(reason)) => tracing::debug!(%reason, "a waiting request cannot read its key"),
+            result => return result,
+        }
+        tokio::time::sleep(RETRY_BACKOFF).await;
+    }
+}
+
 fn wake(waiters: Option<&Waiters>) {
     for notify in waiters.into_iter().flat_map(BTreeMap::values) {
         // If the request is not in `changed` now, its next call returns at once.
@@ -143,7 +193,16 @@ mod tests {
     }
 
     async fn woken(wait: &Wait) -> bool {
-        tokio::time::timeout(std::time::Duration::ZERO, wait.changed()).await.is_ok()
+        tokio::time::timeout(Duration::ZERO, wait.changed()).await.is_ok()
+    }
+
+    #[test]
+    fn a_change_is_taken_once() {
+        let waits = Arc::<KeyWaits>::default();
+        let wait = waits.register(On::Key("a".into())).unwrap();
+        assert!(!wait.take_changed());
+        waits.changed(&[change("a")]);
+        assert_eq!((wait.take_changed(), wait.take_changed()), (true, false));
     }
 
     #[tokio::test]
