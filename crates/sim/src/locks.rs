@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use node::recipe::QueueEntry;
+use node::remote::feed::SubscriptionId;
 
 /// The first client ID under which lock services appear in the history.
 pub(crate) const LOCK_SERVICE_CLIENTS: u64 = 200;
@@ -17,6 +18,8 @@ pub(crate) const LOCK_SERVICE_CLIENTS: u64 = 200;
 pub(crate) enum LockCall {
     Join(u64),
     Poll(u64),
+    /// A linearizable read of the key for which a contender waits.
+    Check(u64),
     Unlock(u64),
     /// No client waits for the response.
     Leave,
@@ -25,14 +28,26 @@ pub(crate) enum LockCall {
 /// The state of a contender.
 pub(crate) enum ContenderState {
     Joining,
-    Polling {
-        waited: bool,
-    },
-    /// Waits for the deletion of the key with this create revision.
-    Waiting {
-        key: Bytes,
-        created: Revision,
-    },
+    Polling { waited: bool },
+    Waiting(Wait),
+}
+
+/// A contender's wait for the deletion of the key ahead of it.
+pub(crate) struct Wait {
+    pub(crate) key: Bytes,
+    pub(crate) created: Revision,
+    /// Present in runs with remote calls.
+    pub(crate) subscription: Option<SubscriptionId>,
+    pub(crate) check: Check,
+}
+
+/// Whether a [`LockCall::Check`] is in progress.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Check {
+    Idle,
+    Running,
+    /// The contender was woken after the read began, and must read again.
+    Outdated,
 }
 
 /// A request for a lock.
@@ -57,6 +72,21 @@ pub(crate) struct LockService {
 impl LockService {
     /// Whether any contender waits for a key to be deleted.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.contenders.values().any(|contender| matches!(contender.state, ContenderState::Waiting { .. }))
+        self.waits().next().is_some()
+    }
+
+    /// The waiting contenders, by ticket.
+    pub(crate) fn waits(&self) -> impl Iterator<Item = (u64, &Wait)> {
+        self.contenders.iter().filter_map(|(ticket, contender)| match &contender.state {
+            ContenderState::Waiting(wait) => Some((*ticket, wait)),
+            ContenderState::Joining | ContenderState::Polling { .. } => None,
+        })
+    }
+
+    pub(crate) fn wait_mut(&mut self, ticket: u64) -> Option<&mut Wait> {
+        match &mut self.contenders.get_mut(&ticket)?.state {
+            ContenderState::Waiting(wait) => Some(wait),
+            ContenderState::Joining | ContenderState::Polling { .. } => None,
+        }
     }
 }

@@ -1,11 +1,12 @@
 //! Runs a node's lock service: handles its clients' requests and the store's responses.
 //!
-//! Invariant: as in the server, waiting contenders are checked against the node's own engine, which may lag. Requests
-//! to the store are linearizable, and appear in the history as operations of the node itself.
+//! Invariant: requests to the store are linearizable, and appear in the history as operations of the node itself.
+
+mod waits;
 
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, DeleteRange, OutcomeResult, Reject, Span};
+use mvcc::{Command, DeleteRange, OutcomeResult, Reject};
 use node::Ticket;
 use node::recipe::{self, QueueEntry, QueuePosition};
 
@@ -15,7 +16,6 @@ use crate::counters::Counter;
 use crate::history::{ClientReply, ClientRequest, Held, Operation};
 use crate::locks::{Contender, ContenderState, LOCK_SERVICE_CLIENTS, LockCall, LockService};
 use crate::random::between;
-use crate::report::FailureKind;
 
 /// The minimum delay of a response.
 const REPLY_DELAY_US: u64 = 50;
@@ -27,6 +27,11 @@ pub(crate) enum LockStep {
     Wake,
     /// The client of this request has disconnected.
     HangUp { ticket: u64 },
+    /// A contender whose read of the key ahead has failed repeats it.
+    Retry { ticket: u64 },
+    /// Checks that a contender does not keep waiting for the key with this create revision, which the last `overdue`
+    /// audits have found deleted.
+    Audit { ticket: u64, created: Revision, overdue: u64 },
 }
 
 impl World<'_> {
@@ -39,9 +44,12 @@ impl World<'_> {
             LockStep::HangUp { ticket } => {
                 if let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.remove(&ticket)) {
                     self.clients.calls.remove(&ticket);
+                    self.end_wait(machine, &contender.state);
                     self.leave_queue(machine, contender.place);
                 }
             }
+            LockStep::Retry { ticket } => self.check_key(machine, ticket),
+            LockStep::Audit { ticket, created, overdue } => self.audit_wait(machine, ticket, created, overdue),
         }
     }
 
@@ -103,6 +111,7 @@ impl World<'_> {
         match lock_call {
             LockCall::Join(ticket) => self.joined(machine, ticket, reply),
             LockCall::Poll(ticket) => self.polled(machine, ticket, reply),
+            LockCall::Check(ticket) => self.checked_key(machine, ticket, &reply),
             LockCall::Unlock(ticket) => self.unlocked(machine, ticket, reply),
             LockCall::Leave => {}
         }
@@ -128,9 +137,10 @@ impl World<'_> {
 
     fn poll_queue(&mut self, machine: usize, ticket: u64, waited: bool) {
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
-        contender.state = ContenderState::Polling { waited };
+        let previous = std::mem::replace(&mut contender.state, ContenderState::Polling { waited });
         let look =
             contender.place.as_ref().map(QueueEntry::position_query).expect("the contender has joined the queue");
+        self.end_wait(machine, &previous);
         self.start_lock_call(machine, LockCall::Poll(ticket), ClientRequest::ReadTxn(look));
     }
 
@@ -147,11 +157,7 @@ impl World<'_> {
                 self.counters.count(Counter::LocksLost);
                 self.end_lock(machine, ticket, ClientReply::Lock(None));
             }
-            QueuePosition::Behind(key, created) => {
-                contender.state = ContenderState::Waiting { key, created };
-                self.counters.count(Counter::LockWaits);
-                self.wake_locks(machine);
-            }
+            QueuePosition::Behind(key, created) => self.begin_wait(machine, ticket, key, created),
         }
     }
 
@@ -159,6 +165,8 @@ impl World<'_> {
         let Some(locks) = self.locks(machine) else { return };
         locks.contenders.remove(&ticket);
         self.counters.count(Counter::LocksGranted);
+        let is_absent = !self.machines[machine].holds(self.group_of_key(&place.key));
+        self.counters.add(Counter::AbsentLocks, u64::from(is_absent));
         let held = Held { revision, key: place.key.clone(), token: place.created };
         self.respond(machine, Ticket(ticket), ClientReply::Lock(Some(held)));
     }
@@ -188,34 +196,6 @@ impl World<'_> {
             _ => refusal(&reply),
         };
         self.respond(machine, Ticket(ticket), reply);
-    }
-
-    /// Schedules a check of the waiting contenders, after the engine has changed or a contender has started to wait.
-    pub(super) fn wake_locks(&mut self, machine: usize) {
-        let life = self.machines[machine].life;
-        let Some(locks) = self.locks(machine).filter(|locks| locks.is_wanted() && !locks.wakes) else { return };
-        locks.wakes = true;
-        let delay = between(&mut self.random.host, 2, 300);
-        self.schedule.after(delay, SimEvent::Lock { machine, life, step: LockStep::Wake });
-    }
-
-    fn wake_contenders(&mut self, machine: usize) {
-        let Some(locks) = self.locks(machine) else { return };
-        locks.wakes = false;
-        let waiting = locks.contenders.iter().filter_map(|(ticket, contender)| match &contender.state {
-            ContenderState::Waiting { key, created } => Some((*ticket, key.clone(), *created)),
-            ContenderState::Joining | ContenderState::Polling { .. } => None,
-        });
-        let waiting: Vec<_> = waiting.collect();
-        let is_gone = |(ticket, key, created): (u64, Bytes, Revision)| {
-            let [group] = self.routes.groups_in(&Span::Key(key.clone()))[..] else { return Ok((ticket, false)) };
-            recipe::is_gone(&*self.machines[machine].view(group), &key, created).map(|gone| (ticket, gone))
-        };
-        let waiting: Result<Vec<_>, _> = waiting.into_iter().map(is_gone).collect();
-        let found = waiting.map_err(|error| format!("a contender cannot read the engine: {error:?}"));
-        for (ticket, _) in self.check(FailureKind::Stopped, found).into_iter().flatten().filter(|(_, gone)| *gone) {
-            self.poll_queue(machine, ticket, true);
-        }
     }
 
     /// Handles a client's timeout. The node usually notices the disconnect.

@@ -474,11 +474,11 @@ impl World<'_> {
         self.schedule.after(50_000, SimEvent::Job(JobStep::Begin { process, life }));
     }
 
-    /// Reads each partition on the node with the highest applied index.
+    /// Reads each partition on the holder with the highest applied index.
     fn read_for_job(&self, request: &RangeRequest) -> Vec<mvcc::KeyValue> {
         let request = RangeRequest { limit: 0, ..request.clone() };
         let read = |group| {
-            let machine = self.running().max_by_key(|machine| Self::applied(machine, group))?;
+            let machine = self.holders(group).max_by_key(|machine| Self::applied(machine, group))?;
             mvcc::range(&*machine.view(group), &request).ok().map(|found| found.result.kvs)
         };
         self.routes.groups_of(&ClientRequest::Read(request.clone())).into_iter().filter_map(read).flatten().collect()
